@@ -8,7 +8,8 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-/// Messages that hold digests, macs, seals or payloads: those that `redact.rs` prints without.
+/// Returns the messages that contain digests, MACs, seals or payloads. `redact.rs` implements
+/// `Debug` for them.
 fn hidden() -> impl Iterator<Item = String> {
     let (_, table) = include_str!("src/redact.rs")
         .split_once("\nprints_only! {\n")
@@ -17,10 +18,11 @@ fn hidden() -> impl Iterator<Item = String> {
     rows.map(|(name, _)| format!("jeton.v1.{name}"))
 }
 
-/// The same of operators' messages.
+/// Admin messages with a redacted `Debug` implementation.
 const HIDDEN: [&str; 2] = ["jeton.admin.v1.SetIssuerRequest", "jeton.admin.v1.SetStreamRequest"];
 
-/// What would make every answer as large as the largest: those to rotations are moved often.
+/// Large fields that are boxed to keep all responses small, because rotation responses are moved
+/// often.
 const BOXED: &[&str] = &[
     ".jeton.v1.ValidateResponse.outcome.active",
     ".jeton.v1.GetFamilyResponse.outcome.family",
@@ -28,14 +30,13 @@ const BOXED: &[&str] = &[
     ".jeton.v1.GetRecordResponse.outcome.record",
 ];
 
-/// Messages that are one of many others, and take as much memory as the largest of them.
+/// Messages with a `oneof` of many variants, which take as much memory as the largest variant.
 const LARGE: [&str; 2] = ["jeton.v1.Operation", "jeton.v1.TransactOperation"];
 
-/// A message, as `src/parts.rs` walks through it: its name, and its fields that may hold many
-/// parts.
+/// A message's name and the fields in which `src/parts.rs` counts repeated elements.
 type Parts = (String, Vec<(i32, bool, Option<String>)>);
 
-/// The messages of `descriptors` in which something may be repeated, at whatever depth.
+/// Returns the messages that contain a repeated field at any depth.
 fn parts(descriptors: &[prost_types::FileDescriptorProto]) -> Vec<Parts> {
     const REPEATED: i32 = 3;
     const TEXT_MESSAGE_OR_BYTES: [i32; 3] = [9, 11, 12];
@@ -76,7 +77,7 @@ fn parts(descriptors: &[prost_types::FileDescriptorProto]) -> Vec<Parts> {
     }
 }
 
-/// The same as source.
+/// Generates the Rust source of the `MESSAGES` table.
 fn table(all: &[Parts]) -> String {
     let place = |inside: &String| all.iter().position(|(name, _)| name == inside);
     let rows = all.iter().map(|(name, fields)| {
@@ -90,7 +91,7 @@ fn table(all: &[Parts]) -> String {
                 1
             };
             let inside = inside.as_ref().and_then(place);
-            format!("Field {{ number: {number}, counts: {counts}, inside: {inside:?} }}")
+            format!("Field {{ number: {number}, weight: {counts}, nested: {inside:?} }}")
         });
         format!("(\"{name}\", &[{}]),\n", fields.collect::<Vec<_>>().join(", "))
     });
@@ -124,7 +125,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ];
     let descriptors = protox::compile(files, [&root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    #[allow(clippy::disallowed_methods)] // a build has no seams
+    #[allow(clippy::disallowed_methods)] // build scripts use the real file system
     {
         std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
         std::fs::write(out.join("parts.rs"), table(&parts(&descriptors.file)))?;

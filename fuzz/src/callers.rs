@@ -1,4 +1,5 @@
-//! What callers and operators send: tokens, requests, settings, files to import, sessions.
+//! Fuzz targets for input from callers and operators: tokens, requests, settings, import files and
+//! sessions.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use jeton_wire::{codec, operation};
 use crate::import::rows::Rows;
 use crate::state_machine;
 
-/// A refresh token has one spelling.
+/// Parses a refresh token, and asserts that its text is canonical.
 pub fn token(input: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(input) else { return false };
     let token = NativeToken::parse(text);
@@ -24,7 +25,7 @@ pub fn token(input: &[u8]) -> bool {
     })
 }
 
-/// What the node admits is applied, as a leader would.
+/// Decodes a pipeline request, and applies its valid writes as a leader would.
 pub fn request(input: &[u8]) -> bool {
     let message = codec::decode_message::<v1::PipelineRequest>(Bytes::copy_from_slice(input));
     let operations = message.map(|message| message.operations).unwrap_or_default();
@@ -42,7 +43,7 @@ pub fn request(input: &[u8]) -> bool {
     accepted
 }
 
-/// Operations in JSON are the same as in protobuf.
+/// Transcodes a JSON request to protobuf, and passes it to [`request`].
 pub fn json(input: &[u8]) -> bool {
     fuzzing::message_of(input).is_some_and(|message| request(&message))
 }
@@ -53,7 +54,8 @@ pub fn settings(input: &[u8]) -> bool {
     Layers { file, ..Layers::default() }.load().is_ok()
 }
 
-/// A place, a blank, and the value of a Redis key in any format.
+/// Extracts the user from a Redis value. The input is a field path, a space, and the value in any
+/// format.
 pub fn session(input: &[u8]) -> bool {
     let Some(blank) = input.iter().position(|byte| *byte == b' ') else { return false };
     let place = String::from_utf8_lossy(&input[..blank]);

@@ -1,11 +1,11 @@
-//! Corrects the checksums of changed files, so that the changes reach the code behind them. The
-//! formats are described in `crates/storage/src/log` and `crates/storage/src/state/row_file.rs`.
+//! Fixes the checksums of mutated files, so that the mutations reach the parsers. The formats are
+//! described in `crates/storage/src/log` and `crates/storage/src/state/row_file.rs`.
 
 use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Writes the checksum of a part of a file at an offset.
+/// Writes the CRC-32 of `file[part]` at `offset`.
 fn seal(file: &mut [u8], part: Range<usize>, at: usize) {
     let crc = crc32fast::hash(&file[part]);
     file[at..at + 4].copy_from_slice(&crc.to_le_bytes());
@@ -15,7 +15,8 @@ fn bytes(file: &[u8], at: usize) -> [u8; 4] {
     [file[at], file[at + 1], file[at + 2], file[at + 3]]
 }
 
-/// A segment of a log: it becomes the first one, and each record follows the one before it.
+/// Fixes a log segment: marks it as the first segment, and chains each record to the previous
+/// record.
 pub fn of_segment(file: &mut [u8]) {
     file[16..24].copy_from_slice(&1_u64.to_le_bytes());
     let len = file.len() as u64;
@@ -39,7 +40,7 @@ pub fn of_segment(file: &mut [u8]) {
     }
 }
 
-/// A file of rows. Returns the index in its marker.
+/// Fixes the checksums of a row file. Returns the log index in its marker.
 pub fn of_rows(file: &mut [u8]) -> u64 {
     if file.len() < 14 {
         return 0;
@@ -56,14 +57,14 @@ pub fn of_rows(file: &mut [u8]) -> u64 {
             break;
         }
         match (kind, end - payload) {
-            // The head: a flag, an index, and the marker, which has a checksum of its own.
+            // The header: a flag, an index, and the marker, which has a checksum of its own.
             (1, 42..) => {
                 let crc = crc32fast::hash(&file[payload + 9..end - 4]);
                 file[end - 4..end].copy_from_slice(&crc.to_be_bytes());
                 index =
                     file[payload + 10..payload + 18].iter().fold(0, |n, b| n << 8 | u64::from(*b));
             }
-            // The end: the number of rows, and the hash of all before it.
+            // The footer: the number of rows, and the hash of all preceding bytes.
             (3, 24) => {
                 let hash = xxh3_128(&file[..at]);
                 file[payload + 8..end].copy_from_slice(&hash.to_be_bytes());

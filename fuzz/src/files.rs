@@ -1,5 +1,5 @@
-//! Files of a node, and backups. Their checksums are corrected first. Otherwise no change would get
-//! past them.
+//! Fuzz targets for data files and backups. Each target fixes the checksums first, which would
+//! otherwise reject every mutation.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,10 +16,10 @@ use jeton_storage::state::{BackupReader, State, StateOptions};
 use crate::checksums;
 
 const DIR: &str = "/node";
-/// The smallest segment of a log.
+/// The minimum size of a log segment.
 const SEGMENT_BYTES: usize = 4 << 10;
 
-/// A disk with one file.
+/// Creates an in-memory disk with one file.
 pub fn disk_with(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn DiskFile>) {
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     disk.create_dir_all(Path::new(DIR)).expect("a new directory");
@@ -28,7 +28,7 @@ pub fn disk_with(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn DiskFile
     (disk, file)
 }
 
-/// The first segment of a log. The zeros at its end may be left out.
+/// Opens the input as the first segment of a log. Trailing zeros may be omitted.
 pub fn log(input: &[u8]) -> bool {
     let mut segment = input.to_vec();
     segment.resize(input.len().max(1).next_multiple_of(SEGMENT_BYTES), 0);
@@ -48,7 +48,7 @@ pub fn log(input: &[u8]) -> bool {
     true
 }
 
-/// A base or redo file. Accepted if its rows are read.
+/// Opens the input as a base or redo file. Returns whether any rows were read.
 pub fn state(input: &[u8]) -> bool {
     let mut file = input.to_vec();
     let index = checksums::of_rows(&mut file);
@@ -62,7 +62,8 @@ pub fn state(input: &[u8]) -> bool {
     !found.is_empty()
 }
 
-/// A backup that is restored. Its digest isn't compared, since an attacker could make it match.
+/// Restores the input as a backup. Its digest isn't verified, since an attacker could make it
+/// match.
 pub fn backup(input: &[u8]) -> bool {
     let mut bytes = input.to_vec();
     checksums::of_rows(&mut bytes);

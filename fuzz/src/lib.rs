@@ -1,6 +1,6 @@
-//! Decodes everything that comes from outside or from a disk. Each target has good inputs to begin
-//! with, which are then changed: a little in each run of the tests (`tests/changed.rs`), and for as
-//! long as you like by `scripts/fuzz`.
+//! Fuzz targets for all decoders of external or on-disk data. Each target has a seed corpus, which
+//! `tests/changed.rs` mutates briefly in every test run, and `scripts/fuzz` for as long as you
+//! like.
 //!
 //! A target may refuse an input. It must not panic, and must not take far more memory than the
 //! input has bytes.
@@ -19,14 +19,15 @@ mod import {
 mod seeds;
 mod state_machine;
 
-/// Memory that any input may take: buffers of a fixed size, and a copy of the state.
+/// The memory allowed for any input: fixed-size buffers, and a copy of the state.
 const BYTES_FREE: u64 = 8 << 20;
-/// Memory for each byte of an input. An empty element has one or two bytes in a message.
+/// The additional memory allowed per input byte. An empty element takes only one or two bytes in a
+/// message.
 const BYTES_PER_BYTE: u64 = 64;
 
-/// A decoder.
+/// A fuzz target: a decoder with its seed corpus.
 pub struct Target {
-    /// Its name.
+    /// The name that selects the target.
     pub name: &'static str,
     seeds: fn() -> Vec<Vec<u8>>,
     /// Returns whether the input was accepted.
@@ -52,13 +53,14 @@ pub const TARGETS: &[Target] = &[
 ];
 
 impl Target {
-    /// The target with this name.
+    /// Returns the target with this name, if any.
     #[must_use]
     pub fn named(name: &str) -> Option<&'static Self> {
         TARGETS.iter().find(|target| target.name == name)
     }
 
-    /// Good inputs. Call this first: it also makes the tables that a process makes once.
+    /// Initializes the process-wide lazy tables, and returns the seed corpus. Call this before
+    /// [`Self::run`].
     #[must_use]
     pub fn begin(&self) -> Vec<Vec<u8>> {
         (self.decode)(&[]);
@@ -68,7 +70,7 @@ impl Target {
     /// Decodes an input. Returns whether it was accepted.
     ///
     /// # Panics
-    /// If that takes too much memory, or the decoder panics.
+    /// Panics if decoding exceeds the memory limit, or if the decoder panics.
     pub fn run(&self, input: &[u8]) -> bool {
         let mut accepted = false;
         let taken = allocation_counter::measure(|| accepted = (self.decode)(input)).bytes_max;

@@ -1,5 +1,5 @@
-//! libFuzzer's program, for `scripts/fuzz`: decodes inputs of the target that `FUZZ_TARGET` names.
-//! First it writes the target's good inputs to the directory `FUZZ_INPUTS`.
+//! The libFuzzer binary for `scripts/fuzz`. Writes the seed corpus to the directory `FUZZ_INPUTS`,
+//! and then fuzzes the target that `FUZZ_TARGET` names.
 
 #![no_main]
 
@@ -10,12 +10,12 @@ use jeton_fuzz::Target;
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = std::env::var("FUZZ_TARGET").unwrap_or_default();
-    Target::named(&name).unwrap_or_else(|| panic!("there is no target {name:?}"))
+    Target::by_name(&name).unwrap_or_else(|| panic!("there is no target {name:?}"))
 });
 
 #[allow(clippy::disallowed_methods)] // the files belong to this program alone
 fn write_seeds() {
-    let seeds = TARGET.begin();
+    let seeds = TARGET.init_seeds();
     let Some(dir) = std::env::var_os("FUZZ_INPUTS") else { return };
     for (number, seed) in seeds.iter().enumerate() {
         let path = Path::new(&dir).join(format!("seed-{number}"));

@@ -1,5 +1,5 @@
-//! Good inputs: the golden files and directories that other tests keep, and the examples of the
-//! manual.
+//! The seed corpus: golden files and archived data directories of other tests, and the examples of
+//! the manual.
 
 #![allow(clippy::disallowed_methods)] // they are files of the source tree
 
@@ -23,7 +23,8 @@ fn text(name: &str) -> String {
     std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// The lines of a golden file of the state machine: bytes, and their name, which may be bytes too.
+/// Reads a golden file of the state machine as hex-decoded names and values. A name that is not
+/// hexadecimal becomes empty.
 pub fn golden(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     let text = text(&format!("core/tests/golden/{name}"));
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
@@ -31,7 +32,7 @@ pub fn golden(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
     lines.map(|(name, it)| (bytes(name).unwrap_or_default(), bytes(it).expect("hex"))).collect()
 }
 
-/// Files of a kept directory whose names match.
+/// Extracts the files of a tar archive whose paths contain `pattern`.
 fn kept(archive: &str, names: &str) -> Vec<Vec<u8>> {
     let tar = |options: &[&str]| {
         let output = Command::new("tar").args(options).arg("-f").arg(path(archive)).output();
@@ -66,7 +67,7 @@ pub fn rows() -> Vec<Vec<u8>> {
     rows.map(|(key, value)| [&[key.len() as u8][..], &key, &value].concat()).collect()
 }
 
-/// The examples of the operations' pages, each as a call of the pipeline.
+/// Returns the examples of the operation reference, each as a pipeline request.
 pub fn json() -> Vec<Vec<u8>> {
     let services = ["Token", "Revocation", "Session", "Lock", "Record", "Transaction"];
     let mut seeds = Vec::new();
@@ -76,7 +77,7 @@ pub fn json() -> Vec<Vec<u8>> {
             let Some((name, rest)) = page.split_once(']') else { continue };
             let request = rest.split("request = '''").nth(1).and_then(|it| it.split("'''").next());
             let Some(request) = request else { continue };
-            // "<fence of …>" stands for what an earlier answer contains.
+            // "<fence of …>" is a placeholder for a value from an earlier response.
             let mut parts = request.split("\"<");
             let mut request = parts.next().unwrap_or_default().to_owned();
             for part in parts {

@@ -10,13 +10,13 @@ use crate::reply::{EventKind, RevocationCause};
 /// The revocations and resumptions of one command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedEntry {
-    /// Its position. Entries are sorted by position, without duplicates.
+    /// The command's position. Entries are sorted by position, without duplicates.
     pub position: Position,
     /// When the command was applied.
     pub at: UnixMs,
-    /// When all access tokens that it could affect have expired.
+    /// When all access tokens that the entry could affect have expired.
     pub until: UnixMs,
-    /// What changed, in order.
+    /// The changes, in order.
     pub changes: Vec<Change>,
 }
 
@@ -36,7 +36,7 @@ pub enum Change {
         /// The session that was ended.
         session: SessionId,
     },
-    /// Everything that matches and is older was revoked.
+    /// All matching logins that began before this position were revoked.
     Cutoff {
         /// The subject, if named.
         subject: Option<SubjectId>,
@@ -46,7 +46,7 @@ pub enum Change {
         device: Option<DeviceId>,
         /// The session, if named.
         session: Option<SessionId>,
-        /// What it spares.
+        /// The families and sessions that the cutoff spares.
         except: Except,
     },
     /// A subject must authenticate again.
@@ -63,35 +63,35 @@ pub enum Change {
     },
     /// A root was suspended.
     Suspended {
-        /// What was suspended.
+        /// The suspended root.
         what: Suspendable,
     },
     /// A root is no longer suspended.
     Resumed {
-        /// What is no longer suspended.
+        /// The resumed root.
         what: Suspendable,
     },
     /// An event that is not a revocation, for the receivers of streams.
     Signal(Box<Signal>),
     /// The sessions and families that an earlier cutoff ended, for the receivers of streams.
     Ended(Box<Ended>),
-    /// What the next change concerns had already ended for another reason, which receivers already
-    /// know.
+    /// The target of the next change had already ended for another reason, and receivers were
+    /// notified then.
     WasOver {
-        /// Whether OAuth clients that receive logouts know it, too.
+        /// Whether OAuth clients with back-channel logout were notified, too.
         clients_know: bool,
     },
 }
 
 impl FeedEntry {
-    /// Whether the entry contains a revocation.
+    /// Returns whether the entry contains a revocation.
     #[inline]
     #[must_use]
     pub fn is_of_revocations(&self) -> bool {
         self.changes.iter().any(Change::is_revocation)
     }
 
-    /// When the entry can be removed.
+    /// Returns when the entry can be removed.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn ends_at(&self) -> UnixMs {
@@ -99,14 +99,14 @@ impl FeedEntry {
     }
 }
 
-/// When an entry from `at` can be removed, if it is relevant until `until`.
+/// Returns when an entry can be removed that was created `at` and is relevant until `until`.
 #[inline]
 pub fn kept_until(at: UnixMs, until: UnixMs) -> UnixMs {
     until.max(at.plus(limits::FEED_KEPT))
 }
 
 impl Change {
-    /// Converts an event to a change in the feed, if it has one.
+    /// Converts an event to a change. Returns `None` if the event has no matching change.
     #[doc(hidden)] // Not part of the client's API.
     pub fn of(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
         Some(match kind {
@@ -136,15 +136,15 @@ impl Change {
         })
     }
 
-    /// Whether the change matters for checks of access tokens. Watchers of revocations receive no
-    /// others.
+    /// Returns whether the change affects checks of access tokens. Watchers receive only such
+    /// changes.
     #[inline]
     #[must_use]
     pub fn is_revocation(&self) -> bool {
         !matches!(self, Self::Signal(_) | Self::Ended(_) | Self::WasOver { .. })
     }
 
-    /// The subject that the change names.
+    /// Returns the subject that the change names, if any.
     #[must_use]
     pub fn subject(&self) -> Option<&SubjectId> {
         match self {
@@ -158,7 +158,7 @@ impl Change {
         }
     }
 
-    /// Whether the feed contains an event.
+    /// Returns whether an event of this kind appears in the feed.
     #[inline]
     #[must_use]
     pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
@@ -169,19 +169,19 @@ impl Change {
 /// The sessions and families that a cutoff ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
-    /// The sessions of its subject, or the session that it names.
+    /// The sessions of the cutoff's subject, or the session that the cutoff names.
     pub sessions: Vec<SessionId>,
     /// The families, if the cutoff spared some. Otherwise its criteria identify them.
     pub families: Vec<FamilyId>,
     /// Whether the cutoff spared some families or sessions.
     pub but_for_some: bool,
-    /// Whether it ended more than this list contains.
+    /// Whether the cutoff ended more logins than are listed here.
     pub more: bool,
-    /// The subject of the cutoff, if that has more sessions than this list contains.
+    /// The subject of the cutoff, if the subject has more sessions than are listed here.
     pub subject: Option<SubjectId>,
 }
 
-/// The oldest tokens that a view can judge.
+/// The oldest tokens that a view can check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Horizon {
     /// The earliest `iat`.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::text::hex;
 
-/// Bytes of a text identifier.
+/// Maximum length of a text identifier, in bytes.
 pub(crate) const TEXT_BYTES_MAX: usize = 256;
 
 /// Why a text identifier was refused.
@@ -30,7 +30,7 @@ pub enum IdError {
     TooLong {
         /// The kind of identifier.
         what: &'static str,
-        /// Its length in bytes.
+        /// The actual length in bytes.
         len: usize,
     },
     /// Control characters are refused, because they make log lines and tables ambiguous.
@@ -46,9 +46,9 @@ pub enum IdError {
     WrongLength {
         /// The kind of identifier.
         what: &'static str,
-        /// Its length in bytes.
+        /// The actual length in bytes.
         len: usize,
-        /// The length it must have.
+        /// The required length in bytes.
         want: usize,
     },
 }
@@ -74,14 +74,15 @@ macro_rules! text_ids {
             /// control characters.
             ///
             /// # Errors
-            /// [`IdError`] says what was wrong.
+            /// Returns an [`IdError`] if the text is empty, is too long or contains a control
+            /// character.
             #[inline]
             pub fn new(text: &str) -> Result<Self, IdError> {
                 check_text($what, text)?;
                 Ok(Self(Arc::from(text)))
             }
 
-            /// The identifier as text.
+            /// Returns the identifier as a string.
             #[inline]
             #[must_use]
             pub fn as_str(&self) -> &str {
@@ -177,7 +178,7 @@ text_ids! {
     IssuerId "issuer"
 }
 
-/// The names in a cutoff, in the order of its mask's bits.
+/// Returns the keys of a cutoff as strings, in the order of its mask's bits.
 #[inline]
 pub fn names<'a>(
     subject: Option<&'a SubjectId>,
@@ -220,7 +221,7 @@ macro_rules! byte_ids {
             #[doc = concat!("Wraps a ", $what, " given as a byte string.")]
             ///
             /// # Errors
-            /// [`IdError::WrongLength`] unless it has exactly the right length.
+            /// Returns [`IdError::WrongLength`] unless the slice has exactly 16 bytes.
             #[inline]
             pub fn from_slice(bytes: &[u8]) -> Result<Self, IdError> {
                 <[u8; 16]>::try_from(bytes).map(Self).map_err(|_| IdError::WrongLength {
@@ -263,9 +264,9 @@ macro_rules! byte_ids {
 byte_ids! {
     /// A family of refresh tokens: 16 bytes chosen by the caller, never reused.
     FamilyId "family id"
-    /// The name of a mutation: 16 random bytes, the same on every retry of it.
+    /// The idempotency key of a write: 16 random bytes that every retry repeats.
     RequestId "request id"
-    /// Names one cluster for its whole life; a restore makes another one.
+    /// The permanent id of a cluster. A restore creates a cluster with a new id.
     ClusterId "cluster id"
 }
 
@@ -287,7 +288,7 @@ pub struct Mac(pub [u8; 16]);
 macro_rules! hidden_bytes {
     ($($name:ident),*) => {$(
         impl PartialEq for $name {
-            /// Takes the same time for all values.
+            /// Compares in constant time.
             #[inline]
             fn eq(&self, other: &Self) -> bool {
                 subtle::ConstantTimeEq::ct_eq(&self.0[..], &other.0[..]).into()
@@ -330,7 +331,7 @@ pub struct Kid(pub u16);
 pub struct Generation(pub u64);
 
 impl Generation {
-    /// The generation after this one.
+    /// Returns the next generation.
     #[inline]
     #[must_use]
     pub fn next(self) -> Self {
@@ -385,15 +386,15 @@ fixed_counter!(Generation, Position, Fence);
 pub struct LogIndex(pub u64);
 
 /// Position of a command in the order of all commands of the cluster:
-/// `(base + log index) × 2¹¹ + place in the entry`. In JSON it is a string.
+/// `(base + log index) × 2¹¹ + offset in the entry`. In JSON it is a string.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Position(pub u64);
 
 impl Position {
-    /// Number of bits for the place in the entry.
+    /// The number of bits for a command's offset in its log entry.
     pub const PLACE_BITS: u32 = 11;
 
-    /// The position of command number `place` of the entry at `index`.
+    /// Returns the position of the command at `offset` in the log entry at `index`.
     #[inline]
     #[must_use]
     pub fn new(base: u64, index: LogIndex, place: usize) -> Self {
@@ -428,7 +429,7 @@ pub struct UnixMs(pub u64);
 pub struct DurationMs(pub u64);
 
 impl DurationMs {
-    /// Converts seconds.
+    /// Creates a duration from seconds.
     #[inline]
     #[must_use]
     pub const fn from_secs(secs: u64) -> Self {
@@ -436,7 +437,7 @@ impl DurationMs {
     }
 }
 
-/// Returns the whole milliseconds of a duration, at most the largest number.
+/// Returns the whole milliseconds of a duration, saturating at `u64::MAX`.
 #[inline]
 #[must_use]
 pub fn millis(duration: std::time::Duration) -> u64 {
@@ -453,14 +454,14 @@ pub struct LeaseMs(pub u64);
 macro_rules! instants {
     ($($name:ident),*) => {$(
         impl $name {
-            /// This instant plus `by`, at most the largest value.
+            /// Returns this instant plus `by`, saturating on overflow.
             #[inline]
             #[must_use]
             pub fn plus(self, by: DurationMs) -> Self {
                 Self(self.0.saturating_add(by.0))
             }
 
-            /// Time since `earlier`; zero if `earlier` is later.
+            /// Returns the time since `earlier`, or zero if `earlier` is later.
             #[inline]
             #[must_use]
             pub fn since(self, earlier: Self) -> DurationMs {
@@ -473,14 +474,14 @@ macro_rules! instants {
 instants!(UnixMs, LeaseMs);
 
 impl UnixMs {
-    /// Whether at least `span` has passed since this instant.
+    /// Returns whether `now` is at least `span` after this instant.
     #[inline]
     #[must_use]
     pub fn passed(self, span: DurationMs, now: Self) -> bool {
         now >= self.plus(span)
     }
 
-    /// This instant minus `by`, at least 1970.
+    /// Returns this instant minus `by`, saturating at the Unix epoch.
     #[inline]
     #[must_use]
     pub fn minus(self, by: DurationMs) -> Self {
@@ -488,7 +489,7 @@ impl UnixMs {
     }
 }
 
-/// The first `N` bytes of a longer slice.
+/// Returns the first `N` bytes of a slice. Panics if the slice is shorter.
 pub fn first_bytes<const N: usize>(bytes: &[u8]) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&bytes[..N]);

@@ -25,7 +25,7 @@ pub const REASON_BYTES_MAX: usize = 256;
 /// Active predicates of a tenant. At the limit, the oldest one must be swept before another one is
 /// created. Until then the caller retries; it is never refused for good.
 pub const PREDICATES_MAX: usize = 64;
-/// From this number of active predicates on, sweeps run with shorter pauses.
+/// The number of active predicates at which sweeps start to run at shorter intervals.
 pub const PREDICATES_CROWD: usize = PREDICATES_MAX / 2;
 /// How long a caller waits before it retries because of [`PREDICATES_MAX`].
 pub const PREDICATE_PAUSE: DurationMs = DurationMs(250);
@@ -40,20 +40,20 @@ pub const ROTATION_BURST_MAX: u32 = 1_000_000;
 pub const ROTATIONS_PER_S_MAX: u32 = 1_000;
 /// Encoded bytes of one log entry. A single command that is larger gets its own entry.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// [Work](crate::budget::Work) of one command or read.
+/// Maximum [work](crate::budget::Work) of one command or read.
 pub const WORK_MAX: usize = 128 * 1024 * 1024;
 /// Work after which one step of a sweep, a listing or a pipeline ends.
 pub const STEP_WORK_MAX: usize = 16 * 1024 * 1024;
 /// Work after which a log entry applies no more commands. A full batch of logins needs less.
 pub const ENTRY_WORK_MAX: usize = 64 * 1024 * 1024;
-/// Work of a command or read that nodes never delay.
+/// Nodes never throttle a command or read that needs at most this much work.
 pub const ORDINARY_WORK_MAX: usize = 64 * 1024;
 /// Predecessors that a family row remembers.
 pub const RING_LEN: usize = 4;
 /// Rows that one sweep entry may visit.
 pub const SWEEP_ROWS_MAX: u32 = 1_000;
-/// Bytes read and written after which a step of an erasure or export of a subject ends. Its last
-/// read may add less than as much again.
+/// Bytes read and written after which a step of a subject's erasure or export ends. With its last
+/// read, a step stays below twice this limit.
 pub const SUBJECT_STEP_BYTES: usize = 1024 * 1024;
 /// Encoded bytes of one row: enough for the largest family, with room to spare.
 pub const ROW_BYTES_MAX: usize = 512 * 1024;
@@ -69,7 +69,7 @@ pub const ANCESTORS_MIN: u32 = 16;
 pub const ANCESTORS_MAX: u32 = 65_536;
 /// Tokens that may count as one generation, in addition to the one that won the rotation.
 pub const ALIASES_MAX: u16 = 128;
-/// Generations of a revoked or expired family that one visit of the sweep removes.
+/// Maximum generations of an ended family that one visit of the sweep removes.
 pub const ANCESTORS_RECLAIMED: usize = 250;
 /// Families that a cap may allow at once. One creation evicts at most this many, unless the subject
 /// was never capped before: see [`ROSTER_MEMBERS_MAX`].
@@ -80,7 +80,7 @@ pub const ROSTER_MEMBERS_MAX: usize = 1_024;
 pub const ROSTER_SEARCH_MAX: usize = 10_000;
 /// Families that are counted exactly. Above this, a count is a lower bound.
 pub const COUNT_EXACT_MAX: u64 = 10_000;
-/// Clients whose active families are shown for a tenant: those with the most.
+/// Maximum clients for which a tenant reports active families. The largest clients are reported.
 pub const COUNTED_CLIENTS_MAX: usize = 100;
 /// Families of one grant. Inactive ones count as long as they are listed.
 pub const GRANT_FAMILIES_MAX: usize = 1_000;
@@ -90,7 +90,7 @@ pub const PARENTS_MAX: usize = 64;
 pub const PROOF_METHODS_MAX: usize = 16;
 /// Distinct clients of the families that are bound to one session.
 pub const SESSION_CLIENTS_MAX: usize = 1_024;
-/// Clients to notify that the reply to `EndSession` contains. The others must be listed.
+/// Maximum clients to notify in the reply to `EndSession`. Callers list the rest separately.
 pub const NOTIFIED_CLIENTS_MAX: usize = 128;
 /// Approximate bytes of one page of a listing. The remaining rows go on the next page.
 pub const PAGE_BYTES_MAX: usize = 1024 * 1024;
@@ -101,9 +101,9 @@ pub const PAGE_ROWS_MAX: u32 = 1_000;
 pub const REQUEST_TTL: DurationMs = DurationMs::from_secs(10 * 60);
 /// Once the successor has been in use for this long, its predecessor is no longer exchanged for it.
 pub const SETTLE: DurationMs = DurationMs::from_secs(5);
-/// How long answers name the cause of an expiry or a revocation, before they become `NOT_FOUND`.
+/// How long replies report the cause of an expiry or a revocation, before they become `NOT_FOUND`.
 pub const RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// The history of a login contains refreshes after a pause that is at least this long.
+/// The login history records a refresh only after at least this much idle time.
 pub const LOGIN_PAUSE: DurationMs = DurationMs::from_secs(4 * 60 * 60);
 /// Longest grace window of a family.
 pub const GRACE_MAX: DurationMs = DurationMs::from_secs(60 * 60);
@@ -163,7 +163,7 @@ pub const RECORD_LIFETIME_MAX: DurationMs = FAMILY_LIFETIME_MAX;
 pub const RECORD_KEPT_MAX: DurationMs = FAMILY_LIFETIME_MAX;
 /// Longest window in which misses are counted.
 pub const ATTEMPTS_WINDOW_MAX: DurationMs = DurationMs::from_secs(24 * 60 * 60);
-/// Misses within a window that a tenant may allow. Each guesser among them takes a row.
+/// Maximum misses per window that a tenant may allow. Each distinct guesser takes one row.
 pub const ATTEMPTS_MISSES_MAX: u32 = 1_000_000;
 /// Records that one `CollectExpired` may delete.
 pub const COLLECT_ROWS_MAX: u32 = 1_000;
@@ -179,16 +179,17 @@ pub const TRANSACTION_OPERATIONS_MAX: usize = 32;
 pub const TRANSACTION_REPLY_BYTES_MAX: usize = 384 * 1024;
 /// Databases of a tenant for keys of the Redis protocol.
 pub const KEY_DATABASES: u8 = 16;
-/// Bytes of the name of such a key.
+/// Maximum length of a Redis key name.
 pub const KEY_NAME_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of a name that is a part of its row's key. Levels below 13 have no longer names.
+/// Maximum length of a name that is stored inline in its row's key. Levels below 13 refuse longer
+/// names.
 pub const KEY_SHORT_NAME_BYTES: usize = 1_024;
 /// Bytes of a string, or of one element of a collection. It also limits a hash that belongs to a
 /// user, and any collection below level 13. Their elements count with [`KEY_ELEMENT_BYTES`] more.
 pub const KEY_VALUE_BYTES_MAX: usize = 256 * 1024;
-/// See [`KEY_VALUE_BYTES_MAX`].
+/// The overhead per element that counts towards [`KEY_VALUE_BYTES_MAX`].
 pub const KEY_ELEMENT_BYTES: usize = 8;
-/// Bytes of all answers of one `RunKeys`: they are remembered in one row.
+/// Maximum total size of the replies to one `RunKeys`, which are stored in one row.
 pub const KEY_ANSWER_BYTES_MAX: usize = 384 * 1024;
 /// Bytes of the values that one command on keys reads, or all commands of one `RunKeys`.
 pub const KEY_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -196,15 +197,16 @@ pub const KEY_READ_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const KEYS_TTL: DurationMs = DurationMs::from_secs(10);
 /// How long an import is refused for an opaque token that was unknown when it was revoked.
 pub const UNKNOWN_TOKEN_TTL: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
-/// How long a key that has ended with its user can't be saved again, if a later login may use its
-/// name.
+/// How long writes to a Redis key are blocked after its user's revocation, if logins may reuse key
+/// names.
 pub const KEY_ENDED_REUSED: DurationMs = DurationMs::from_secs(10);
-/// The same if each login gets a new name.
+/// How long writes to a Redis key are blocked after its user's revocation, if each login gets a new
+/// key name.
 pub const KEY_ENDED_UNIQUE: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// How long a session can't be saved again after its app's logout or its expiry, if its entry of
 /// `redis_subjects` has `names=unique`.
 pub const KEY_LOGGED_OUT: DurationMs = DurationMs::from_secs(60 * 60);
-/// Random elements that one command may ask for if it accepts the same ones several times.
+/// Maximum random elements that one command may request if it allows duplicates.
 pub const KEY_CHOICES_MAX: usize = 10_000;
 /// Rows that one visit of the sweep may read to remove flushed keys.
 pub const FLUSH_ROWS_MAX: usize = 100;
@@ -228,12 +230,12 @@ pub const SIGNING_KEYS_MAX: usize = 16;
 pub const URL_BYTES_MAX: usize = 1_024;
 /// Streams of one tenant.
 pub const STREAMS_MAX: usize = 1_000;
-/// A stream whose receiver acknowledged nothing for this long may be replaced by a new one if there
-/// is no other room.
+/// At the stream limit, a new stream may replace a stream whose receiver has acknowledged nothing
+/// for this long.
 pub const STREAM_ABANDONED_AFTER: DurationMs = DurationMs::from_secs(28 * 24 * 60 * 60);
 /// Bytes of all texts of one stream.
 pub const STREAM_BYTES_MAX: usize = 8 * 1024;
-/// Sessions and families in one list of what a cutoff has ended.
+/// Maximum sessions and families that one feed change lists as ended by a cutoff.
 pub const ENDED_MAX: usize = 100;
 /// Later events that a stream's receiver may acknowledge before an earlier one.
 pub const ACKNOWLEDGED_AHEAD_MAX: usize = 1_024;

@@ -34,17 +34,17 @@ pub struct FamilyView {
     pub binding: Binding,
     /// The address that was last seen.
     pub ip: Option<Arc<str>>,
-    /// Sorted by name.
+    /// The family's attributes, sorted by name.
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// The caller's data, which the store does not interpret.
     pub payload: Bytes,
     /// Version for `UpdateFamily`.
     pub version: u64,
-    /// Generation of the head.
+    /// The generation of the newest token.
     pub generation: Generation,
-    /// Position of its creation.
+    /// The position at which the family was created.
     pub created: Position,
-    /// Time of its creation.
+    /// When the family was created.
     pub created_at: UnixMs,
     /// The position that cutoffs are compared with.
     pub origin: Position,
@@ -54,7 +54,7 @@ pub struct FamilyView {
     pub rotated_at: UnixMs,
     /// When its absolute lifetime ends.
     pub expires_at: UnixMs,
-    /// When it expires if it isn't rotated before.
+    /// When the family expires unless it is rotated first.
     pub idle_expires_at: UnixMs,
     /// The grant that it belongs to.
     #[serde(default)]
@@ -66,7 +66,7 @@ pub struct FamilyView {
     pub grace: DurationMs,
     /// Whether grace lasts until the successor is first used, if that is later.
     pub grace_until_used: bool,
-    /// Why it is not active; `None` while it is.
+    /// Why the family is not active; `None` if it is active.
     pub dead: Option<Refusal>,
 }
 
@@ -83,7 +83,7 @@ pub struct FamilyQuery {
     pub session: Option<SessionId>,
     /// Families with these attributes. At most [`limits::ATTRIBUTES_MAX`].
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
-    /// Also revoked, expired and suspended families, as long as answers include them.
+    /// Whether to include revoked, expired and suspended families that are still retained.
     pub include_dead: bool,
     /// Families of this grant.
     #[serde(skip)]
@@ -91,7 +91,7 @@ pub struct FamilyQuery {
 }
 
 impl FamilyQuery {
-    /// Identifies the query: a page token is only valid for the query that it came from.
+    /// Returns a hash of the query, which binds a page token to the query that produced it.
     ///
     /// Page tokens pass between nodes of different releases, so the hashed bytes must not change.
     /// They equal form 1 of the codec in `jeton-core`, where a test compares the two.
@@ -141,11 +141,11 @@ fn push_length(bytes: &mut Vec<u8>, length: usize) {
     }
 }
 
-/// The progress of a listing.
+/// The pagination cursor of a family listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FamilyCursor {
     /// Position at which the last visited family was created.
     pub created: Position,
-    /// The id of that family.
+    /// The id of the last visited family.
     pub family: FamilyId,
 }

@@ -38,19 +38,19 @@ pub use rotation::{Adopted, FamilyCreated, OriginMatch, Replayed, Rotated};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};
 pub use transact::{Transacted, TransactionRun};
 
-/// The answer to one command.
+/// The state machine's reply to one command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Reply {
-    /// Position of the command that decided it. A replayed answer has the original's position.
+    /// The position of the command. A replayed reply keeps the original position.
     pub position: Position,
-    /// The machine's clock when it was decided.
+    /// The state machine's time when it applied the command.
     pub at: UnixMs,
-    /// The answer itself.
+    /// The result of the command.
     pub outcome: Result<Done, Refusal>,
 }
 
 impl Reply {
-    /// Size of the caller's data in the reply, in bytes. Nothing else makes a reply large.
+    /// Returns the size of the caller's data in the reply, in bytes. All other fields are small.
     #[must_use]
     pub fn stored_bytes(&self) -> usize {
         match &self.outcome {
@@ -66,7 +66,7 @@ impl Reply {
     }
 }
 
-/// What was done.
+/// The result of a successful command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[serde(rename = "Done")]
@@ -105,20 +105,20 @@ pub enum Done {
     },
     /// Revoked as of this reply's position.
     Revoked {
-        /// It was revoked before: nothing changed.
+        /// Whether the target was already revoked, so that nothing changed.
         already: bool,
     },
-    /// The token was never issued. Revoking it succeeds (RFC 7009 §2.2), with an answer of its own.
+    /// The token was never issued. Revoking it still succeeds (RFC 7009 §2.2).
     NothingToRevoke,
     /// The cutoff is in force from this reply's position on.
     Cut,
     /// The sweep visited and reclaimed rows.
     Swept {
-        /// Rows looked at.
+        /// The number of visited rows.
         visited: u32,
         /// Rows removed.
         reclaimed: u32,
-        /// Whether more is due already.
+        /// Whether more rows are already due.
         more: bool,
     },
     /// The digest of the whole state just after this position.
@@ -150,12 +150,12 @@ pub enum Done {
     SessionEnded(SessionEnded),
     /// Suspended as of this reply's position.
     Suspended {
-        /// It was suspended before: nothing changed.
+        /// Whether the target was already suspended, so that nothing changed.
         already: bool,
     },
     /// No longer suspended.
     Resumed {
-        /// It was not suspended: nothing changed.
+        /// Whether the target was not suspended, so that nothing changed.
         already: bool,
     },
     /// The settings of the record kind were saved.
@@ -169,21 +169,21 @@ pub enum Done {
     RecordFound(Box<RecordView>),
     /// The record was deleted.
     RecordDeleted {
-        /// Whether there was one.
+        /// Whether the record existed.
         existed: bool,
     },
-    /// Expired records that were still kept were deleted.
+    /// Retained expired records were deleted.
     Collected {
-        /// How many records.
+        /// The number of deleted records.
         count: u32,
-        /// Whether there are more.
+        /// Whether more expired records remain.
         more: bool,
     },
     /// The caller consumed the record. No other caller ever gets it.
     Consumed(Box<ConsumedRecord>),
     /// The proof was not seen before.
     Fresh,
-    /// The caller's own successor now counts as the one of an earlier rotation.
+    /// The caller's successor was accepted as an alias of an earlier rotation's successor.
     Adopted(Adopted),
     /// The transaction was evaluated: either all operations took effect, or one was refused.
     Transacted(Box<Transacted>),
@@ -200,11 +200,11 @@ pub enum Done {
     },
     /// The member's certificate name was saved.
     MemberNamed,
-    /// The progress of that audit log was saved.
+    /// The progress of the audit log was saved.
     AuditNoted,
     /// An OAuth client was changed or deleted.
     OauthClientSet {
-        /// Its version; 0 if it was deleted.
+        /// The new version; 0 if the client was deleted.
         version: u64,
     },
     /// Some of a subject's personal data was erased.
@@ -218,25 +218,25 @@ pub enum Done {
     },
     /// A tenant's issuer was changed or deleted.
     IssuerSet {
-        /// Its version; 0 if it was deleted.
+        /// The new version; 0 if the issuer was deleted.
         version: u64,
     },
     /// A stream was changed or deleted.
     StreamSet {
-        /// Its version; 0 if it was deleted.
+        /// The new version; 0 if the stream was deleted.
         version: u64,
     },
-    /// The delivery progress of that stream was saved.
+    /// The delivery progress of the stream was saved.
     Acknowledged,
-    /// The access token has a place in a status list.
+    /// The access token was assigned an index in a status list.
     AccessTokenTracked(Box<StatusPlace>),
     /// The event will be sent to the receivers.
     SignalSent,
-    /// Commands on keys were run.
+    /// Redis commands were executed.
     KeysRan(Box<KeysRan>),
     /// The setting for local checks is in force as of this reply's position.
     LocalChecksSet {
-        /// It was the same before: nothing changed.
+        /// Whether the setting already had this value.
         already: bool,
     },
 }
@@ -245,13 +245,13 @@ pub enum Done {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// It does not exist, or its retention has passed.
+    /// The target does not exist, or its retention period has passed.
     NotFound,
-    /// It, or one of its roots, is revoked.
+    /// The target or one of its roots is revoked.
     Revoked(RevokedBy),
-    /// Its lifetime has ended.
+    /// The target has expired.
     Expired {
-        /// Its absolute end.
+        /// The end of the absolute lifetime.
         absolute: UnixMs,
         /// The end of its idle lifetime.
         idle: UnixMs,
@@ -263,7 +263,7 @@ pub enum Refusal {
     /// The token is genuine, but this store has not issued it yet: the store was rolled back or
     /// forked.
     Integrity {
-        /// The head's generation here.
+        /// The generation of the family's newest token in this store.
         head: Generation,
     },
     /// A spent token was presented again. The family is revoked, except in shadow mode or if the
@@ -278,27 +278,27 @@ pub enum Refusal {
         /// How long to wait before a retry.
         retry_after: DurationMs,
     },
-    /// It exists already.
+    /// The target already exists.
     AlreadyExists,
-    /// It changed since the caller read it.
+    /// The target has changed since the caller read it.
     VersionMismatch {
-        /// The version it has now.
+        /// The current version.
         version: u64,
     },
     /// The tenant does not exist.
     TenantUnknown,
     /// A limit was reached.
     LimitReached {
-        /// The name of its constant.
+        /// The name of the limit, such as `WORK_MAX`.
         limit: Arc<str>,
-        /// Its value.
+        /// The value of the limit.
         max: u64,
     },
     /// A value is not valid.
     Invalid {
         /// The field, as in the API.
         field: Arc<str>,
-        /// What was wrong and what to do.
+        /// A description of the problem and its remedy.
         problem: Arc<str>,
     },
     /// The token was rotated: only the head of its family is valid. This does not imply theft.
@@ -320,17 +320,18 @@ pub enum Refusal {
     DigestInUse,
     /// The cap on active families is reached.
     CapReached {
-        /// How many the cap allows.
+        /// The maximum number of active families.
         max: u32,
     },
     /// The session to bind to has ended or does not exist.
     SessionDead {
-        /// What ended it; `None` if the session does not exist, or its retention has passed.
+        /// The cause of the session's end; `None` if the session does not exist, or its retention
+        /// has passed.
         by: Option<RevokedBy>,
     },
     /// One of the roots is suspended, so nothing new can be created under it.
     Suspended(RevokedBy),
-    /// The caller's values don't match the record's preconditions. The answer reveals nothing else
+    /// The caller's values don't match the record's preconditions. The reply reveals nothing else
     /// about the record.
     PreconditionFailed,
     /// The record was already consumed.
@@ -358,25 +359,25 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// A value is not valid: `problem` says why, and what to do.
+    /// Creates a refusal for an invalid field. `problem` gives the reason and the remedy.
     #[doc(hidden)] // Not part of the client's API.
     pub fn invalid(field: &str, problem: &str) -> Self {
         Self::Invalid { field: Arc::from(field), problem: Arc::from(problem) }
     }
 
-    /// A limit was reached: the name of its constant, and its value.
+    /// Creates a refusal from the name and value of the limit that was reached.
     #[doc(hidden)] // Not part of the client's API.
     pub fn limit(limit: &str, max: usize) -> Self {
         Self::LimitReached { limit: Arc::from(limit), max: max as u64 }
     }
 
-    /// The command or read needs more work than its budget.
+    /// Creates the refusal for a command or read that exceeds its work budget.
     #[doc(hidden)] // Not part of the client's API.
     pub fn too_costly() -> Self {
         Self::limit("WORK_MAX", limits::WORK_MAX)
     }
 
-    /// Refuses a change that names another version than the one that was `found`.
+    /// Fails with [`Self::VersionMismatch`] if `expected` is set and differs from `found`.
     #[doc(hidden)] // Not part of the client's API.
     pub fn check_version(named: Option<u64>, found: u64) -> Result<(), Self> {
         if named.is_some_and(|named| named != found) {
@@ -393,7 +394,7 @@ impl From<Violation> for Refusal {
     }
 }
 
-/// What revoked something, where and when.
+/// The cause, position and time of a revocation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedBy {
     /// Which root is revoked.
@@ -407,21 +408,21 @@ pub struct RevokedBy {
 }
 
 impl RevokedBy {
-    /// The refusal of requests that would create something under this root.
+    /// Returns the refusal for requests that would create something under this root.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn refusal(self) -> Refusal {
         if self.is_for_ever() { Refusal::Revoked(self) } else { Refusal::Suspended(self) }
     }
 
-    /// Whether it is permanent. A suspension may end.
+    /// Returns whether this is a permanent revocation rather than a suspension.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn is_for_ever(&self) -> bool {
         self.cause != RevocationCause::Suspension
     }
 
-    /// Whether a root has only expired. Nobody has revoked anything.
+    /// Returns whether the root expired rather than being revoked.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn is_by_clock(&self) -> bool {
@@ -433,25 +434,26 @@ impl RevokedBy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RevocationCause {
-    /// The family itself, by `RevokeFamily`.
+    /// The family was revoked by `RevokeFamily`.
     Family,
-    /// The family itself, by `RevokeToken`.
+    /// The family was revoked by `RevokeToken`.
     Token,
-    /// The family itself: one of its spent tokens was presented again.
+    /// The family was revoked because one of its spent tokens was reused.
     Reuse,
     /// A cutoff (`RevokeWhere`).
     Cutoff,
     /// The user must authenticate again (`RequireReauthentication`).
     Reauthentication,
-    /// The family itself: a newer one replaced it under a cap.
+    /// The family was evicted by a newer family under a cap.
     Evicted,
-    /// The session: ended by `EndSession` or, for families that are bound to it, in any way.
+    /// The session was ended by `EndSession`. A bound family has this cause however its session
+    /// ended.
     Session,
-    /// Not permanent: it or one of its roots is suspended (`Suspend`).
+    /// The target or one of its roots is suspended (`Suspend`) and can be resumed.
     Suspension,
     /// The code that the family was created from was presented again.
     CodeReplay,
-    /// The access token itself, by `RevokeAccessToken`.
+    /// The access token was revoked by `RevokeAccessToken`.
     AccessToken,
     /// A predicate (`RevokeWhere` by other criteria than exact keys).
     Predicate,
@@ -462,13 +464,13 @@ pub enum RevocationCause {
 pub struct Reuse {
     /// How old the token is in its chain.
     pub class: ReuseClass,
-    /// Time since it was rotated, if the row still contains that.
+    /// The time since the token was rotated, if still known.
     pub age: Option<DurationMs>,
-    /// Generations between it and the head.
+    /// The number of generations between the reused token and the newest token.
     pub generation_gap: u64,
-    /// Whether it came from the family's device; `None` if either is unknown.
+    /// Whether the request came from the family's device; `None` if either is unknown.
     pub same_device: Option<bool>,
-    /// Whether it came from the address that was last seen; `None` if either is unknown.
+    /// Whether the request came from the last seen address; `None` if either address is unknown.
     pub same_ip: Option<bool>,
     /// Whether this revoked the family: not in shadow mode or if the token's key is compromised.
     pub revoked: bool,
@@ -479,9 +481,9 @@ pub struct Reuse {
 pub enum ReuseClass {
     /// The head's direct predecessor, after its grace window.
     Predecessor,
-    /// One of the last few tokens, which are still in the row's ring.
+    /// One of the last few predecessors, which the family still tracks.
     Recent,
-    /// Older than the ring.
+    /// A token older than the predecessors that the family tracks.
     Ancestor,
 }
 
@@ -497,51 +499,50 @@ impl std::fmt::Display for StateDigest {
 
 /// Receives the replies and events of an entry while it is applied.
 ///
-/// Followers have no callers waiting. There [`Replies::wanted`] returns `false`, and no replies are
-/// built.
+/// Followers have no waiting callers, so [`Replies::wants_replies`] returns `false` and no replies
+/// are built.
 pub trait Replies {
-    /// Whether replies are needed at all.
+    /// Returns whether the state machine should build replies.
     fn wanted(&self) -> bool;
 
-    /// Command number `place` of the entry is applied next. Called on every node, which can so name
-    /// a command that never returns.
+    /// Called on every node before the command at `index` of the entry is applied, so that the node
+    /// can identify a command that hangs.
     fn begin_command(&mut self, place: usize) {
         let _ = place;
     }
 
-    /// Receives the reply to command number `place` of the entry. Called once for each command that
-    /// is applied, in order, if [`Replies::wanted`].
+    /// Receives the reply to the command at `index` of the entry. Called once for each applied
+    /// command, in order, if [`Replies::wants_replies`].
     fn reply(&mut self, place: usize, reply: Reply);
 
-    /// Receives the work of command number `place`, if it is more than [`Work::ORDINARY`]. Only
-    /// called if [`Replies::wanted`].
+    /// Receives the work of the command at `index`, if it exceeds [`Work::ORDINARY`]. Only called
+    /// if [`Replies::wants_replies`].
     fn costly(&mut self, place: usize, work: Work) {
         let _ = (place, work);
     }
 
-    /// Receives the digest that [`crate::command::Operation::DigestAt`] asked for. Called on every
-    /// node, even without [`Replies::wanted`], so that followers can compare their digests.
+    /// Receives the digest that [`crate::command::Operation::DigestAt`] requested. Called on every
+    /// node, so that followers can compare their digests.
     fn digest(&mut self, position: Position, digest: StateDigest) {
         let _ = (position, digest);
     }
 
-    /// Receives a security event. Called even without [`Replies::wanted`].
+    /// Receives a security event. Called on every node.
     fn event(&mut self, event: Event);
 
-    /// Receives an event in the life of a login of this subject. Called even without
-    /// [`Replies::wanted`].
+    /// Receives an event for the subject's login history. Called on every node.
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let _ = (tenant, subject, event);
     }
 
-    /// Receives what subscribers of the Redis protocol get. Called even without
-    /// [`Replies::wanted`], because they listen on any node.
+    /// Receives a notification for Redis subscribers. Called on every node, because subscribers may
+    /// connect to any node.
     fn key_notice(&mut self, tenant: &TenantId, db: u8, notice: KeyNotice) {
         let _ = (tenant, db, notice);
     }
 
-    /// Receives a change for callers that wait for locks. Called even without [`Replies::wanted`],
-    /// because callers wait on any node.
+    /// Receives a notification for lock waiters. Called on every node, because callers may wait on
+    /// any node.
     fn lease(&mut self, notice: LeaseNotice) {
         let _ = notice;
     }
@@ -564,14 +565,14 @@ pub struct Event {
     pub tenant: TenantId,
     /// The family concerned, if any.
     pub family: Option<FamilyId>,
-    /// What happened.
+    /// The type and details of the event.
     pub kind: EventKind,
     /// The subject is being erased: logs of this event must omit its name.
     #[serde(skip)]
     pub erases: bool,
 }
 
-/// What happened.
+/// The type and details of a security event.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum EventKind {
@@ -608,7 +609,7 @@ pub enum EventKind {
         device: Option<DeviceId>,
         /// The session, if named.
         session: Option<SessionId>,
-        /// What it spares.
+        /// The families and sessions that the cutoff spares.
         except: Except,
     },
     /// A tenant's key was marked as compromised.
@@ -636,12 +637,12 @@ pub enum EventKind {
     },
     /// A root was suspended.
     Suspended {
-        /// What was suspended.
+        /// The suspended root.
         what: Suspendable,
     },
     /// A root is no longer suspended.
     Resumed {
-        /// What is no longer suspended.
+        /// The resumed root.
         what: Suspendable,
     },
     /// A caller tried to consume a record that was already consumed.
@@ -661,7 +662,7 @@ pub enum EventKind {
     /// Everything that matches was revoked, by other criteria than exact keys. The event's position
     /// identifies the predicate.
     Predicate {
-        /// What it revokes.
+        /// The criteria of the revocation.
         matching: Box<Criteria>,
     },
     /// Everything that a predicate matches is now marked as revoked.
@@ -689,7 +690,7 @@ pub struct Page<Row, Key> {
 /// A tenant as operators may see it: never with its keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TenantView {
-    /// Its name.
+    /// The tenant's name.
     pub tenant: TenantId,
     /// Limits and defaults.
     pub settings: TenantSettings,
@@ -701,7 +702,7 @@ pub struct TenantView {
     pub compromised: Vec<Kid>,
     /// When it was created.
     pub created_at: UnixMs,
-    /// What is active in it, if the node has counted it.
+    /// The counts of active logins, if the node has computed them.
     #[serde(default)]
     pub logins: Option<ActiveLogins>,
 }

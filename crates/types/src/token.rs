@@ -1,4 +1,4 @@
-//! Native tokens as text, as clients hold them.
+//! The text format of native tokens.
 //!
 //! ```text
 //!  jrt_ base64url( version │ kid │ tenant tag │ family │ generation │ secret │ mac )
@@ -81,14 +81,14 @@ impl Secret {
         Self(bytes)
     }
 
-    /// The bytes, for deriving keys. Never store them.
+    /// Returns the secret bytes for key derivation. Never store them.
     #[inline]
     #[must_use]
     pub fn expose(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// First 16 bytes of its SHA-256. The store only has this digest.
+    /// Returns the first 16 bytes of the secret's SHA-256. The store only has this digest.
     #[must_use]
     pub fn digest(&self) -> SecretDigest {
         SecretDigest(first_bytes(&Sha256::digest(self.0)))
@@ -115,7 +115,7 @@ impl fmt::Debug for Secret {
 pub struct TokenText(Zeroizing<String>);
 
 impl TokenText {
-    /// The text, for returning it to its client.
+    /// Returns the token's plain text, to be sent to its OAuth client.
     #[inline]
     #[must_use]
     pub fn expose(&self) -> &str {
@@ -132,13 +132,13 @@ impl fmt::Debug for TokenText {
 /// The parts of a native refresh token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NativeToken {
-    /// The key of its mac.
+    /// The id of the MAC key.
     pub kid: Kid,
     /// [`tenant_tag`] of its tenant. It identifies a token of another tenant without a look-up.
     pub tenant_tag: [u8; 4],
     /// The family that it belongs to.
     pub family: FamilyId,
-    /// Its number in the chain.
+    /// The token's number within its family.
     pub generation: Generation,
     /// The secret, which only the holder has.
     pub secret: Secret,
@@ -194,7 +194,7 @@ impl NativeToken {
         TokenText(text)
     }
 
-    /// The parts that are sent to the store: everything except for the secret.
+    /// Returns the parts that are sent to the store: everything except for the secret.
     #[must_use]
     pub fn presented(&self) -> (PresentedToken, Mac) {
         let token = PresentedToken {
@@ -207,8 +207,8 @@ impl NativeToken {
     }
 }
 
-/// Four bytes that identify a tenant in its tokens: the start of a SHA-256. Neither secret nor
-/// unique.
+/// Returns the four bytes that identify a tenant in its tokens: a SHA-256 prefix, which is neither
+/// secret nor unique.
 #[must_use]
 pub fn tenant_tag(tenant: &TenantId) -> [u8; 4] {
     let hash = Sha256::new().chain_update(b"jeton/tenant-tag/1").chain_update(tenant.as_str());

@@ -1,5 +1,5 @@
-//! The source of clients and services, from the .proto files. Each method is a few lines that
-//! encode and decode its messages; what carries them stands in `src/rpc.rs`, once for all.
+//! Generates gRPC clients and servers from the .proto files. The generated methods only encode and
+//! decode messages, and share the transport code in `src/rpc.rs`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::FileDescriptorProto;
 
-/// Writes a client for each service, and a trait and its server for all methods but operations:
-/// `src/operation.rs` has those.
+/// Generates a client for each service. Also generates a trait and a server for all methods except
+/// the operations, which `src/operation.rs` dispatches.
 pub struct Services {
-    /// Requests of operations, as the .proto files name them.
+    /// The protobuf type names of the operations' requests.
     operations: BTreeSet<String>,
 }
 
@@ -35,7 +35,7 @@ impl ServiceGenerator for Services {
             let others: Vec<&Method> = others.collect();
             if others.is_empty() { Ok(()) } else { server(&service, &full_name, &others, out) }
         });
-        written.expect("text takes any text");
+        written.expect("writing to a String cannot fail");
     }
 }
 
@@ -50,7 +50,7 @@ fn module(service: &Service) -> String {
     name
 }
 
-/// The function of `src/rpc` that carries its messages.
+/// Returns the name of the function in `src/rpc` that performs this kind of call.
 fn way(method: &Method) -> &'static str {
     match (method.client_streaming, method.server_streaming) {
         (false, false) => "unary",
@@ -68,9 +68,9 @@ fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Res
             use crate::rpc::client::*;
             /// Calls `{full_name}`.
             #[derive(Debug, Clone)]
-            pub struct {name}Client<T>(Calls<T>);
+            pub struct {name}Client<T>(RpcClient<T>);
             impl<T: Connection> {name}Client<T> {{
-                pub fn new(connection: T) -> Self {{ Self(Calls::new(connection)) }}
+                pub fn new(connection: T) -> Self {{ Self(RpcClient::new(connection)) }}
                 pub fn max_decoding_message_size(self, bytes: usize) -> Self {{
                     Self(self.0.max_decoding_message_size(bytes))
                 }}"
@@ -94,7 +94,7 @@ fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Res
                 pub fn {name}(
                     &mut self,
                     request: impl {request}super::{input_type}>,
-                ) -> Answering<{answer}> {{
+                ) -> ResponseFuture<{answer}> {{
                     self.0.{way}(\"/{full_name}/{proto_name}\", request.{into}())
                 }}"
         )?;
@@ -104,7 +104,7 @@ fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Res
         let Method { proto_name, input_type, output_type, .. } = method;
         writeln!(
             out,
-            "impl crate::rpc::client::Asks for {input_type} {{
+            "impl crate::rpc::client::UnaryRequest for {input_type} {{
                 type Response = {output_type};
                 const PATH: &'static str = \"/{full_name}/{proto_name}\";
             }}"

@@ -15,7 +15,7 @@ use crate::pb::admin_v1 as pb;
 /// Decodes `CreateTenant`. `key` is 32 random bytes from the node that received the request.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn create_tenant(r: &pb::CreateTenantRequest, key: KeyMaterial) -> Result<Command, Violation> {
     let settings = r.settings.as_ref().map(settings).transpose()?.unwrap_or_default();
     let reuse_name = r.reuse_name;
@@ -26,7 +26,7 @@ pub fn create_tenant(r: &pb::CreateTenantRequest, key: KeyMaterial) -> Result<Co
 /// Decodes `SetTenant`.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn set_tenant(r: &pb::SetTenantRequest) -> Result<Command, Violation> {
     let changes = settings_change(check::required("settings", r.settings.as_ref())?)?;
     let operation = Operation::SetTenant(SetTenant { changes, version: r.version });
@@ -36,7 +36,7 @@ pub fn set_tenant(r: &pb::SetTenantRequest) -> Result<Command, Violation> {
 /// Decodes `RotateTenantKey`. `key` is 32 random bytes from the node that received the request.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn rotate_tenant_key(
     r: &pb::RotateTenantKeyRequest,
     key: KeyMaterial,
@@ -48,7 +48,7 @@ pub fn rotate_tenant_key(
 /// Decodes `MarkKeyCompromised`.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn mark_key_compromised(r: &pb::MarkKeyCompromisedRequest) -> Result<Command, Violation> {
     let kid = u16::try_from(r.kid).map_err(|_| {
         Violation::new("kid", format!("is {}: keys have numbers up to 65535", r.kid))
@@ -60,7 +60,7 @@ pub fn mark_key_compromised(r: &pb::MarkKeyCompromisedRequest) -> Result<Command
 /// Decodes `SetRecordKind`.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn set_record_kind(r: &pb::SetRecordKindRequest) -> Result<Command, Violation> {
     let pb = check::required("kind", r.kind.as_ref())?;
     let (kind, settings) = record_kind_from(pb)?;
@@ -90,7 +90,7 @@ pub fn record_kind(
 /// Decodes the settings of a kind of records.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn record_kind_from(
     pb: &pb::RecordKind,
 ) -> Result<(RecordKind, RecordKindSettings), Violation> {
@@ -189,14 +189,14 @@ fn logins_to_pb(logins: &ActiveLogins) -> pb::ActiveLogins {
     }
 }
 
-fn logins(logins: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
+fn logins(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
     let client = |it: &pb::ClientLogins| Ok((check::client(&it.client)?, it.families));
     Ok(ActiveLogins {
-        families: logins.families,
-        sessions: logins.sessions,
-        clients: logins.clients.iter().map(client).collect::<Result<_, Violation>>()?,
-        position: Position(logins.position),
-        at: UnixMs(logins.at_unix_ms),
+        families: pb.families,
+        sessions: pb.sessions,
+        clients: pb.clients.iter().map(client).collect::<Result<_, Violation>>()?,
+        position: Position(pb.position),
+        at: UnixMs(pb.at_unix_ms),
     })
 }
 

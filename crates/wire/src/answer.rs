@@ -28,9 +28,9 @@ impl<T> WriteOutcome<T> {
 /// The outcome of a read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReadOutcome<T> {
-    /// The answer reflects everything up to this position.
+    /// The response reflects everything up to this position.
     pub position: Position,
-    /// How old the answer may be, by monotonic clocks; `None` if that is unknown.
+    /// How old the response may be, by monotonic clocks; `None` if that is unknown.
     pub age: Option<Duration>,
     /// The result, or the refusal.
     pub outcome: Result<T, Refusal>,
@@ -52,7 +52,7 @@ impl<T> ReadOutcome<T> {
 pub struct Page<T> {
     /// The rows. May be fewer than requested, or none, although more follow.
     pub rows: Vec<T>,
-    /// For the next page; `None` on the last one.
+    /// The token for requesting the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -61,7 +61,7 @@ pub struct Page<T> {
 pub struct Issued {
     /// The token's family.
     pub family: FamilyId,
-    /// The token's place in the chain.
+    /// The token's number within its family.
     pub generation: Generation,
     /// The mac of a native token; `None` if the token is opaque.
     pub key: Option<MacKey>,
@@ -83,15 +83,15 @@ pub struct MacKey {
 /// The result of a revocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Revocation {
-    /// It is revoked from the answer's position on.
+    /// This call revoked the target, as of the response's position.
     Revoked,
-    /// It was revoked or had ended before.
+    /// The target was already revoked or had ended.
     Already,
-    /// It is unknown. This is a success, too (RFC 7009 §2.2).
+    /// The target is unknown. This also counts as a success (RFC 7009 §2.2).
     Unknown,
 }
 
-/// Decodes the data that the store adds to a secret, in `field`.
+/// Decodes an issued token. `field` is its path in error messages.
 ///
 /// # Errors
 /// [`Violation`] if the message violates the protocol.
@@ -140,7 +140,7 @@ pub(crate) fn next(token: String) -> Option<String> {
     Some(token).filter(|token| !token.is_empty())
 }
 
-/// Decodes a page. `row` decodes its rows.
+/// Decodes a page, applying `decode_row` to each row.
 pub(crate) fn page<P, T>(
     rows: Vec<P>,
     next_page_token: String,

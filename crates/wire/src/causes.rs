@@ -1,12 +1,13 @@
-//! Explains to people why a login has ended. The console and the command line use the same words.
+//! Human-readable reasons why a login has ended, shared by the console and the command line.
 
 use jeton_types::command::{Criteria, Except};
 use jeton_types::reply::{RevocationCause, RevokedBy};
 
-/// What a revocation names, and what it spares.
+/// The criteria and the exceptions of a revocation.
 pub type RevocationScope<'a> = (&'a Criteria, &'a Except);
 
-/// A clause that can follow "because". It is more exact if the scope is still known.
+/// Describes a revocation in a clause that can follow "because". A `scope` makes the description
+/// more specific.
 #[must_use]
 pub fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> String {
     let cause = of_cause(by, scope.map(|(matching, _)| matching));
@@ -44,7 +45,7 @@ fn of_cause(by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
     }
 }
 
-/// The same for a login that has expired.
+/// Describes an expiry in a clause that can follow "because".
 #[must_use]
 pub fn expiry(was_idle: bool) -> &'static str {
     if was_idle { "it was not used in time" } else { "its lifetime was over" }

@@ -16,7 +16,7 @@ fn id(field: &str, error: &IdError) -> Violation {
 /// Decodes a tenant's name.
 ///
 /// # Errors
-/// [`Violation`] of `tenant`.
+/// Returns a [`Violation`] if `tenant` is invalid.
 pub fn tenant(text: &str) -> Result<TenantId, Violation> {
     TenantId::new(text).map_err(|e| id("tenant", &e))
 }
@@ -24,13 +24,13 @@ pub fn tenant(text: &str) -> Result<TenantId, Violation> {
 /// Decodes a client's name, which must be present.
 ///
 /// # Errors
-/// [`Violation`] of `client`.
+/// Returns a [`Violation`] if `client` is invalid.
 pub fn client(text: &str) -> Result<ClientId, Violation> {
     ClientId::new(text).map_err(|e| id("client", &e))
 }
 
-/// Returns whether a token still has characters around it from copying, a shell or a header. Then
-/// it is unknown only because of them.
+/// Returns whether a token has surrounding quotes or whitespace, or a `Bearer` prefix. Such
+/// copy-and-paste leftovers would make a valid token look unknown.
 #[must_use]
 pub fn is_pasted(token: &str) -> bool {
     const QUOTES: [char; 3] = ['"', '\'', '`'];
@@ -41,7 +41,7 @@ pub fn is_pasted(token: &str) -> bool {
 /// Decodes a family's id.
 ///
 /// # Errors
-/// [`Violation`] of `field`.
+/// Returns a [`Violation`] if `field` is invalid.
 pub fn family(field: &str, bytes: &[u8]) -> Result<FamilyId, Violation> {
     FamilyId::from_slice(bytes).map_err(|e| id(field, &e))
 }
@@ -49,7 +49,7 @@ pub fn family(field: &str, bytes: &[u8]) -> Result<FamilyId, Violation> {
 /// Decodes a request id.
 ///
 /// # Errors
-/// [`Violation`] of `field`.
+/// Returns a [`Violation`] if `field` is invalid.
 pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
     RequestId::from_slice(bytes).map_err(|e| id(field, &e))
 }
@@ -57,7 +57,7 @@ pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
 /// Decodes text without control characters. Empty text means none.
 ///
 /// # Errors
-/// [`Violation`] of `field`.
+/// Returns a [`Violation`] if `field` is invalid.
 pub fn text_opt(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> {
     if let Some((at, _)) = text.char_indices().find(|(_, c)| c.is_control()) {
         let problem = format!("contains a control character at byte {at}: remove it");
@@ -96,7 +96,7 @@ pub fn attributes(field: &str, all: BTreeMap<String, String>) -> Result<Attribut
 /// Returns a part of the request that must be present.
 ///
 /// # Errors
-/// [`Violation`] of `field`.
+/// Returns a [`Violation`] of `field` if `value` is `None`.
 pub fn required<T>(field: &str, value: Option<T>) -> Result<T, Violation> {
     value.ok_or_else(|| Violation::new(field, "is missing: it is required"))
 }

@@ -1,4 +1,4 @@
-//! Encodes protobuf messages for gRPC, and reports decoding errors as errors of the right side.
+//! The protobuf codec for gRPC, which attributes a decoding error to the sender of the message.
 //!
 //! tonic's own codec returns `INTERNAL` for every message that it can't decode. So a caller that
 //! sends text which is not UTF-8 gets an error that blames the *server*. This codec returns

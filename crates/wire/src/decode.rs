@@ -20,7 +20,7 @@ use crate::query::Query;
 pub enum CheckedRequest {
     /// The request changes something, so it goes through the log.
     Write(Write),
-    /// The request changes nothing, so this node answers it from its rows.
+    /// A read, which this node serves from its local state.
     Read(Read),
 }
 
@@ -43,7 +43,8 @@ impl Write {
     }
 
     pub(crate) fn named(mut self, tenant: TenantId, name: RequestName) -> Self {
-        (self.command.tenant, self.command.request) = (Some(tenant), Some(name));
+        self.command.tenant = Some(tenant);
+        self.command.request = Some(name);
         self
     }
 
@@ -69,28 +70,28 @@ impl Write {
     }
 }
 
-/// A read, and how fresh its answer must be.
+/// A query with its consistency level.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Read {
     /// The tenant of the read.
     pub tenant: TenantId,
-    /// The question.
+    /// The query to run.
     pub query: Query,
-    /// How fresh the answer must be.
+    /// The required consistency level.
     pub consistency: Consistency,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// The answer reflects everything that was acknowledged anywhere before the call. In a cluster
-    /// with local checks, "active" may miss an end whose call has not returned yet. A bound of zero
-    /// rules that out.
+    /// The response reflects every write that any node acknowledged before the call. In a cluster
+    /// with local checks, a result of "active" may miss a revocation whose call has not returned
+    /// yet. [`Self::Bounded`] with a zero duration rules that out.
     #[default]
     Linearizable,
-    /// The answer reflects at least this position.
+    /// The response reflects at least this position.
     AtLeast(Position),
-    /// The answer may be this old, by monotonic clocks.
+    /// The response is at most this stale, measured by monotonic clocks.
     Bounded(Duration),
 }
 
@@ -156,10 +157,10 @@ fn shown_whole(token: &v1::PresentedToken) -> Result<(Presented, Option<Mac>), V
     })
 }
 
-/// Decodes how fresh a read must be. Unset means linearizable.
+/// Decodes a consistency level. Unset means linearizable.
 ///
 /// # Errors
-/// [`Violation`] of `consistency.linearizable`.
+/// Returns a [`Violation`] if `consistency.linearizable` is invalid.
 pub fn consistency(consistency: Option<v1::Consistency>) -> Result<Consistency, Violation> {
     use v1::consistency::Level;
     match consistency.and_then(|c| c.level) {
@@ -184,7 +185,7 @@ pub const PAGE_DEFAULT: u32 = 100;
 /// Checks the number of rows per page.
 ///
 /// # Errors
-/// If it is above the limit.
+/// Returns a [`Violation`] if the size exceeds [`limits::PAGE_ROWS_MAX`].
 pub fn page_size(asked: u32) -> Result<u32, Violation> {
     match asked {
         0 => Ok(PAGE_DEFAULT),
@@ -199,7 +200,7 @@ pub fn page_size(asked: u32) -> Result<u32, Violation> {
 /// Decodes the time that is left for an operation.
 ///
 /// # Errors
-/// [`Violation`] of `deadline_ms`.
+/// Returns a [`Violation`] if `deadline_ms` is invalid.
 pub fn deadline(ms: u64) -> Result<Duration, Violation> {
     if ms == 0 {
         let problem = "is 0: send the time that is left for the operation, in milliseconds";

@@ -14,12 +14,12 @@ pub struct Header<'a> {
     named: Option<(&'a TenantId, RequestName)>,
     /// The mac of the presented native token, if any.
     mac: Option<&'a Mac>,
-    /// For a transaction: one entry for each of its operations.
+    /// For a transaction, the MAC of each operation's token, if any.
     part_macs: &'a [Option<Mac>],
 }
 
 impl<'a> Header<'a> {
-    /// The header of a mutation that presents no native token.
+    /// Creates a header without MACs.
     #[must_use]
     pub fn new(tenant: &'a TenantId, name: RequestName) -> Self {
         Self { named: Some((tenant, name)), ..Self::default() }
@@ -75,7 +75,7 @@ pub fn presented(token: &Presented, mac: Option<&Mac>) -> v1::PresentedToken {
     }
 }
 
-/// Encodes how fresh a read must be. The default stays unset.
+/// Encodes a consistency level. The default stays unset.
 #[must_use]
 pub fn consistency(consistency: Consistency) -> Option<v1::Consistency> {
     use v1::consistency::Level;

@@ -19,13 +19,13 @@ pub const DOMAIN: &str = "jeton";
 /// Metadata key: the leader's client address, if this node knows it and is not the leader.
 pub const LEADER: &str = "leader";
 
-/// The reasons. They are stable, so programs may compare them.
+/// Machine-readable failure reasons. They are stable, so programs may compare them.
 pub mod reason {
-    /// A field is wrong. The violations contain the details.
+    /// A field is invalid. The violations contain the details.
     pub const INVALID_REQUEST: &str = "INVALID_REQUEST";
     /// The bytes are not a valid message, or text in them is not UTF-8.
     pub const UNDECODABLE_MESSAGE: &str = "UNDECODABLE_MESSAGE";
-    /// An answer violates the protocol: server and client have different versions, or one has a
+    /// A response violates the protocol: server and client have different versions, or one has a
     /// bug.
     pub const MALFORMED_RESPONSE: &str = "MALFORMED_RESPONSE";
     /// The call has no deadline.
@@ -36,7 +36,7 @@ pub mod reason {
     pub const NOT_PROPOSED: &str = "NOT_PROPOSED";
     /// The operation was sent, and may or may not take effect. Repeat it under the same request id.
     pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
-    /// The node can't read as freshly as requested.
+    /// The node can't serve the read at the requested consistency level.
     pub const NOT_FRESH_ENOUGH: &str = "NOT_FRESH_ENOUGH";
     /// The request exceeds the tenant's rotation limit.
     pub const RATE_LIMITED: &str = "RATE_LIMITED";
@@ -50,7 +50,7 @@ pub mod reason {
     pub const TOO_LARGE: &str = "TOO_LARGE";
     /// The node has not started yet: it waits for its cluster, or recovers.
     pub const NOT_STARTED: &str = "NOT_STARTED";
-    /// The node belongs to another cluster than the caller means. Use another one.
+    /// The node is not in the cluster that the caller expects. Use another node.
     pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
     /// The node is shutting down. Use another one.
     pub const SHUTTING_DOWN: &str = "SHUTTING_DOWN";
@@ -75,9 +75,9 @@ pub mod reason {
     pub const LIMIT_REACHED: &str = "LIMIT_REACHED";
     /// The store refused the request.
     pub const REFUSED: &str = "REFUSED";
-    /// The place to watch from is no longer known. Start again from a snapshot.
+    /// The feed position to resume from was compacted. Start again from a snapshot.
     pub const COMPACTED: &str = "COMPACTED";
-    /// The place belongs to another cluster.
+    /// The feed position belongs to another cluster.
     pub const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
     /// A watcher received its events too slowly and was disconnected.
     pub const SLOW_CONSUMER: &str = "SLOW_CONSUMER";
@@ -99,11 +99,11 @@ pub struct Failure {
     pub code: Code,
     /// A constant of [`reason`].
     pub reason: Cow<'static, str>,
-    /// For people: what is wrong and what to do.
+    /// A human-readable description of the problem and its remedy.
     pub message: Cow<'static, str>,
-    /// When to try again; `None` says nothing about retries.
+    /// The suggested delay before a retry. `None` doesn't imply that a retry is useless.
     pub retry_after: Option<Duration>,
-    /// The wrong fields.
+    /// The invalid fields.
     pub violations: Vec<Violation>,
     /// Further details.
     pub metadata: BTreeMap<String, String>,
@@ -130,14 +130,14 @@ impl Failure {
         }
     }
 
-    /// Sets that the operation certainly did not take effect.
+    /// Marks the operation as certainly not executed.
     #[must_use]
     pub fn not_executed(mut self) -> Self {
         self.not_executed = true;
         self
     }
 
-    /// Sets when to try again.
+    /// Sets the delay before a retry.
     #[must_use]
     pub fn retry_after(mut self, after: Duration) -> Self {
         self.retry_after = Some(after);

@@ -19,12 +19,12 @@ use jeton_types::ip::{IpRange, IpRangeError};
 use crate::check::{self, Violation};
 use crate::pb::v1;
 
-/// A core value, and its form in a message.
+/// Converts a core value to and from its protobuf representation `P`.
 pub(crate) trait Wire<P>: Sized {
     fn to_wire(&self) -> P;
 
     /// # Errors
-    /// [`Violation`] with a path that begins at this value.
+    /// Returns a [`Violation`] whose field path is relative to this value.
     fn from_wire(pb: P) -> Result<Self, Violation>;
 }
 
@@ -130,7 +130,7 @@ macro_rules! names {
             }
 
             fn from_wire(pb: String) -> Result<Self, Violation> {
-                Self::new(&pb).map_err(wrong)
+                Self::new(&pb).map_err(invalid)
             }
         }
         unless_empty!($type = String);
@@ -150,7 +150,7 @@ macro_rules! sixteen_bytes {
 
             fn from_wire(pb: Bytes) -> Result<Self, Violation> {
                 let bytes = <[u8; 16]>::try_from(&*pb).map_err(|_| {
-                    wrong(format!("{} has {} bytes: it must have exactly 16", $what, pb.len()))
+                    invalid(format!("{} has {} bytes: it must have exactly 16", $what, pb.len()))
                 });
                 bytes.map(Self)
             }
@@ -177,8 +177,8 @@ impl Wire<String> for IpRange {
 }
 unless_empty!(IpRange = String);
 
-/// Defines a choice: the core type, and the name of each value in the message. The last argument
-/// returns the error for an unknown number.
+/// Implements [`Wire`] for an enum by mapping each variant to its protobuf value. The last argument
+/// builds the error message for an unknown number.
 macro_rules! choice {
     ($ours:ident = $pb:ty { $($value:ident: $name:ident),* $(,)? }, $unknown:expr) => {
         impl $crate::field::Wire<i32> for $ours {
@@ -204,7 +204,7 @@ macro_rules! choice {
 }
 pub(crate) use choice;
 
-/// Returns a client's error for an unknown choice.
+/// Returns a client's error message for an unknown enum value.
 pub(crate) fn unknown_here(choice: i32) -> String {
     format!("{choice} is unknown to this client")
 }
@@ -239,12 +239,12 @@ impl Wire<BTreeMap<String, String>> for check::Attributes {
     }
 }
 
-/// Returns text of an answer as the server stored it. Only requests are checked.
+/// Converts text in a response without validating it. Only requests are validated.
 pub(crate) fn stored(text: String) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text.into())
 }
 
-/// Returns attributes of an answer as the server stored them. Only requests are checked.
+/// Converts attributes in a response without validating them. Only requests are validated.
 pub(crate) fn stored_attributes(all: BTreeMap<String, String>) -> check::Attributes {
     all.into_iter().map(|(name, value)| (name.into(), value.into())).collect()
 }
@@ -299,7 +299,7 @@ impl Wire<(Option<u64>, bool)> for Option<Grace> {
     }
 }
 
-/// Defines lists. The order of some has no meaning, so they are sorted.
+/// Implements [`Wire`] for lists. Lists whose order has no meaning are sorted when decoded.
 macro_rules! lists {
     ($($type:ty = $pb:ty $(, sorted by $key:expr)?;)*) => {$(
         impl Wire<Vec<$pb>> for Vec<$type> {
@@ -309,7 +309,7 @@ macro_rules! lists {
 
             fn from_wire(pb: Vec<$pb>) -> Result<Self, Violation> {
                 #[allow(unused_mut, reason = "not all are sorted")]
-                let mut all: Self = each(pb)?;
+                let mut all: Self = read_list(pb)?;
                 $(all.sort_by_key($key);)?
                 Ok(all)
             }
@@ -319,7 +319,7 @@ macro_rules! lists {
 lists! {
     KeyDigest = Bytes, sorted by |key| *key;
     LeaseName = v1::LeaseName;
-    Precondition = v1::Precondition, sorted by |it| it.name.clone();
+    Precondition = v1::Precondition, sorted by |precondition| precondition.name.clone();
 }
 
 impl Wire<v1::Precondition> for Precondition {
@@ -334,8 +334,8 @@ impl Wire<v1::Precondition> for Precondition {
     }
 }
 
-/// Defines the fields of a structure, with their names in the message. Fields `beside` them exist
-/// only in the message, and fields in `without` only in the structure.
+/// Implements [`Wire`] for a struct by mapping its fields to protobuf fields. `beside` lists fields
+/// that only the message has, and `without` lists fields that only the struct has.
 macro_rules! message {
     ($ours:ident = $pb:ident { $($field:ident: $name:ident $(+ $more:ident)?),* $(,)? }
         $(beside { $($beside:ident),* $(,)? })? $(without { $($without:ident),* $(,)? })?) => {

@@ -16,7 +16,7 @@ pub struct RequestedIdentity {
     pub name: IdentityName,
     /// The names in its certificates.
     pub certificates: Vec<Arc<str>>,
-    /// Its keys. New ones have a hash.
+    /// The identity's API keys. Only new keys carry a hash.
     pub keys: Vec<RequestedKey>,
     /// Its permissions.
     pub grants: Vec<Grant>,
@@ -46,7 +46,7 @@ pub enum RequestedKey {
 /// Decodes an identity's name.
 ///
 /// # Errors
-/// [`Violation`] of `field`.
+/// Returns a [`Violation`] if `field` is invalid.
 pub fn name(field: &str, name: &str) -> Result<IdentityName, Violation> {
     IdentityName::new(name).map_err(|error| Violation::new(field, error.to_string()))
 }
@@ -54,7 +54,7 @@ pub fn name(field: &str, name: &str) -> Result<IdentityName, Violation> {
 /// Decodes an identity.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn asked(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Violation> {
     let identity = crate::check::required("identity", identity)?;
     Ok(RequestedIdentity {
@@ -69,7 +69,7 @@ pub fn asked(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Viola
 /// Decodes the keys in `field`.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Violation> {
     let keys = keys.iter().enumerate().map(|(place, key)| {
         let wrong = |problem: &str| Violation::new(&format!("{field}[{place}]"), problem);
@@ -87,8 +87,7 @@ pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Viola
     keys.collect()
 }
 
-/// Returns a name in the form in which certificates are read: DNS names in lower case, URIs
-/// unchanged.
+/// Normalizes a certificate name: DNS names become lower case, and URIs stay unchanged.
 fn certificate(name: &str) -> Arc<str> {
     if name.contains(':') { Arc::from(name) } else { name.to_ascii_lowercase().into() }
 }
@@ -108,7 +107,7 @@ choice!(
 /// Decodes roles and their tenants, without duplicates.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Violation> {
     let grant = |(place, grant): (usize, &pb::Grant)| {
         let field = |name: &str| format!("identity.grants[{place}].{name}");

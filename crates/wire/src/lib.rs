@@ -2,8 +2,8 @@
 //! the types of `jeton-types`.
 //!
 //! ```text
-//! client  command ──encode──▶ request  ═════▶ decode──▶ command  server
-//!         outcome ◀──answer── response ◀════ reply ◀─── reply
+//! client  command ──encode_request───▶ request  ═══▶ decode_request ──▶ command  server
+//!         outcome ◀──decode_response── response ◀═══ encode_response ◀─ reply
 //! ```
 //!
 //! * [`operation`] is the table of all operations. Each has a file with its four steps, in the
@@ -11,17 +11,17 @@
 //!   [`transaction`].
 //! * [`encode`], [`decode`], [`reply`] and [`answer`] contain what the operations share. Most
 //!   operations define their steps by lists of fields (`field`, `request`) and single lines
-//!   (`response`). [`query`] contains what the reads ask.
+//!   (`response`). [`query`] contains the queries of reads.
 //! * [`failure::Failure`] is the common form of all gRPC errors. Its details are sent as
 //!   `google.rpc` messages.
-//! * [`resp`] reads requests of the Redis protocol, and writes the answers.
+//! * [`resp`] reads requests of the Redis protocol, and writes the replies.
 //! * [`rpc`] sends messages as bytes, in the same way for all calls.
 //! * A *refusal* (the answer "no") is not a failure. [`refusal`] defines which is which.
 //!
 //! This crate checks all input from outside, and names the wrong field. It never makes decisions of
 //! the state machine, and uses no socket and no clock.
 
-// Checks and errors. Bytes on the wire.
+// Validation, errors and framing.
 pub mod check;
 pub mod codec;
 pub mod failure;
@@ -32,7 +32,7 @@ pub mod resp;
 pub mod rpc;
 pub mod status;
 
-// What the messages of all operations share.
+// Building blocks for the messages of all operations.
 pub mod answer;
 pub mod decode;
 pub mod encode;
@@ -64,7 +64,8 @@ pub use check::Violation;
 pub use failure::Failure;
 pub use operation::transaction;
 
-/// The header in which a request may name the only cluster that is to execute it, in hexadecimal.
+/// The optional request header with the expected cluster id in hexadecimal. No other cluster
+/// executes the request.
 pub const CLUSTER_HEADER: &str = "jeton-cluster";
 
 /// The API's description, a `google.protobuf.FileDescriptorSet` with all comments. Reflection

@@ -28,7 +28,7 @@ pub struct RequestedClient {
 /// Decodes a client.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn asked(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violation> {
     let client = check::required("client", client)?;
     let kind = match pb::OauthClientKind::try_from(client.kind) {
@@ -59,10 +59,10 @@ pub fn asked(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violat
     })
 }
 
-/// Decodes a client's tenant and id. `within` is the path before these fields.
+/// Decodes a client's tenant and id. `prefix` precedes their field paths in errors.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn named(tenant: &str, id: &str, within: &str) -> Result<(TenantId, ClientId), Violation> {
     let tenant = read(&format!("{within}tenant"), tenant.to_owned())?;
     Ok((tenant, read(&format!("{within}id"), id.to_owned())?))

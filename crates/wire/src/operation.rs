@@ -33,7 +33,7 @@ mod command {
 /// * the name, as in the messages,
 /// * the module of this crate with its conversions: a folder for the service, and a file with the
 ///   operation's name in metrics,
-/// * the place of a refusal in its response: the module of its `outcome`, or a `field` of its own.
+/// * where its response holds a refusal: the module of its `outcome`, or a `field` of its own.
 #[macro_export]
 macro_rules! operations {
     ($with:ident) => {
@@ -74,7 +74,7 @@ macro_rules! operations {
                 CollectExpired record::collect_expired field;
                 Transact transaction::transact parts;
             }
-            // What changes nothing.
+            // Read-only operations.
             reads {
                 Validate token::validate validate_response;
                 GetFamily token::get_family get_family_response;
@@ -94,7 +94,7 @@ macro_rules! operations {
     };
 }
 
-/// Returns the service of a folder.
+/// Expands to the gRPC service name for a module.
 macro_rules! service {
     (token) => {
         "TokenService"
@@ -116,7 +116,7 @@ macro_rules! service {
     };
 }
 
-/// Returns the refusal in a response, by its place.
+/// Returns the refusal in a response. The first argument is the refusal's location from the table.
 macro_rules! refusal_in {
     (field $response:ident) => {
         $response.refusal.as_ref()
@@ -133,19 +133,19 @@ macro_rules! refusal_in {
 }
 pub(crate) use refusal_in;
 
-/// Puts a refusal into a response, by its place.
-macro_rules! refuse_in {
+/// Stores a refusal in a response. The first argument is the refusal's location from the table.
+macro_rules! set_refusal {
     (field $response:ident $refusal:ident) => { $response.refusal = Some($refusal) };
     (parts $response:ident $refusal:ident) => {
-        refuse_in!(transact_response $response $refusal)
+        set_refusal!(transact_response $response $refusal)
     };
     ($outcome:ident $response:ident $refusal:ident) => {
         $response.outcome = Some(v1::$outcome::Outcome::Refusal($refusal))
     };
 }
 
-/// Sets where a response was decided: a position, or a mark for reads.
-macro_rules! place_in {
+/// Sets the position of a write response, or the read mark of a read response.
+macro_rules! set_position {
     (reads $response:ident $at:ident) => {
         $response.read = Some($at)
     };
@@ -155,7 +155,7 @@ macro_rules! place_in {
 }
 
 /// Returns the request id of a mutation. Reads have none.
-macro_rules! name_in {
+macro_rules! request_name {
     (reads $request:ident) => {{
         let _ = $request;
         None
@@ -166,33 +166,36 @@ macro_rules! name_in {
 }
 
 /// Decodes and checks a request: a mutation has a request id, a read its consistency.
-macro_rules! asked {
+macro_rules! decode_checked {
     // A dry run is a read, so it has no request id.
     (writes revocation revoke_where $request:ident) => {
-        crate::revocation::revoke_where::decode($request)?
+        crate::revocation::revoke_where::decode_request($request)?
     };
     (reads $folder:ident $label:ident $request:ident) => {{
-        let (tenant, fresh) = (check::tenant(&$request.tenant)?, $request.consistency);
-        let query = crate::$folder::$label::decode($request)?;
-        CheckedRequest::Read(Read { tenant, query, consistency: decode::consistency(fresh)? })
+        let tenant = check::tenant(&$request.tenant)?;
+        let consistency = $request.consistency;
+        let query = crate::$folder::$label::decode_request($request)?;
+        let consistency = decode::consistency(consistency)?;
+        CheckedRequest::Read(Read { tenant, query, consistency })
     }};
     ($writes:ident $folder:ident $label:ident $request:ident) => {{
         let mut request = $request;
         let tenant = check::tenant(&request.tenant)?;
         let name = decode::name(request.request.take())?;
-        CheckedRequest::Write(crate::$folder::$label::decode(request)?.named(tenant, name))
+        let write = crate::$folder::$label::decode_request(request)?;
+        CheckedRequest::Write(write.with_header(tenant, name))
     }};
 }
 
 /// Builds the response to a mutation.
-macro_rules! reply_to {
+macro_rules! encode_done {
     (reads $name:ident $folder:ident $label:ident $position:ident $done:ident $mac:ident) => {{
         let _ = ($position, $done, $mac);
-        Err(bug("a read was answered as a mutation"))
+        Err(internal_error("a read was answered as a mutation"))
     }};
     ($writes:ident $name:ident $folder:ident $label:ident
         $position:ident $done:ident $mac:ident) => {{
-        let mut response = crate::$folder::$label::reply($done, $mac)?;
+        let mut response = crate::$folder::$label::encode_response($done, $mac)?;
         response.position = $position.0;
         Ok(Response::$name(response))
     }};
@@ -200,13 +203,13 @@ macro_rules! reply_to {
 
 /// A mutation, as a client sends it.
 pub trait Mutation {
-    /// The type of the answer.
+    /// The decoded response.
     type Answer;
 
     /// Builds the request.
     fn request(&self, header: Header<'_>) -> Request;
 
-    /// Decodes a response. Returns `None` if it answers another operation.
+    /// Decodes a response. Returns `None` if it belongs to another operation.
     fn answer(response: Response) -> Option<Result<Self::Answer, Violation>>;
 }
 
@@ -216,13 +219,13 @@ macro_rules! mutation {
         impl Mutation for command::$name {
             type Answer = crate::$folder::$label::Answer;
 
-            fn request(&self, header: Header<'_>) -> Request {
-                Request::$name(crate::$folder::$label::encode(header, self))
+            fn encode_request(&self, header: Header<'_>) -> Request {
+                Request::$name(crate::$folder::$label::encode_request(header, self))
             }
 
-            fn answer(response: Response) -> Option<Result<Self::Answer, Violation>> {
+            fn decode_response(response: Response) -> Option<Result<Self::Answer, Violation>> {
                 match response {
-                    Response::$name(r) => Some(crate::$folder::$label::answer(r)),
+                    Response::$name(r) => Some(crate::$folder::$label::decode_response(r)),
                     _ => None,
                 }
             }
@@ -232,7 +235,7 @@ macro_rules! mutation {
 
 macro_rules! table {
     ($($sort:ident {
-        $($name:ident $folder:ident::$label:ident $place:ident;)*
+        $($name:ident $folder:ident::$label:ident $location:ident;)*
     })*) => {
         /// An operation of the API, by its name.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -244,10 +247,10 @@ macro_rules! table {
         }
 
         impl Kind {
-            /// All of them.
+            /// All operations.
             pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
-            /// What it is called in metrics.
+            /// Returns the operation's label in metrics.
             #[must_use]
             pub fn label(self) -> &'static str {
                 let label = match self {
@@ -257,7 +260,7 @@ macro_rules! table {
                 label.trim_start_matches("r#")
             }
 
-            /// Where a call of its own goes.
+            /// Returns the gRPC path of the operation's unary method.
             #[must_use]
             pub fn path(self) -> &'static str {
                 match self {
@@ -269,9 +272,9 @@ macro_rules! table {
                 }
             }
 
-            /// The one whose calls go to `path`.
+            /// Returns the operation with this gRPC path, if any.
             #[must_use]
-            pub fn at(path: &str) -> Option<Self> {
+            pub fn from_path(path: &str) -> Option<Self> {
                 match path {
                     $($(
                         concat!("/jeton.v1.", service!($folder), "/", stringify!($name)) => {
@@ -282,16 +285,16 @@ macro_rules! table {
                 }
             }
 
-            /// That of a request.
+            /// Returns the operation of a request.
             #[must_use]
-            pub fn of(request: &Request) -> Self {
+            pub fn from_request(request: &Request) -> Self {
                 match request {
                     $($(Request::$name(_) => Self::$name,)*)*
                 }
             }
         }
 
-        /// The tenant that a request names, whatever that is.
+        /// Returns the tenant name in a request, without validating it.
         #[must_use]
         pub fn tenant(request: &Request) -> &str {
             match request {
@@ -299,38 +302,38 @@ macro_rules! table {
             }
         }
 
-        /// Where a mutation has the name under which it is repeated.
+        /// Returns the request id field of a mutation; `None` for a read.
         pub fn name(request: &mut Request) -> Option<&mut Option<v1::RequestName>> {
             match request {
-                $($(Request::$name(r) => name_in!($sort r),)*)*
+                $($(Request::$name(r) => request_name!($sort r),)*)*
             }
         }
 
-        /// A request from outside, checked.
+        /// Decodes and validates an untrusted request.
         ///
         /// # Errors
         /// [`Violation`] names the field, relative to the operation's own request.
         pub fn decode(request: Option<Request>) -> Result<CheckedRequest, Violation> {
-            let asked = match check::required("request", request)? {
-                $($(Request::$name(r) => asked!($sort $folder $label r),)*)*
+            let checked = match check::required("request", request)? {
+                $($(Request::$name(r) => decode_checked!($sort $folder $label r),)*)*
             };
-            if let CheckedRequest::Write(write) = &asked {
+            if let CheckedRequest::Write(write) = &checked {
                 write.command.operation.check()?;
             }
-            Ok(asked)
+            Ok(checked)
         }
 
-        /// The request of a call of its own, from its bytes.
+        /// Decodes the request of a unary call.
         ///
         /// # Errors
-        /// As [`decode_message`].
+        /// Returns the errors of [`decode_message`].
         pub fn request_from_bytes(kind: Kind, bytes: Bytes) -> Result<Request, Failure> {
             match kind {
                 $($(Kind::$name => decode_message(bytes).map(Request::$name),)*)*
             }
         }
 
-        /// The bytes of a request, for a call of its own.
+        /// Encodes the request of a unary call.
         #[must_use]
         pub fn request_bytes(request: &Request) -> Bytes {
             match request {
@@ -338,20 +341,20 @@ macro_rules! table {
             }
         }
 
-        /// The response to a call of its own, from its bytes.
+        /// Decodes the response of a unary call.
         ///
         /// # Errors
-        /// As [`decode_message`].
+        /// Returns the errors of [`decode_message`].
         pub fn response_from_bytes(kind: Kind, bytes: Bytes) -> Result<Response, Failure> {
             match kind {
                 $($(Kind::$name => decode_message(bytes).map(Response::$name),)*)*
             }
         }
 
-        /// The bytes of a response, for a call of its own.
+        /// Encodes the response of a unary call.
         ///
         /// # Errors
-        /// The [`Failure`] that it is.
+        /// Returns the [`Failure`] if the response is a failure.
         pub fn response_bytes(response: Response) -> Result<Bytes, Failure> {
             match response {
                 Response::Failure(failure) => Err(failure.into()),
@@ -359,12 +362,12 @@ macro_rules! table {
             }
         }
 
-        /// What a mutation came to, in words. `mac` is that of the token which it issues: of
-        /// generation 0 for a new family, of the successor for a rotation or a replay.
+        /// Converts the state machine's reply to a response. `mac` belongs to the issued token:
+        /// generation 0 for a new family, or the successor for a rotation or a replay.
         ///
         /// # Errors
-        /// [`Failure`] for refusals that the table in [`crate::refusal`] makes errors of, and for a
-        /// reply that does not fit `kind`, which is a bug.
+        /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors, and for a
+        /// reply that does not match `kind`, which is a bug.
         pub fn reply(kind: Kind, reply: Reply, mac: Option<&Mac>) -> Result<Response, Failure> {
             let position = reply.position;
             let done = match reply.outcome {
@@ -372,32 +375,32 @@ macro_rules! table {
                 Err(refusal) => return refuse(kind, mark(position, None), refusal),
             };
             match kind {
-                $($(Kind::$name => reply_to!($sort $name $folder $label position done mac),)*)*
+                $($(Kind::$name => encode_done!($sort $name $folder $label position done mac),)*)*
             }
         }
 
-        /// The response to an operation that was refused. Of `at`, mutations have the position.
+        /// Builds the response to a refused operation. Mutations use only the position of `at`.
         ///
         /// # Errors
-        /// [`Failure`] for refusals that the table in [`crate::refusal`] makes errors of.
+        /// Returns a [`Failure`] for refusals that [`crate::refusal`] maps to errors.
         pub fn refuse(kind: Kind, at: v1::ReadMark, refusal: Refusal) -> Result<Response, Failure> {
             let refusal = encode_refusal(kind, refusal)?;
             Ok(match kind {
                 $($(
                     Kind::$name => response_with(Response::$name, |response| {
-                        place_in!($sort response at);
-                        refuse_in!($place response refusal);
+                        set_position!($sort response at);
+                        set_refusal!($location response refusal);
                     }),
                 )*)*
             })
         }
 
-        /// Which operation a response answers, and the refusal in it; `None` of a failure.
+        /// Returns a response's operation and its refusal, if any. Returns `None` for a failure.
         #[must_use]
         pub fn outcome(response: &Response) -> Option<(Kind, Option<&v1::Refusal>)> {
             Some(match response {
                 Response::Failure(_) => return None,
-                $($(Response::$name(r) => (Kind::$name, refusal_in!($place r)),)*)*
+                $($(Response::$name(r) => (Kind::$name, refusal_in!($location r)),)*)*
             })
         }
 
@@ -417,7 +420,7 @@ fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> 
     Ok(pb)
 }
 
-/// Returns the message for an operation on records, if [`refusal::message`] would speak of
+/// Returns the record-specific message for a refusal, where [`refusal::message`] would refer to
 /// tokens.
 #[must_use]
 pub fn refusal_message(kind: Kind, refusal: &Refusal) -> Option<&'static str> {
@@ -440,7 +443,7 @@ fn response_with<R: Default>(wrap: fn(R) -> Response, fill: impl FnOnce(&mut R))
     wrap(response)
 }
 
-/// Builds the mark of a read: the position that it reflects, and how old that may be.
+/// Builds a read mark: the position that a read reflects, and its maximum staleness.
 #[must_use]
 pub fn mark(position: Position, age: Option<DurationMs>) -> v1::ReadMark {
     v1::ReadMark { position: position.0, age_ms: age.map(|age| age.0) }

@@ -8,8 +8,8 @@
 use bytes::Buf as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-/// Most parts of a request at all depths together: entries of lists and maps. Each operation counts
-/// as eight.
+/// Maximum number of list and map entries in a request, across all depths. Each operation counts as
+/// eight.
 pub const PARTS_MAX: usize = 131_072;
 
 /// Messages of this protocol are never nested deeper.
@@ -18,10 +18,10 @@ const DEPTH_MAX: usize = 16;
 /// A field that may contain many parts.
 struct Field {
     number: u32,
-    /// How much each entry counts; 0 if the field itself is no list or map.
-    counts: usize,
+    /// The weight of each entry; 0 if the field is not a list or map.
+    weight: usize,
     /// The index of the field's message in `MESSAGES`, if that message has such fields.
-    inside: Option<usize>,
+    nested: Option<usize>,
 }
 
 // Generated from the .proto files by the build, and sorted by name.
@@ -39,8 +39,8 @@ pub(crate) fn are_few(package: &str, name: &str, request: &[u8]) -> bool {
     left.is_some()
 }
 
-/// Subtracts the number of parts of a message from `left`. Returns `None` to end the count. Either
-/// the message is broken there, or it has more parts than were left; then `left` is `None`.
+/// Subtracts the parts of a message from `remaining`. Returns `None` if the message is malformed or
+/// exceeds the limit. Exceeding the limit also sets `remaining` to `None`.
 fn count(message: usize, mut bytes: &[u8], depth: usize, left: &mut Option<usize>) -> Option<()> {
     let fields = MESSAGES[message].1;
     while bytes.has_remaining() {
@@ -53,12 +53,12 @@ fn count(message: usize, mut bytes: &[u8], depth: usize, left: &mut Option<usize
         let len = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
         let (part, rest) = bytes.split_at_checked(len)?;
         bytes = rest;
-        *left = left.and_then(|left| left.checked_sub(field.counts));
+        *left = left.and_then(|left| left.checked_sub(field.weight));
         (*left)?;
-        if let Some(inside) = field.inside
+        if let Some(nested) = field.nested
             && depth > 0
         {
-            count(inside, part, depth - 1, left)?;
+            count(nested, part, depth - 1, left)?;
         }
     }
     Some(())

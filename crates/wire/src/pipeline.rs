@@ -13,7 +13,7 @@ use crate::pb::v1::{Operation, OperationResult, PipelineRequest, PipelineRespons
 /// Decodes a message with operations.
 ///
 /// # Errors
-/// As [`decode_message`].
+/// Returns the errors of [`decode_message`].
 pub fn decode_request(bytes: Bytes) -> Result<PipelineRequest, Failure> {
     decode_message(bytes)
 }
@@ -32,7 +32,7 @@ pub fn encode_operation(operation: &Operation) -> Bytes {
 /// Decodes one operation.
 ///
 /// # Errors
-/// As [`decode_message`].
+/// Returns the errors of [`decode_message`].
 pub fn decode_operation(bytes: Bytes) -> Result<Operation, Failure> {
     decode_message(bytes)
 }
@@ -52,7 +52,7 @@ pub fn encode_result(result: &OperationResult) -> Bytes {
 /// Decodes one result.
 ///
 /// # Errors
-/// As [`decode_message`].
+/// Returns the errors of [`decode_message`].
 pub fn decode_result(bytes: Bytes) -> Result<OperationResult, Failure> {
     decode_message(bytes)
 }

@@ -1,4 +1,4 @@
-//! The questions that reads ask, after they were decoded and checked.
+//! The decoded and validated queries of reads.
 
 use jeton_types::access::AccessClaims;
 use jeton_types::command::{Binding, Presented, RecordName, RevokeWhere};
@@ -8,7 +8,7 @@ use jeton_types::ids::{
 };
 use jeton_types::read::{FamilyCursor, FamilyQuery};
 
-/// The question of a read.
+/// The query of a read.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Query {
     /// Whether a token is the current head of an active family.
@@ -17,7 +17,7 @@ pub enum Query {
         token: Presented,
         /// The mac of a native token. It must be verified first.
         mac: Option<Mac>,
-        /// Checked if present.
+        /// The client that the token must belong to, if set.
         client: Option<ClientId>,
         /// Compared with the family's binding.
         binding: Binding,
@@ -47,7 +47,7 @@ pub enum Query {
     Flight(FlightQuery),
     /// The holder of a lock.
     Lock(LockName),
-    /// How much a revocation would match.
+    /// The match counts of a revocation's dry run.
     Matching(Box<RevokeWhere>),
     /// The state of a revocation.
     Revocation(Position),
@@ -64,62 +64,62 @@ pub enum Query {
     Records(RecordPageQuery),
 }
 
-/// The request for a page.
+/// A query for one page of families.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FamilyPageQuery {
     /// The criteria.
     pub query: FamilyQuery,
-    /// The last family of the page before; `None` for the first page.
+    /// The last family of the previous page; `None` for the first page.
     pub after: Option<FamilyCursor>,
-    /// Most families in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
+    /// Maximum number of families in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub families_max: u32,
 }
 
-/// The request for a page.
+/// A query for one page of a subject's sessions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SessionPageQuery {
     /// The subject.
     pub subject: SubjectId,
     /// Whether to include ended sessions.
     pub ended: bool,
-    /// The last session of the page before; `None` for the first page.
+    /// The last session of the previous page; `None` for the first page.
     pub after: Option<SessionId>,
-    /// Most sessions in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
+    /// Maximum number of sessions in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub rows_max: u32,
 }
 
-/// The request for a page.
+/// A query for one page of a session's clients.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClientPageQuery {
     /// The session.
     pub session: SessionId,
-    /// The last client of the page before; `None` for the first page.
+    /// The last client of the previous page; `None` for the first page.
     pub after: Option<ClientId>,
-    /// Most clients in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
+    /// Maximum number of clients in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub rows_max: u32,
 }
 
-/// The request for a page.
+/// A query for one page of the records with an index key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RecordPageQuery {
     /// The kind of the records.
     pub kind: RecordKind,
     /// The index key.
     pub index: KeyDigest,
-    /// The key of the last record of the page before; `None` for the first page.
+    /// The key of the last record of the previous page; `None` for the first page.
     pub after: Option<KeyDigest>,
-    /// Most records in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
+    /// Maximum number of records in the page: 1 to [`jeton_types::limits::PAGE_ROWS_MAX`].
     pub records_max: u32,
     /// Whether to return the records that a suspension hides.
     pub include_suspended: bool,
 }
 
-/// The request for a result.
+/// A query for the result of a single flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FlightQuery {
     /// The lock of the flight.
     pub lock: LockName,
-    /// Accept only the result of a later grant than this one.
+    /// Only a result with a higher fence than this is accepted.
     pub after: Fence,
     /// How long to wait while the lock's holder works.
     pub wait: DurationMs,

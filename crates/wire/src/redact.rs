@@ -23,14 +23,14 @@ prints_only! { admin_v1:
     SetStreamRequest { stream }
 }
 
-/// Defines how outcomes are printed for messages whose outcome may contain a token.
+/// Implements `Debug` for the `outcome` enums that may contain a token.
 macro_rules! prints_outcomes {
     ($($message:ident { $($variant:ident)* })*) => {$(
         impl fmt::Debug for v1::$message::Outcome {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
-                    $(Self::$variant(it) => {
-                        f.debug_tuple(stringify!($variant)).field(it).finish()
+                    $(Self::$variant(value) => {
+                        f.debug_tuple(stringify!($variant)).field(value).finish()
                     })*
                 }
             }

@@ -9,7 +9,7 @@
 //! | `VersionMismatch` | data | `ABORTED`: read it again |
 //! | `LimitReached`, `StaleRequest`, `NameReused`, and all others | data | `FAILED_PRECONDITION` |
 //!
-//! None of them changed anything that a retry could do twice, so all are `not_executed`.
+//! No refusal has an effect that a retry could duplicate, so all are `not_executed`.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use v1::refusal::Code as Pb;
 /// Encodes a refusal as data, or as a failure according to the table.
 ///
 /// # Errors
-/// [`Failure`] for refusals that may disappear by themselves, and for invalid values.
+/// Returns a [`Failure`] for transient refusals and for invalid values.
 pub fn encode(refusal: Refusal) -> Result<v1::Refusal, Failure> {
     match refusal {
         Refusal::RateLimited { .. } | Refusal::SweepsPending { .. } | Refusal::Invalid { .. } => {
@@ -104,7 +104,7 @@ fn data(refusal: Refusal) -> v1::Refusal {
             Pb::AttemptsExceeded
         }
         Refusal::Replay => Pb::Replay,
-        Refusal::Code(code) => self::code(&mut pb, code),
+        Refusal::Code(code) => encode_code_refusal(&mut pb, code),
         // `encode` turned these into failures. A refusal without a code in this version has only a
         // message.
         _ => Pb::Unspecified,
@@ -117,7 +117,7 @@ fn already(at: UnixMs, family: Option<FamilyId>) -> v1::Already {
     v1::Already { at_unix_ms: at.0, family_id: family.to_wire() }
 }
 
-fn code(pb: &mut v1::Refusal, code: CodeRefusal) -> Pb {
+fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> Pb {
     match code {
         CodeRefusal::NotFound => Pb::CodeNotFound,
         CodeRefusal::PreconditionFailed => Pb::CodePreconditionFailed,
@@ -164,7 +164,7 @@ choice!(
     unknown_here
 );
 
-/// Returns a message for people: what is wrong and what to do.
+/// Returns a human-readable description of the refusal and its remedy.
 #[must_use]
 pub fn message(refusal: &Refusal) -> String {
     let words = match refusal {
@@ -175,7 +175,7 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::Revoked(by) if by.cause == RevocationCause::Suspension => {
             "it is suspended: it is active again when the suspension ends"
         }
-        // A root that ended by itself has no revocation.
+        // An expired root has no revocation position.
         Refusal::Revoked(by) if by.position == Position(0) => {
             "what it belongs to has ended or never existed: the user must sign in again"
         }

@@ -1,7 +1,7 @@
 //! Defines requests for both directions: a client encodes them, and a server decodes them.
 
-/// Defines the request of a mutation whose command has these fields. `checked` runs before the
-/// fields are decoded. Without fields: another file defines them with
+/// Defines `encode_request` and `decode_request` for a mutation. The `checked by` function runs
+/// before the fields are decoded. Omit the field list if another file defines it with
 /// [`message!`](crate::field::message).
 macro_rules! request {
     ($ours:ident = $pb:ident { $($fields:tt)* }
@@ -14,9 +14,9 @@ macro_rules! request {
         $crate::request::request!($ours = $pb $(, checked by $check)?);
     };
     ($ours:ident = $pb:ident $(, checked by $check:path)?) => {
-        /// The request.
+        /// Encodes the request.
         #[must_use]
-        pub fn encode(
+        pub fn encode_request(
             header: $crate::encode::Header<'_>,
             command: &$ours,
         ) -> $crate::pb::v1::$pb {
@@ -27,23 +27,23 @@ macro_rules! request {
             }
         }
 
-        pub(crate) fn decode(
+        pub(crate) fn decode_request(
             r: $crate::pb::v1::$pb,
         ) -> Result<$crate::decode::Write, $crate::check::Violation> {
             $($check(&r)?;)?
             let command: $ours = $crate::field::Wire::from_wire(r)?;
-            Ok($crate::decode::Write::of(command, None))
+            Ok($crate::decode::Write::new(command, None))
         }
     };
 }
 pub(crate) use request;
 
-/// Defines the request of a read with a single field for its question.
+/// Defines `encode_request` and `decode_request` for a read whose query is a single field.
 macro_rules! question {
     ($pb:ident { $field:ident: $about:ty } => $query:path) => {
-        /// The request.
+        /// Encodes the request.
         #[must_use]
-        pub fn encode(
+        pub fn encode_request(
             tenant: &jeton_types::ids::TenantId,
             $field: $about,
             consistency: $crate::decode::Consistency,
@@ -55,7 +55,7 @@ macro_rules! question {
             }
         }
 
-        pub(crate) fn decode(
+        pub(crate) fn decode_request(
             r: $crate::pb::v1::$pb,
         ) -> Result<$crate::query::Query, $crate::check::Violation> {
             $crate::field::read(stringify!($field), r.$field).map($query)

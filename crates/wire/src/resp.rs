@@ -1,53 +1,53 @@
-//! The Redis serialization protocol, RESP 2 and 3: reads requests, and writes answers.
+//! The Redis serialization protocol, RESP 2 and 3: reads requests, and writes replies.
 //!
 //! ```text
 //!  *2\r\n  $3\r\nGET\r\n  $1\r\na\r\n      ──►   GET a
 //!  $5\r\nhello\r\n                          ◄──   "hello"
 //! ```
 //!
-//! Requests may arrive in any pieces, and no byte is read twice. Nothing is allocated for a length
-//! that a client only claims. A request that is too large is skipped, and answered with an error,
-//! so the connection stays usable.
+//! The parser is incremental, and reads no byte twice. It never allocates memory for a length that
+//! a client has only declared. An oversized request is skipped and gets an error reply, so the
+//! connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use jeton_types::reply::{RedisAnswer, float_text};
 
-/// Bytes of a request's words. A node's log takes commands of this size.
+/// Maximum total size of a request's arguments. A command of this size fits into the Raft log.
 pub const REQUEST_BYTES_MAX: usize = 480 * 1024;
-/// Words of a request.
+/// Maximum number of arguments in a request, including the command name.
 pub const REQUEST_WORDS_MAX: usize = 10_000;
-/// The most words that Redis accepts.
+/// Maximum number of arguments that Redis accepts.
 const WORDS_MAX: usize = 1_024 * 1_024;
-/// Bytes of a line that begins a request or a word.
+/// Maximum length of the header line of an array or bulk string.
 const LINE_BYTES_MAX: usize = 64;
-/// Bytes of a request that is written in one line by hand.
+/// Maximum length of an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
-/// These commands only name keys, so they can run in parts.
+/// Commands whose arguments are all keys, so that they can be split into batches.
 pub const MANY_KEYS: [&str; 5] = ["del", "unlink", "exists", "touch", "mget"];
-/// Bytes of such a command's words.
+/// Maximum total size of the arguments of one of the [`MULTI_KEY_COMMANDS`].
 const MANY_KEYS_BYTES_MAX: usize = 64 << 20;
-/// The longest word that Redis accepts.
+/// Maximum length of a bulk string that Redis accepts.
 const WORD_BYTES_MAX: usize = 512 * 1024 * 1024;
 
-/// Why a connection can't be read any further.
+/// A protocol violation, after which the connection must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number of words is missing or too large.
+    /// The array length is missing or too large.
     #[error("Protocol error: invalid multibulk length")]
     Words,
-    /// The length of a word is missing or too large.
+    /// The length of a bulk string is missing or too large.
     #[error("Protocol error: invalid bulk length")]
     Length,
-    /// A word doesn't begin with its length.
+    /// A bulk string doesn't begin with `$`.
     #[error("Protocol error: expected '$', got '{}'", .0.escape_ascii())]
     NoLength(u8),
-    /// A word is longer than its length.
+    /// A bulk string is longer than its declared length.
     #[error("Protocol error: a word is longer than announced")]
     NoEnd,
     /// A line is too long.
     #[error("Protocol error: too big inline request")]
     Line,
-    /// A quote in a line doesn't end where its word does.
+    /// An inline command has unbalanced quotes.
     #[error("Protocol error: unbalanced quotes in request")]
     Quotes,
 }
@@ -57,31 +57,31 @@ pub enum ProtocolError {
 pub enum Request {
     /// The command's name and its arguments.
     Words(Vec<Bytes>),
-    /// The same for a command that names more keys than a request may have otherwise.
+    /// The name and arguments of a multi-key command that exceeds the normal request limits.
     ManyKeys(Vec<Bytes>),
-    /// It was skipped, because it has so many words or bytes.
+    /// The request was skipped because it has too many arguments or bytes.
     TooLarge { words: usize, bytes: usize },
 }
 
-/// Takes requests out of what has arrived.
+/// An incremental parser of RESP requests.
 #[derive(Debug, Default)]
 pub struct Requests {
     words: Vec<Bytes>,
-    /// Words of the request.
+    /// The declared number of arguments of the current request.
     count: usize,
-    /// Those that are missing.
+    /// The number of arguments still to be read.
     left: usize,
-    /// Bytes of the current word and its line end that are missing, once its length is known.
+    /// The unread bytes of the current argument, including CRLF, once its length is known.
     word: Option<usize>,
-    /// Bytes of the request's words.
+    /// The total declared size of the arguments so far.
     bytes: usize,
 }
 
 impl Requests {
-    /// Takes the next request, if all of it has arrived.
+    /// Consumes the next request from `input`. Returns `None` if the request is incomplete.
     ///
     /// # Errors
-    /// [`ProtocolError`] if this is not the protocol. The connection must then be closed.
+    /// Returns a [`ProtocolError`] for invalid RESP. The connection must then be closed.
     pub fn next(&mut self, arrived: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
         loop {
             if self.left == 0 {
@@ -105,7 +105,8 @@ impl Requests {
                     return Err(ProtocolError::Words);
                 }
                 self.left = self.count;
-                (self.words, self.bytes) = (Vec::with_capacity(self.left.min(16)), 0);
+                self.words = Vec::with_capacity(self.left.min(16));
+                self.bytes = 0;
                 continue;
             }
             let Some(missing) = self.word else {
@@ -141,7 +142,8 @@ impl Requests {
                 arrived.advance(2);
                 self.words.push(word);
             }
-            (self.word, self.left) = (None, self.left - 1);
+            self.word = None;
+            self.left -= 1;
             if self.left == 0 {
                 return Ok(Some(match (self.is_too_large(), std::mem::take(&mut self.words)) {
                     (true, _) => Request::TooLarge { words: self.count, bytes: self.bytes },
@@ -152,7 +154,7 @@ impl Requests {
         }
     }
 
-    /// About as many bytes as the words of an incomplete request keep in memory.
+    /// Returns the approximate memory that the arguments of an incomplete request occupy.
     #[must_use]
     pub fn kept_bytes(&self) -> usize {
         if self.words.is_empty() {
@@ -165,7 +167,7 @@ impl Requests {
     fn is_too_large(&self) -> bool {
         let may_be_large = || match self.words.first() {
             Some(name) => MANY_KEYS.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())),
-            // The name is still to come.
+            // The command name has not been read yet.
             None => self.left == self.count && self.bytes <= LINE_BYTES_MAX,
         };
         self.is_large() && (self.bytes > MANY_KEYS_BYTES_MAX || !may_be_large())
@@ -176,7 +178,7 @@ impl Requests {
     }
 }
 
-/// Takes a line without its end, if all of it has arrived.
+/// Consumes a line, and returns it without its terminator. Returns `None` if it is incomplete.
 fn line(arrived: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, ProtocolError> {
     let Some(end) = arrived.iter().take(bytes_max).position(|byte| *byte == b'\n') else {
         return if arrived.len() < bytes_max { Ok(None) } else { Err(ProtocolError::Line) };
@@ -186,7 +188,7 @@ fn line(arrived: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Proto
     Ok(Some(line.slice(..text)))
 }
 
-/// Takes a request that is written in one line, as people do.
+/// Consumes an inline command: one line of space-separated arguments.
 fn inline(arrived: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     let Some(line) = line(arrived, INLINE_BYTES_MAX)? else { return Ok(None) };
     let mut words = Vec::new();
@@ -198,7 +200,7 @@ fn inline(arrived: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     Ok(Some(words))
 }
 
-/// Takes a word of such a line. It may have quotes and escapes, as in `redis-cli`.
+/// Consumes one argument of an inline command, with quotes and escapes as in `redis-cli`.
 fn inline_word(rest: &mut &[u8]) -> Option<Vec<u8>> {
     let mut word = Vec::new();
     let mut quote = None;
@@ -217,7 +219,7 @@ fn inline_word(rest: &mut &[u8]) -> Option<Vec<u8>> {
     quote.is_none().then_some(word)
 }
 
-/// Takes what follows a backslash, and returns the byte that it stands for.
+/// Consumes the escape sequence after a backslash, and returns the unescaped byte.
 fn unescape(rest: &mut &[u8]) -> Option<u8> {
     let digit = |at: usize| char::from(*rest.get(at)?).to_digit(16);
     let (byte, len) = match (*rest.first()?, digit(1).zip(digit(2))) {
@@ -234,7 +236,7 @@ fn number(digits: &[u8]) -> Option<i64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// The version of the protocol in which a client wants its answers.
+/// The RESP version in which a client receives replies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Version {
     /// RESP 2.
@@ -245,13 +247,13 @@ pub enum Version {
 }
 
 impl Version {
-    /// Its number.
+    /// Returns the version number.
     #[must_use]
     pub fn number(self) -> i64 {
         if self == Self::Two { 2 } else { 3 }
     }
 
-    /// Writes an answer.
+    /// Appends an encoded reply to `out`.
     pub fn write(self, answer: &RedisAnswer, out: &mut Vec<u8>) {
         let is_three = self == Self::Three;
         match answer {
@@ -269,7 +271,7 @@ impl Version {
             RedisAnswer::Set(answers) => self.all(out, if is_three { b'~' } else { b'*' }, answers),
             RedisAnswer::Map(pairs) if is_three => {
                 head(out, b'%', pairs.len() as i64);
-                self.pairs(out, pairs);
+                self.write_pairs(out, pairs);
             }
             RedisAnswer::Pairs(pairs) if is_three => {
                 head(out, b'*', pairs.len() as i64);
@@ -281,12 +283,12 @@ impl Version {
             }
             RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
                 head(out, b'*', 2 * pairs.len() as i64);
-                self.pairs(out, pairs);
+                self.write_pairs(out, pairs);
             }
         }
     }
 
-    /// Writes a message that answers no request.
+    /// Appends an out-of-band push message to `out`.
     pub fn push(self, parts: &[RedisAnswer], out: &mut Vec<u8>) {
         self.all(out, if self == Self::Three { b'>' } else { b'*' }, parts);
     }
@@ -296,7 +298,7 @@ impl Version {
         answers.iter().for_each(|answer| self.write(answer, out));
     }
 
-    fn pairs(self, out: &mut Vec<u8>, pairs: &[(RedisAnswer, RedisAnswer)]) {
+    fn write_pairs(self, out: &mut Vec<u8>, pairs: &[(RedisAnswer, RedisAnswer)]) {
         for (one, other) in pairs {
             self.write(one, out);
             self.write(other, out);
@@ -316,7 +318,7 @@ fn bulk(out: &mut Vec<u8>, text: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes one line. Text from elsewhere can't end it early.
+/// Writes one line. Control characters become spaces, so untrusted text can't end the line early.
 fn plain(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     out.extend(text.bytes().map(|byte| if byte.is_ascii_control() { b' ' } else { byte }));
@@ -339,7 +341,7 @@ mod tests {
         out
     }
 
-    /// Feeds the parser pieces, and returns what it took out of them.
+    /// Feeds `bytes` to the parser in chunks of the given sizes, and returns the parsed requests.
     fn parse(bytes: &[u8], pieces: &[usize]) -> Result<Vec<Request>, ProtocolError> {
         let mut requests = Requests::default();
         let mut arrived = BytesMut::new();
@@ -374,7 +376,7 @@ mod tests {
             prop_assert_eq!(found, sent.collect::<Vec<_>>());
         }
 
-        /// Anything else is an error or waits for more, and takes no memory for what it claims.
+        /// Arbitrary input must not cause a panic, or an allocation for a declared length.
         #[test]
         fn no_input_can_break_the_parser(
             bytes in prop::collection::vec(

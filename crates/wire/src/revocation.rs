@@ -23,7 +23,7 @@ pub mod send_signal;
 pub mod suspend;
 pub mod track_access_token;
 
-/// Returns the result of a revocation of one thing.
+/// Converts the reply to the revocation of a single target.
 fn revoked(done: &Done) -> Result<Revocation, Failure> {
     Ok(match done {
         Done::Revoked { already: false } => Revocation::Revoked,
@@ -65,7 +65,7 @@ fn except(families: &[Bytes], sessions: &[String], field: &str) -> Result<Except
     })
 }
 
-/// Decodes the exceptions in an answer.
+/// Decodes the exceptions in a response.
 pub(crate) fn kept(families: &[Bytes], sessions: &[String]) -> Result<Except, Violation> {
     except(families, sessions, "kept_family_ids")
 }

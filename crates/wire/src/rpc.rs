@@ -1,8 +1,8 @@
 //! gRPC calls that transfer their messages as bytes.
 //!
 //! ```text
-//!  message ─encode─▶ bytes ─▶ Calls ═══════▶ Limits ─▶ bytes ─decode─▶ method of a service
-//!          ◀─decode─ bytes ◀─       ◀═══════        ◀─ bytes ◀─encode─
+//!  message ─encode─▶ bytes ─▶ RpcClient ═══▶ Limits ─▶ bytes ─decode─▶ method of a service
+//!          ◀─decode─ bytes ◀─           ◀═══        ◀─ bytes ◀─encode─
 //! ```
 //!
 //! Calls are generic only at their two ends. The code between is compiled once, and not again for
@@ -20,7 +20,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Response, Status};
 
-/// The future of a call.
+/// The future that resolves to a call's response.
 pub type Answering<R> = Pin<Box<dyn Future<Output = Result<Response<R>, Status>> + Send>>;
 
 /// A codec for messages that are already encoded.

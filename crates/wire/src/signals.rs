@@ -80,7 +80,7 @@ pub struct StreamChange {
 /// Decodes a change, with the stream's tenant and name.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn stream_asked(
     request: pb::SetStreamRequest,
 ) -> Result<(TenantId, StreamId, StreamChange), Violation> {
@@ -110,14 +110,15 @@ impl StreamChange {
     /// Returns the stream after the change. Fields that aren't named stay as they are.
     ///
     /// # Errors
-    /// [`Violation`] if the stream is new and the change doesn't name how its receiver gets events.
+    /// Returns a [`Violation`] if a new stream has no delivery method, or if an authorization is
+    /// set for a stream that doesn't push.
     pub fn over(self, before: Option<Stream>) -> Result<Stream, Violation> {
         let Self { asked, delivery, authorization, status } = self;
         let is_new = before.is_none();
         let new = || Stream { audience: asked.id.as_str().into(), ..Stream::default() };
         let before = before.unwrap_or_else(new);
         let text = |said: String, had| if said.is_empty() { had } else { Arc::from(said) };
-        // An operator who names the address takes the stream over.
+        // An operator who sets the delivery method takes over the stream.
         let redirected = before.redirected && delivery.is_none();
         let mut delivery = match (delivery, before.delivery) {
             (None, _) if is_new => {
@@ -159,10 +160,10 @@ impl StreamChange {
     }
 }
 
-/// Decodes a stream's tenant and name. `within` is the path before these fields.
+/// Decodes a stream's tenant and id. `prefix` precedes their field paths in errors.
 ///
 /// # Errors
-/// [`Violation`] names the field.
+/// Returns a [`Violation`] that names the invalid field.
 pub fn stream_named(
     tenant: &str,
     id: &str,

@@ -1,9 +1,9 @@
-//! Families of refresh tokens. Like all folders of this kind, this one has a file for each
-//! operation, with its four steps.
+//! Operations on families of refresh tokens. As in the other services, each operation has a module
+//! with four conversions:
 //!
 //! ```text
-//! client  command ──encode──▶ request  ═════▶ decode──▶ command  server
-//!         outcome ◀──answer── response ◀════ reply ◀─── reply
+//! client  command ──encode_request───▶ request  ═══▶ decode_request ──▶ command  server
+//!         outcome ◀──decode_response── response ◀═══ encode_response ◀─ reply
 //! ```
 
 pub mod count_families;

@@ -10,7 +10,7 @@ use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::revocation;
 
-/// A place in a cluster's feed.
+/// A cursor in a cluster's revocation feed, from which a watcher can resume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeedPlace {
     /// The cluster's id. Positions of another cluster have no meaning here.
@@ -21,20 +21,20 @@ pub struct FeedPlace {
     pub at: UnixMs,
 }
 
-/// Encodes a place.
+/// Encodes a feed cursor.
 #[must_use]
-pub fn place(place: &FeedPlace) -> v1::FeedPosition {
+pub fn place(cursor: &FeedPlace) -> v1::FeedPosition {
     v1::FeedPosition {
-        cluster_id: Bytes::copy_from_slice(&place.cluster.0),
-        position: place.position.0,
-        at_unix_ms: place.at.0,
+        cluster_id: Bytes::copy_from_slice(&cursor.cluster.0),
+        position: cursor.position.0,
+        at_unix_ms: cursor.at.0,
     }
 }
 
-/// Decodes a place.
+/// Decodes a feed cursor.
 ///
 /// # Errors
-/// [`Violation`] of `cluster_id`.
+/// Returns a [`Violation`] if `cluster_id` is invalid.
 pub fn place_from(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Violation> {
     let cluster = ClusterId::from_slice(&pb.cluster_id)
         .map_err(|error| Violation::new(&format!("{field}.cluster_id"), error.to_string()))?;
@@ -48,11 +48,11 @@ pub fn event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEvent {
     v1::RevocationEvent {
         at: Some(place(&at)),
         until_unix_ms: (entry.until != UnixMs(u64::MAX)).then_some(entry.until.0),
-        changes: entry.changes.iter().filter(|it| it.is_revocation()).map(change).collect(),
+        changes: entry.changes.iter().filter(|change| change.is_revocation()).map(encode_change).collect(),
     }
 }
 
-fn change(change: &Change) -> v1::RevocationChange {
+fn encode_change(change: &Change) -> v1::RevocationChange {
     use v1::revocation_change::Change as Pb;
     let pb = match change {
         Change::FamilyRevoked { family, cause } => Some(Pb::FamilyRevoked(v1::FamilyRevoked {
@@ -79,8 +79,8 @@ fn change(change: &Change) -> v1::RevocationChange {
         }
         Change::Suspended { what } => Some(Pb::Suspended(root(what))),
         Change::Resumed { what } => Some(Pb::Resumed(root(what))),
-        // This change is newer than this file. A client that can't decode it must not continue as
-        // if nothing had happened.
+        // An unknown change is sent empty, so that the client fails to decode it instead of
+        // silently missing it.
         _ => None,
     };
     v1::RevocationChange { change: pb }

@@ -13,13 +13,13 @@ use crate::ids::{
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "RevokeWhere")]
 pub struct RevokeWhere {
-    /// What to revoke.
+    /// The criteria that select the logins to revoke.
     pub matching: Criteria,
-    /// What to spare, although it matches.
+    /// Families and sessions to spare even if they match.
     pub except: Except,
     /// Reported to callers that the revocation affects; free text.
     pub reason: Option<Arc<str>>,
-    /// Keeps the records that are no logins. Only allowed without criteria.
+    /// Keeps the records that are not logins. Only allowed without criteria.
     pub all_users: bool,
 }
 
@@ -53,14 +53,14 @@ pub struct Criteria {
 }
 
 impl Criteria {
-    /// Whether any criterion is given.
+    /// Returns whether any criterion is set.
     #[inline]
     #[must_use]
     pub fn names_any(&self) -> bool {
         *self != Self::default()
     }
 
-    /// Whether only exact keys are given.
+    /// Returns whether no criteria other than subject, client, device and session are set.
     #[inline]
     #[must_use]
     pub fn is_exact(&self) -> bool {
@@ -68,7 +68,7 @@ impl Criteria {
         region.is_none() && ip.is_none() && attributes.is_empty() && created_before.is_none()
     }
 
-    /// The exact keys, in the order of the bits in a cutoff's mask.
+    /// Returns the exact keys, in the order of the bits in a cutoff's mask.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn keys(&self) -> [Option<&str>; 4] {
@@ -77,13 +77,13 @@ impl Criteria {
     }
 }
 
-/// What a revocation spares. Only what is still active at its position is spared: nothing is
-/// reactivated. Together at most [`crate::limits::EXCEPTIONS_MAX`].
+/// The families and sessions that a revocation spares, at most [`crate::limits::EXCEPTIONS_MAX`] in
+/// total. They must still be active at the revocation's position: nothing is reactivated.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Except {
-    /// These families. One that is bound to a session still ends with that session.
+    /// The families to spare. A family that is bound to a session still ends with that session.
     pub families: Vec<FamilyId>,
-    /// These sessions, and the families that are bound to them.
+    /// The sessions to spare, together with the families that are bound to them.
     pub sessions: Vec<SessionId>,
 }
 
@@ -101,9 +101,9 @@ pub struct RevokeGrant {
 pub struct SweepRevocation {
     /// The tenant of the revocation.
     pub tenant: TenantId,
-    /// The revocation to sweep: the tenant's oldest active one. With any other, the command does
-    /// nothing.
+    /// The revocation to sweep. The command does nothing unless this is the tenant's oldest active
+    /// revocation.
     pub revocation: Position,
-    /// The most rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
+    /// The maximum number of rows to visit, up to [`crate::limits::SWEEP_ROWS_MAX`].
     pub rows_max: u32,
 }

@@ -20,7 +20,7 @@ pub struct CreateSession {
     pub subject: SubjectId,
     /// The session's device (user agent).
     pub device: Option<DeviceId>,
-    /// For the caller's own use. Sorted by name, names unique.
+    /// Caller-defined attributes, sorted by their unique names.
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// The caller's data, which the store does not interpret.
     pub payload: Bytes,
@@ -38,11 +38,12 @@ pub struct CreateSession {
 /// How a user authenticated.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
-    /// `amr` (RFC 8176): at most [`crate::limits::PROOF_METHODS_MAX`].
+    /// The authentication methods (`amr`, RFC 8176), at most [`crate::limits::PROOF_METHODS_MAX`].
     pub methods: Vec<Arc<str>>,
-    /// `acr`.
+    /// The authentication context class (`acr`).
     pub context: Option<Arc<str>>,
-    /// `auth_time`. In a command, `None` means the time when it is applied.
+    /// The time of authentication (`auth_time`). In a command, it defaults to the time when the
+    /// command is applied.
     pub at: Option<UnixMs>,
 }
 
@@ -73,16 +74,16 @@ pub struct EndSession {
     pub reason: Option<Arc<str>>,
 }
 
-/// What can be suspended.
+/// The target of a suspension.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Suspendable {
-    /// Everything of a subject, including its sessions.
+    /// Everything that belongs to a subject, including its sessions.
     Subject(SubjectId),
     /// Everything that was issued to a client.
     Client(ClientId),
     /// One family.
     Family(FamilyId),
-    /// Everything of the tenant.
+    /// The whole tenant.
     Tenant,
 }
 

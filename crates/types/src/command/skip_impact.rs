@@ -1,17 +1,17 @@
-//! What an operator must know about a command that is skipped: whether something stays valid that
-//! its caller wanted to end.
+//! Describes the impact of skipping a command, so that an operator can see whether a revocation was
+//! lost.
 
 use super::{Ending, Operation};
 
 impl Operation {
-    /// Whether a caller may have sent it to revoke, delete or use up something.
+    /// Returns whether the operation may revoke, delete or consume something.
     #[must_use]
     pub fn may_revoke(&self) -> bool {
         self.ending() > Ending::Nothing
     }
 
-    /// What a revocation names, as JSON with personal data; `None` for other operations, and for
-    /// those that name their target by a secret.
+    /// Returns the target of a revocation as JSON, including personal data. Returns `None` for
+    /// other operations, and for targets that a secret identifies.
     #[must_use]
     pub fn revoked_in_json(&self) -> Option<String> {
         let json = match self {

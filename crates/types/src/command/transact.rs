@@ -1,4 +1,4 @@
-//! Several operations in one command: either all of them or none.
+//! Transactions: several operations that one command applies atomically.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub struct Transact {
 /// A condition of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Comparison {
-    /// A read returns the record with this version.
+    /// The record is readable and has this version.
     #[serde(rename = "RecordVersion")]
     RecordVersion {
         /// The record's kind.
@@ -42,14 +42,14 @@ pub enum Comparison {
         /// does not match.
         created: Option<Position>,
     },
-    /// A read returns the record.
+    /// The record is readable.
     RecordExists {
         /// The record's kind.
         kind: RecordKind,
         /// The record's key.
         key: KeyDigest,
     },
-    /// A read does not return the record.
+    /// A read would not find the record.
     RecordAbsent {
         /// The record's kind.
         kind: RecordKind,
@@ -64,7 +64,7 @@ pub enum Comparison {
     },
     /// The lock is still held with this fence, by lease time.
     LockHeld {
-        /// Which lock.
+        /// The lock's name.
         lock: LockName,
         /// The grant's fence.
         fence: Fence,
@@ -106,14 +106,14 @@ pub enum Part {
 }
 
 impl Transact {
-    /// The operations to run: `then` if all comparisons held, else `otherwise`.
+    /// Returns the operations to run: `then` if all comparisons held, else `otherwise`.
     #[inline]
     #[must_use]
     pub fn branch(&self, held: bool) -> &[Part] {
         if held { &self.then } else { &self.otherwise }
     }
 
-    /// All operations: first those of `then`, then those of `otherwise`.
+    /// Returns the operations of `then`, followed by the operations of `otherwise`.
     #[inline]
     pub fn parts(&self) -> impl Iterator<Item = &Part> {
         self.then.iter().chain(&self.otherwise)
@@ -140,12 +140,12 @@ impl Transact {
 
 /// Name of the branch that runs if all comparisons hold, as in the API.
 const THEN: &str = "then";
-/// Name of the other branch.
+/// Name of the branch that runs if a comparison fails.
 const OTHERWISE: &str = "otherwise";
 
 fn check(branch: &str, parts: &[Part]) -> Result<(), Violation> {
     let mut rotated = BTreeSet::new();
-    // Index keys that earlier operations used: in a put or in a deletion.
+    // Index keys that earlier operations used: `true` for a put, `false` for a deletion.
     let mut named: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
     for (at, part) in parts.iter().enumerate() {
         match part {
@@ -183,7 +183,7 @@ pub const ROTATED_TWICE: &str =
     "is of a family that is rotated before in the same transaction: rotate it once";
 
 impl Comparison {
-    /// Its name, as in the API.
+    /// Returns the comparison's name in the API.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -197,12 +197,12 @@ impl Comparison {
 }
 
 impl Part {
-    /// A violation in a field of the operation at index `at` of a branch.
+    /// Creates a violation for a field of the operation at `part_index` in `branch`.
     fn invalid(&self, branch: &str, at: usize, field: &str, problem: &str) -> Violation {
         Violation::new(&format!("{branch}[{at}].{}.{field}", self.name()), problem)
     }
 
-    /// A violation of this operation, with the field's full path in the transaction.
+    /// Creates a violation for this operation, with the field's full path in the transaction.
     pub fn violation(&self, held: bool, at: usize, field: &str, problem: &str) -> Violation {
         self.invalid(if held { THEN } else { OTHERWISE }, at, field, problem)
     }
@@ -221,7 +221,7 @@ macro_rules! boxed {
 
 boxed!(Consume, CreateFamily, CreateSession, PutRecord, TouchSession);
 
-/// An operation that can't be part of a transaction.
+/// The error for an operation that can't be part of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("can't be part of a transaction: send it as a command of its own")]
 pub struct NoPart;
@@ -229,7 +229,7 @@ pub struct NoPart;
 macro_rules! parts {
     ($($part:ident $name:literal)*) => {
         impl Part {
-            /// Its name, as in the API.
+            /// Returns the operation's name in the API.
             #[inline]
             #[must_use]
             pub fn name(&self) -> &'static str {
@@ -249,12 +249,12 @@ macro_rules! parts {
         }
 
         impl TryFrom<Operation> for Part {
-            type Error = NoPart;
+            type Error = NotTransactional;
 
-            fn try_from(operation: Operation) -> Result<Self, NoPart> {
+            fn try_from(operation: Operation) -> Result<Self, NotTransactional> {
                 match operation {
                     $(Operation::$part(command) => Ok(Self::$part(command)),)*
-                    _ => Err(NoPart),
+                    _ => Err(NotTransactional),
                 }
             }
         }
@@ -262,7 +262,7 @@ macro_rules! parts {
 }
 
 impl Operation {
-    /// Whether the operation presents a proof with a time of issue.
+    /// Returns whether the operation presents a proof with an issue time.
     #[must_use]
     pub fn has_proof_times(&self) -> bool {
         match self {

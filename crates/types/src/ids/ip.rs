@@ -10,16 +10,16 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// An address range.
+/// An IP address range in CIDR notation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct IpRange {
-    /// Its first address. Bits after the prefix are 0.
+    /// The first address of the range. Bits after the prefix are 0.
     network: IpAddr,
-    /// Number of bits that all of its addresses share: up to 32, or 128 for IPv6.
+    /// The prefix length in bits: up to 32, or 128 for IPv6.
     prefix: u8,
 }
 
-/// Why a text is not an address range.
+/// An error from parsing an [`IpRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IpRangeError {
@@ -29,7 +29,7 @@ pub enum IpRangeError {
     /// The part after the slash is not a number of bits.
     #[error("the prefix length is not valid: write 0 to {max} after the slash")]
     Prefix {
-        /// The number of bits of such an address.
+        /// The maximum prefix length: 32 for IPv4, 128 for IPv6.
         max: u8,
     },
     /// The address has bits after its prefix, so the intended range is unclear.
@@ -41,7 +41,7 @@ pub enum IpRangeError {
 }
 
 impl IpRange {
-    /// Whether the range contains an address.
+    /// Returns whether the range contains `address`; `false` if it is not a valid IP address.
     #[must_use]
     pub fn contains(&self, address: &str) -> bool {
         let address = address.split_once('%').map_or(address, |(address, _zone)| address);
@@ -50,7 +50,7 @@ impl IpRange {
     }
 }
 
-/// The number of bits of an address, and the bits, left-aligned.
+/// Returns the width of an address in bits, and its left-aligned bits.
 fn bits(address: IpAddr) -> (u8, u128) {
     match address {
         IpAddr::V4(address) => (32, u128::from(address.to_bits()) << 96),
@@ -58,7 +58,7 @@ fn bits(address: IpAddr) -> (u8, u128) {
     }
 }
 
-/// The first address of the range with this prefix length that contains `address`.
+/// Returns the network address of `address` for this prefix length.
 fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
     let bits = bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
     match address {
@@ -93,8 +93,9 @@ impl FromStr for IpRange {
             return Err(IpRangeError::Ambiguous { meant });
         }
         // `::ffff:10.0.0.0/104` is `10.0.0.0/8`: as an IPv6 range it would contain no address.
-        if let (true, v4 @ IpAddr::V4(_)) =
-            (network.is_ipv6() && prefix >= 96, network.to_canonical())
+        if network.is_ipv6()
+            && prefix >= 96
+            && let v4 @ IpAddr::V4(_) = network.to_canonical()
         {
             meant = Self { network: v4, prefix: prefix - 96 };
         }
@@ -113,7 +114,7 @@ pub fn without_port(address: &str) -> &str {
     if let Some((host, _)) = address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return host;
     }
-    // Without brackets, only the dots of an IPv4 address tell a port from a part of the address.
+    // Without brackets, a port is only unambiguous after a dotted IPv4 address.
     match address.rsplit_once(':') {
         Some((host, port)) if host.contains('.') && port.parse::<u16>().is_ok() => host,
         _ => address,

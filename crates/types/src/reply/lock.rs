@@ -29,7 +29,7 @@ pub struct LockView {
 /// The state of a held lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldView {
-    /// Who holds the lock.
+    /// The holder of the lock.
     pub holder: HolderId,
     /// The fence of its lease.
     pub fence: Fence,
@@ -72,7 +72,7 @@ impl std::fmt::Debug for Flight {
 pub enum LeaseNotice {
     /// A wait is over.
     Settled {
-        /// The place in the queue: position of the [`crate::reply::Done::Queued`].
+        /// Identifies the waiter by the position of its [`crate::reply::Done::Queued`] reply.
         place: Position,
         /// The reply to the waiting caller.
         reply: Reply,

@@ -22,21 +22,21 @@ pub struct LoginEvent {
     pub session: Option<SessionId>,
     /// The address that the call came from, if known.
     pub ip: Option<Arc<str>>,
-    /// What happened.
+    /// The type and details of the event.
     pub kind: LoginEventKind,
-    /// With a reuse: the attribute `release` of the login.
+    /// The login's `release` attribute. Only set for a reuse.
     pub release: Option<Arc<str>>,
 }
 
-/// What happened to a login.
+/// The type and details of a [`LoginEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LoginEventKind {
     /// The user signed in. The login ends at this time at the latest.
     SignedIn(UnixMs),
-    /// It was refreshed after a pause this long.
+    /// The login was refreshed after being idle for this long.
     Refreshed(DurationMs),
     /// A spent refresh token was presented again.
     Reused(Reuse),
-    /// It was revoked by itself, not together with other logins.
+    /// The login was revoked individually, not together with other logins.
     Revoked(RevokedBy),
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::command::RecordRoots;
 use crate::ids::{DurationMs, FamilyId, KeyDigest, Position, RecordKind, UnixMs};
 
-/// A consumed record, as only the caller that consumed it gets it.
+/// A consumed record, which is returned only to the caller that consumed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumedRecord {
     /// The record's value.
@@ -27,7 +27,7 @@ pub struct ConsumedRecord {
 pub struct RecordView {
     /// The record's kind.
     pub kind: RecordKind,
-    /// Its key.
+    /// The digest of the record's key.
     pub key: KeyDigest,
     /// The record's value. Empty once the record is consumed, unless the consumer kept the value.
     pub value: Bytes,
@@ -39,7 +39,7 @@ pub struct RecordView {
     pub created_at: UnixMs,
     /// The position that cutoffs are compared with.
     pub origin: Position,
-    /// When it expires; `None`: never.
+    /// When the record expires; `None` if it never does.
     pub expires_at: Option<UnixMs>,
     /// Whether it has expired. Only returned for kinds that keep expired records.
     pub expired: bool,
@@ -49,7 +49,7 @@ pub struct RecordView {
     pub index: Vec<KeyDigest>,
     /// The roots that it depends on.
     pub roots: RecordRoots,
-    /// The family that it belongs to, or that was created from it.
+    /// The family that the record belongs to, or that was created from the record.
     pub family: Option<FamilyId>,
     /// Its idle lifetime.
     pub idle: Option<DurationMs>,

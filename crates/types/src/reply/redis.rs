@@ -1,4 +1,4 @@
-//! Answers to commands of the Redis protocol.
+//! Replies to Redis commands.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use crate::command::{ChannelMessage, RedisError};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename = "KeysRan")]
 pub struct KeysRan {
-    /// One answer for each step. The steps after the last answer were not run, because there was no
-    /// room for their answers. `None`: a guard failed, and nothing was done.
+    /// One reply for each executed step. Execution stops early when the replies reach their size
+    /// limit. `None` if a guard failed and nothing was executed.
     pub answers: Option<Vec<RedisAnswer>>,
-    /// How many of the written values may be sessions, and could not be read.
+    /// The number of written values that may be sessions but could not be parsed.
     pub unreadable: u32,
     /// How many writes were dropped, because they continued a session that has ended.
     pub late: u32,
@@ -22,10 +22,10 @@ pub struct KeysRan {
     pub refused: Option<RedisError>,
 }
 
-/// What subscribers get. No row keeps it.
+/// A notification for Redis subscribers. Never stored in a row.
 #[derive(Clone, PartialEq, Eq)]
 pub enum KeyNotice {
-    /// A command has published this.
+    /// A message was published to a channel.
     Published(ChannelMessage),
     /// The key with this name was deleted.
     Deleted(Bytes),
@@ -33,24 +33,24 @@ pub enum KeyNotice {
     Expired(Bytes),
 }
 
-/// The answer to one command, which a node encodes for its client's version of the protocol.
+/// The reply to one command, which a node encodes for its client's version of the protocol.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RedisAnswer {
     /// `OK`.
     Ok,
-    /// There is no such value.
+    /// A null bulk string.
     Nil,
-    /// There is no such list.
+    /// A null array.
     NilList,
-    /// A number.
+    /// An integer.
     Int(i64),
-    /// Any bytes.
+    /// A bulk string.
     Text(Bytes),
-    /// A word without line ends.
+    /// A simple string, without line breaks.
     Word(Arc<str>),
-    /// A number with a fraction.
+    /// A floating-point number.
     Float(f64),
-    /// Several answers.
+    /// An array of replies.
     List(Vec<Self>),
     /// Fields and their values.
     Map(Vec<(Self, Self)>),
@@ -63,27 +63,27 @@ pub enum RedisAnswer {
 }
 
 impl RedisAnswer {
-    /// A number of things.
+    /// Creates an integer reply from a count.
     #[inline]
     #[must_use]
     pub fn count(count: usize) -> Self {
         Self::Int(count as i64)
     }
 
-    /// A value, or none.
+    /// Creates a bulk string reply, or nil for `None`.
     #[inline]
     #[must_use]
     pub fn text(text: Option<&Bytes>) -> Self {
         text.map_or(Self::Nil, |text| Self::Text(text.clone()))
     }
 
-    /// Several values.
+    /// Creates an array of bulk strings.
     #[inline]
     pub fn texts<'a>(texts: impl IntoIterator<Item = &'a Bytes>) -> Self {
         Self::List(texts.into_iter().map(|text| Self::Text(text.clone())).collect())
     }
 
-    /// About as many bytes as it takes in a row, or more.
+    /// Returns a conservative estimate of the reply's encoded size in a row.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let all = |answers: &[Self]| answers.iter().map(Self::bytes).sum::<usize>();
@@ -102,7 +102,7 @@ impl RedisAnswer {
     }
 }
 
-/// A number with a fraction as text: with the fewest digits that name it.
+/// Formats a float with the fewest digits that round-trip.
 #[must_use]
 pub fn float_text(number: f64) -> String {
     let size = number.abs();
@@ -113,7 +113,7 @@ pub fn float_text(number: f64) -> String {
 }
 
 impl From<bool> for RedisAnswer {
-    /// 1 or 0.
+    /// Converts `true` to 1 and `false` to 0.
     #[inline]
     fn from(yes: bool) -> Self {
         Self::Int(yes.into())

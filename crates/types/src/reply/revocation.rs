@@ -18,16 +18,16 @@ pub struct RevokedWhere {
     pub kept: Except,
 }
 
-/// A revocation of everything that matches, as callers may see it.
+/// A cutoff or predicate revocation, as reads return it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevocationView {
-    /// Its position, which is also its id.
+    /// The revocation's position, which is also its id.
     pub revocation: Position,
-    /// When it was made.
+    /// When the revocation was applied.
     pub at: UnixMs,
-    /// What it revokes.
+    /// The criteria of the revocation.
     pub matching: Criteria,
-    /// What it spares.
+    /// The families and sessions that the revocation spares.
     pub kept: Except,
     /// The reason that was given. For a cutoff, only available until the next cutoff with the same
     /// keys.
@@ -36,7 +36,7 @@ pub struct RevocationView {
     pub sweep: Option<SweepProgress>,
 }
 
-/// The progress of a predicate's sweep. Answers don't depend on it.
+/// The progress of a predicate's sweep. The revocation is in force regardless of this progress.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SweepProgress {
     /// Rows that were visited.
@@ -52,8 +52,8 @@ pub struct SweepProgress {
     pub done_at: Option<UnixMs>,
 }
 
-/// How much a revocation matches, or would match. What ends only because its session or family ends
-/// is not counted.
+/// The number of items that a revocation matches, or would match. Excludes items that end only
+/// because their session or family ends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MatchCount {
     /// The number of families.

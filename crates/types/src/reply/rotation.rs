@@ -19,11 +19,11 @@ pub struct FamilyCreated {
 /// A new token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Rotated {
-    /// Its family.
+    /// The token's family.
     pub family: FamilyId,
-    /// Its generation, which is now the head's.
+    /// The token's generation, now the highest of its family.
     pub generation: Generation,
-    /// The key for its mac; `None` if it is opaque.
+    /// The key for the token's MAC; `None` for an opaque token.
     pub kid: Option<Kid>,
     /// When the family's absolute lifetime ends.
     pub expires_at: UnixMs,
@@ -45,7 +45,7 @@ pub struct Replayed {
     pub origin_match: OriginMatch,
 }
 
-/// The caller's own successor, which now counts as the one of an earlier rotation.
+/// The caller's successor, accepted as an alias of an earlier rotation's successor.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Adopted {
     /// The reply to the earlier rotation. The caller's own token has the same generation.
@@ -59,14 +59,14 @@ pub struct Adopted {
 /// unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OriginMatch {
-    /// Whether it came from the family's device.
+    /// Whether the request came from the family's device.
     pub same_device: Option<bool>,
-    /// Whether it came from the address that was last seen.
+    /// Whether the request came from the address that was last seen.
     pub same_ip: Option<bool>,
 }
 
 impl OriginMatch {
-    /// Whether it certainly came from another device or address.
+    /// Returns whether the request is known to come from another device or address.
     #[must_use]
     pub fn is_elsewhere(self) -> bool {
         self.same_device == Some(false) || self.same_ip == Some(false)

@@ -30,7 +30,7 @@ pub struct SessionTouched {
 /// A session that was ended.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SessionEnded {
-    /// Whether it had ended before: then nothing changed.
+    /// Whether the session had already ended, so that nothing changed.
     pub already: bool,
     /// Clients to notify (OpenID Connect Back-Channel Logout): those of the families that were
     /// bound to the session. Sorted by the length of their names, then by bytes; at most
@@ -49,7 +49,7 @@ pub struct SessionView {
     pub subject: SubjectId,
     /// The session's device.
     pub device: Option<DeviceId>,
-    /// Sorted by name.
+    /// The session's attributes, sorted by name.
     pub attributes: Vec<(Arc<str>, Arc<str>)>,
     /// The caller's data, which the store does not interpret. Listings omit it.
     pub payload: Bytes,
@@ -70,7 +70,7 @@ pub struct SessionView {
     pub expires_at: UnixMs,
     /// When it expires if it isn't touched before.
     pub idle_expires_at: UnixMs,
-    /// Why it is not active; `None` while it is.
+    /// Why the session is not active; `None` if it is active.
     pub dead: Option<Refusal>,
     /// How the user authenticated, if known.
     #[serde(default)]

@@ -17,10 +17,10 @@ pub struct Transacted {
 /// The result of a transaction's operations.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum TransactionRun {
-    /// All of them took effect. Contains their replies, in order.
+    /// All operations took effect. Contains their replies, in order.
     Through(Vec<Reply>),
-    /// One was refused, and none took effect. Only the refusal's own effects remain: the revocation
-    /// of a family whose spent token was presented again, a counted miss, an event.
+    /// An operation was refused, and none took effect. Only the refusal's side effects remain: the
+    /// revocation of a family after a reuse, a counted miss, or an event.
     Stopped {
         /// Index of the refused operation in its branch.
         operation: u32,

@@ -1,8 +1,8 @@
-//! Formats durations for people.
+//! Human-readable formatting of durations.
 
 use std::time::Duration;
 
-/// Formats a duration in its largest unit: the seconds of a day don't matter.
+/// Formats a duration in a single unit, rounded down, such as `3 h`.
 #[must_use]
 pub fn rounded_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();

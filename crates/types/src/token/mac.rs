@@ -11,7 +11,7 @@ use sha2::Sha256;
 use crate::command::{KeyMaterial, PresentedToken};
 use crate::ids::{FamilyId, Generation, Kid, Mac, SecretDigest, TenantId, first_bytes};
 
-/// Separates these codes from any other use of a tenant's key.
+/// Domain separator that distinguishes token MACs from other uses of a tenant's key.
 const DOMAIN: &[u8] = b"jeton/mac/1";
 
 /// Computes the mac of a token.
@@ -45,7 +45,7 @@ pub fn hmac(key: &KeyMaterial, parts: &[&[u8]]) -> [u8; 32] {
     finish(keyed(key), parts)
 }
 
-/// The part of the computation that depends on the key alone.
+/// Returns an HMAC state that is initialized with `key`.
 fn keyed(key: &KeyMaterial) -> Hmac<Sha256> {
     Hmac::new_from_slice(&key.0).expect("HMAC takes keys of any length")
 }
@@ -60,7 +60,7 @@ fn finish(mut hmac: Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
 pub struct TenantKeys {
     tenant: TenantId,
     current: Kid,
-    /// Each key after its part of the computation, which is 4 of 10 hashed blocks.
+    /// The initialized HMAC state of each key. Caching it saves 4 of 10 hashed blocks.
     keys: Vec<(Kid, Hmac<Sha256>)>,
 }
 
@@ -71,14 +71,14 @@ impl TenantKeys {
         Self { tenant, current, keys }
     }
 
-    /// The key for new tokens.
+    /// Returns the id of the key for new tokens.
     #[inline]
     #[must_use]
     pub fn current(&self) -> Kid {
         self.current
     }
 
-    /// The secret from which a node derives the families that it creates for callers. It comes from
+    /// Returns the secret from which a node derives the families that it creates for callers. Uses
     /// the oldest key, because a retry may arrive after a key rotation.
     #[must_use]
     pub fn pepper(&self) -> Option<[u8; 32]> {
@@ -86,8 +86,7 @@ impl TenantKeys {
         Some(finish(key.clone(), &[b"jeton/mint/1"]))
     }
 
-    /// Whether `mac` is valid for this token; `false` if the tenant has no such key. Takes the same
-    /// time for all values.
+    /// Verifies the token's `mac` in constant time. Returns `false` if the tenant has no such key.
     #[must_use]
     pub fn verify(&self, token: &PresentedToken, mac: &Mac) -> bool {
         self.mac(token.kid, token.family, token.generation, token.digest)

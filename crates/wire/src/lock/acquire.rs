@@ -1,4 +1,4 @@
-//! `Acquire`.
+//! Encodes and decodes the messages of `Acquire`.
 
 use jeton_types::command::Acquire;
 use jeton_types::reply::{Done, Granted};
@@ -11,8 +11,8 @@ use crate::response::response;
 request!(Acquire = AcquireRequest { lock: lock, holder: holder, ttl: ttl_ms, wait: wait_ms });
 
 message!(Granted = LockGrant { fence: fence, ttl: ttl_ms, waited: waited });
-// A place in the queue is no answer: the node answers a waiting caller when its wait is over.
+// `Done::Queued` has no response: the node responds to a waiting caller when the wait is over.
 response!(
-    /// The grant.
-    Done::Granted(it) => AcquireResponse::Granted(it) -> Granted
+    /// Decodes the granted lease.
+    Done::Granted(granted) => AcquireResponse::Granted(granted) -> Granted
 );

@@ -56,7 +56,7 @@ pub fn reply(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
 }
 
 answer!(
-    /// The result, or who is at it.
+    /// Decodes the result of the flight, or the holder that is still computing it.
     (r: AwaitResponse, read) -> ReadOutcome<Flight> {
         Outcome::Landed(it) => Flight::Landed { fence: Fence(it.fence), sealed: it.sealed_result },
         Outcome::Flying(it) => Flight::Flying(read("flying", it)?),

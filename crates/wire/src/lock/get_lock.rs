@@ -13,6 +13,6 @@ question!(GetLockRequest { lock: &LockName } => Query::Lock);
 
 message!(LockView = Lock { held: held, waiters: waiters });
 shown!(
-    /// The lock.
+    /// Decodes the state of the lock.
     GetLockResponse::Lock(LockView), in "lock"
 );

@@ -10,6 +10,6 @@ request!(
     Publish = PublishRequest { lease: lease, sealed: sealed_result, ttl: ttl_ms, release: release }
 );
 response!(
-    /// Whether it was handed over.
+    /// Decodes whether the result was published.
     Done::Published => PublishResponse {} -> ()
 );

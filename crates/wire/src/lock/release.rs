@@ -1,4 +1,4 @@
-//! `Release`.
+//! Encodes and decodes the messages of `Release`.
 
 use jeton_types::command::Release;
 use jeton_types::reply::Done;
@@ -8,6 +8,6 @@ use crate::response::response;
 
 request!(Release = ReleaseRequest { lease: lease });
 response!(
-    /// Whether it was given back.
+    /// Decodes whether the lock was released.
     Done::Released => ReleaseResponse {} -> ()
 );

@@ -8,6 +8,6 @@ use crate::response::response;
 
 request!(Renew = RenewRequest { leases: leases });
 response!(
-    /// The places of those that were lost.
+    /// Decodes the indexes of the lost leases.
     Done::Renewed { lost } => RenewResponse { lost } -> Vec<u32>
 );

@@ -9,6 +9,6 @@ use crate::response::response;
 
 request!(Withdraw = WithdrawRequest { lock: lock, acquire: acquire_id } without { asked });
 response!(
-    /// Whether it was taken back.
+    /// Decodes whether the request was withdrawn.
     Done::Withdrawn => WithdrawResponse {} -> ()
 );

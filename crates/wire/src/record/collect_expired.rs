@@ -19,11 +19,11 @@ use crate::reply::misfit;
 pub struct Collected {
     /// Number of deleted records.
     pub count: u32,
-    /// Whether there are more.
+    /// Whether more expired records remain.
     pub more: bool,
 }
 
-/// The answer to a client.
+/// The decoded response.
 pub type Answer = WriteOutcome<Collected>;
 
 message!(

@@ -47,6 +47,6 @@ message!(
     }
 );
 response!(
-    /// What the winner gets.
-    Done::Consumed(it) => ConsumeResponse::First(*it) -> ConsumedRecord
+    /// Decodes the consumed record.
+    Done::Consumed(record) => ConsumeResponse::First(*record) -> ConsumedRecord
 );

@@ -1,4 +1,4 @@
-//! `DeleteRecord`.
+//! Encodes and decodes the messages of `DeleteRecord`.
 
 use jeton_types::command::DeleteRecord;
 use jeton_types::reply::Done;
@@ -11,6 +11,6 @@ request!(
         DeleteRecordRequest { kind: kind, key: key, version: version, created: created_position }
 );
 response!(
-    /// Whether there was one.
+    /// Decodes whether the record existed.
     Done::RecordDeleted { existed } => DeleteRecordResponse { existed } -> bool
 );

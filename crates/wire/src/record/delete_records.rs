@@ -8,6 +8,6 @@ use crate::response::response;
 
 request!(DeleteRecords = DeleteRecordsRequest { kind: kind, index: index_key });
 response!(
-    /// From where on they are gone.
+    /// Decodes the position at which the records were deleted.
     Done::Cut => DeleteRecordsResponse {} -> ()
 );

@@ -68,7 +68,7 @@ pub fn reply(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
 }
 
 answer!(
-    /// The page: records in the order of their keys.
+    /// Decodes one page of records, ordered by key.
     (r: FindRecordsResponse, read) -> ReadOutcome<Page<RecordView>> {
         Outcome::Page(it) => page(it.records, it.next_page_token, view::decode)?
     }

@@ -1,4 +1,4 @@
-//! `GetRecord`.
+//! Encodes and decodes the messages of `GetRecord`.
 
 use bytes::Bytes;
 use jeton_types::command::RecordName;
@@ -60,7 +60,7 @@ pub fn reply(read: v1::ReadMark, record: RecordView) -> v1::GetRecordResponse {
 }
 
 answer!(
-    /// The record.
+    /// Decodes the record.
     (r: GetRecordResponse, read) -> ReadOutcome<RecordView> {
         Outcome::Record(it) => view::decode(*it)?
     }

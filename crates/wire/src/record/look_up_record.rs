@@ -1,4 +1,4 @@
-//! `LookUpRecord`: returns a record, and counts misses. So it is a mutation.
+//! `LookUpRecord`: returns a record. It is a mutation because it counts misses.
 
 use jeton_types::command::{LookUpRecord, RecordName};
 use jeton_types::reply::{Done, RecordView};
@@ -30,6 +30,6 @@ impl Wire<Option<By>> for RecordName {
 }
 
 response!(
-    /// The record that was looked up.
-    Done::RecordFound(it) => LookUpRecordResponse::Record(*it) -> RecordView, in "record"
+    /// Decodes the record that was found.
+    Done::RecordFound(record) => LookUpRecordResponse::Record(*record) -> RecordView, in "record"
 );

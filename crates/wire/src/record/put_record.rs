@@ -1,4 +1,4 @@
-//! `PutRecord`.
+//! Encodes and decodes the messages of `PutRecord`.
 
 use jeton_types::command::{PutRecord, PutWhen, RecordKey};
 use jeton_types::reply::Done;
@@ -52,6 +52,6 @@ impl Wire<Option<When>> for PutWhen {
 message!(RecordKey = RecordKey { kind: kind, key: key });
 
 response!(
-    /// The version that was put.
+    /// Decodes the record's new version.
     Done::RecordPut { version } => PutRecordResponse { version } -> u64
 );

@@ -16,6 +16,6 @@ request!(
     }
 );
 response!(
-    /// Whether it was fresh.
+    /// Decodes whether the proof was presented for the first time.
     Done::Fresh => SeenOnceResponse {} -> ()
 );

@@ -34,6 +34,6 @@ impl Wire<v1::IndexKeys> for Vec<KeyDigest> {
 }
 
 response!(
-    /// The version that it has now.
+    /// Decodes the record's new version.
     Done::RecordPut { version } => UpdateRecordResponse { version } -> u64
 );

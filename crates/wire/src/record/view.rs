@@ -1,4 +1,4 @@
-//! Converts visible records between messages and core types.
+//! Converts [`RecordView`] to and from its protobuf message.
 
 use jeton_types::reply::RecordView;
 

@@ -70,14 +70,14 @@ fn claims_at(place: usize, r: v1::AccessClaims) -> Result<AccessClaims, Violatio
     Ok(claims)
 }
 
-/// Builds the response: one answer for each token, in the same order.
+/// Builds the response: one verdict for each token, in the same order.
 #[must_use]
 pub fn reply(read: v1::ReadMark, answers: Vec<Access>) -> v1::CheckAccessResponse {
-    let answers = answers.into_iter().map(access).collect();
+    let answers = answers.into_iter().map(encode_access).collect();
     v1::CheckAccessResponse { read: Some(read), answers, refusal: None }
 }
 
-fn access(access: Access) -> v1::Access {
+fn encode_access(access: Access) -> v1::Access {
     use v1::access::Verdict;
     let verdict = match access {
         Access::Active => Verdict::Active(true),
@@ -91,7 +91,7 @@ fn access(access: Access) -> v1::Access {
     v1::Access { verdict: Some(verdict) }
 }
 
-/// Decodes the response: one answer for each token, in the same order.
+/// Decodes the response: one verdict for each token, in the same order.
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.

@@ -43,7 +43,7 @@ pub fn reply(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevocationResp
 }
 
 answer!(
-    /// The revocation.
+    /// Decodes the state of the revocation.
     (r: GetRevocationResponse, read) -> ReadOutcome<RevocationView> {
         Outcome::Revocation(it) => view(it)?
     }

@@ -10,6 +10,6 @@ request!(
     RequireReauthentication = RequireReauthenticationRequest { subject: subject, reason: reason }
 );
 response!(
-    /// Whether it is so.
+    /// Decodes whether the requirement took effect.
     Done::Cut => RequireReauthenticationResponse {} -> ()
 );

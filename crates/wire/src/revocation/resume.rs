@@ -1,4 +1,4 @@
-//! `Resume`.
+//! Encodes and decodes the messages of `Resume`.
 
 use jeton_types::command::Resume;
 use jeton_types::reply::Done;
@@ -8,6 +8,6 @@ use crate::response::response;
 
 request!(Resume = ResumeRequest { what: what });
 response!(
-    /// Whether it was not suspended.
+    /// Decodes the response: `true` if the target was not suspended.
     Done::Resumed { already } => ResumeResponse { already } -> bool
 );

@@ -13,6 +13,6 @@ request!(
         RevokeAccessTokenRequest { jti: jti, client: client, expires_at: expires_at_unix_ms }
 );
 response!(
-    /// What it did.
+    /// Decodes the result of the revocation.
     done => RevokeAccessTokenResponse::Result(revoked(&done)?) -> Revocation, in "result"
 );

@@ -1,4 +1,4 @@
-//! `RevokeFamily`.
+//! Encodes and decodes the messages of `RevokeFamily`.
 
 use jeton_types::command::RevokeFamily;
 
@@ -10,6 +10,6 @@ use crate::response::response;
 
 request!(RevokeFamily = RevokeFamilyRequest { family: family_id, reason: reason });
 response!(
-    /// What it did.
+    /// Decodes the result of the revocation.
     done => RevokeFamilyResponse::Result(revoked(&done)?) -> Revocation, in "result"
 );

@@ -30,6 +30,6 @@ pub(crate) fn decode(r: v1::RevokeTokenRequest) -> Result<Write, Violation> {
 }
 
 response!(
-    /// What it did.
+    /// Decodes the result of the revocation.
     done => RevokeTokenResponse::Result(revoked(&done)?) -> Revocation, in "result"
 );

@@ -15,7 +15,7 @@ use crate::pb::v1;
 use crate::query::Query;
 use crate::reply::misfit;
 
-/// The answer to a client.
+/// The decoded response.
 pub type Answer = WriteOutcome<Hit>;
 
 /// The result of a revocation or a dry run.
@@ -23,7 +23,7 @@ pub type Answer = WriteOutcome<Hit>;
 pub struct Hit {
     /// The revocation and its exceptions. Empty for a dry run.
     pub revoked: RevokedWhere,
-    /// How much matches; `None` if it could not be counted.
+    /// The number of matches; `None` if they could not be counted.
     pub matched: Option<MatchCount>,
 }
 
@@ -137,7 +137,7 @@ pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::RevokeWhereRespon
     Ok(reply_counted(0, &revoked, None))
 }
 
-/// Builds the response to a revocation that is in force since `position`, with how much matched.
+/// Builds the response to a revocation at `position`, with its match counts.
 #[must_use]
 pub fn reply_counted(
     position: u64,

@@ -36,6 +36,6 @@ pub(crate) fn decode(r: v1::SendSignalRequest) -> Result<Write, Violation> {
 }
 
 response!(
-    /// That it was taken.
+    /// Decodes whether the signal was accepted.
     Done::SignalSent => SendSignalResponse {} -> ()
 );

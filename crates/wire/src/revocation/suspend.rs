@@ -1,4 +1,4 @@
-//! `Suspend`.
+//! Encodes and decodes the messages of `Suspend`.
 
 use jeton_types::command::Suspend;
 use jeton_types::reply::Done;
@@ -8,6 +8,6 @@ use crate::response::response;
 
 request!(Suspend = SuspendRequest { what: what, reason: reason });
 response!(
-    /// Whether it was suspended already.
+    /// Decodes the response: `true` if the target was already suspended.
     Done::Suspended { already } => SuspendResponse { already } -> bool
 );

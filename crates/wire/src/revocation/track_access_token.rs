@@ -1,4 +1,4 @@
-//! `TrackAccessToken`: reserves a place in a status list for an access token.
+//! `TrackAccessToken`: reserves an index in a status list for an access token.
 
 use jeton_types::access::AccessClaims;
 use jeton_types::access::StatusPlace;
@@ -44,6 +44,6 @@ pub(crate) fn decode(r: v1::TrackAccessTokenRequest) -> Result<Write, Violation>
 
 message!(StatusPlace = StatusPlace { uri: uri, index: idx });
 response!(
-    /// The place of the token's status.
-    Done::AccessTokenTracked(it) => TrackAccessTokenResponse::Place(*it) -> StatusPlace
+    /// Decodes the token's status list URI and index.
+    Done::AccessTokenTracked(entry) => TrackAccessTokenResponse::Place(*entry) -> StatusPlace
 );

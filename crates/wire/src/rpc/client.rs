@@ -6,7 +6,7 @@ use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
 use tonic::codegen::StdError;
 use tonic::codegen::http::uri::PathAndQuery;
-// The generated clients use these.
+// Re-exported for the generated clients.
 pub use tonic::{IntoRequest, IntoStreamingRequest, Streaming};
 use tonic::{Request, Response, Status};
 
@@ -41,31 +41,31 @@ impl<T> Connection for T where
 {
 }
 
-/// The request of a method with one message in each direction. It names the method.
-pub trait Asks: Message {
+/// The request message of a unary gRPC method.
+pub trait UnaryRequest: Message {
     /// The type of the response.
     type Response: Message + Name + Default;
     /// The method's gRPC path.
     const PATH: &'static str;
 }
 
-/// Makes calls over one connection.
+/// A gRPC client on one connection.
 #[derive(Debug, Clone)]
 pub struct Calls<T>(Grpc<T>);
 
 impl<T: Connection> Calls<T> {
-    /// Uses `connection` for the calls.
+    /// Creates a client that uses `connection`.
     pub fn new(connection: T) -> Self {
         Self(Grpc::new(connection))
     }
 
-    /// Sets the largest accepted answer. Default: 4 MiB.
+    /// Sets the maximum size of a response. Default: 4 MiB.
     #[must_use]
     pub fn max_decoding_message_size(self, bytes: usize) -> Self {
         Self(self.0.max_decoding_message_size(bytes))
     }
 
-    /// Makes a call with one encoded message in each direction.
+    /// Makes a unary call with already encoded messages.
     pub fn send(&self, path: PathAndQuery, request: Request<Bytes>) -> Answering<Bytes> {
         let mut grpc = self.0.clone();
         Box::pin(async move {
@@ -74,7 +74,7 @@ impl<T: Connection> Calls<T> {
         })
     }
 
-    /// Makes a call with one message in each direction.
+    /// Makes a unary call.
     pub fn unary<Q, R>(&self, path: &'static str, request: Request<Q>) -> Answering<R>
     where
         Q: Message,
@@ -88,7 +88,7 @@ impl<T: Connection> Calls<T> {
         })
     }
 
-    /// Makes a call with one message to the server, and a stream of messages back.
+    /// Makes a server-streaming call.
     pub fn server_streaming<Q, R>(
         &self,
         path: &'static str,
@@ -101,7 +101,7 @@ impl<T: Connection> Calls<T> {
         self.streaming(path, request.map(|message| tonic::codegen::tokio_stream::once(message)))
     }
 
-    /// Makes a call with a stream in each direction.
+    /// Makes a bidirectional streaming call.
     pub fn streaming<S, R>(
         &self,
         path: &'static str,

@@ -6,7 +6,7 @@ pub use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use prost::{Message, Name};
-// The generated services use these, and those above.
+// All re-exports in this file are for the generated services.
 pub use tonic::body::Body;
 pub use tonic::codegen::tokio_stream::Stream;
 pub use tonic::codegen::{BoxFuture, Service, async_trait, http};
@@ -17,7 +17,7 @@ pub use tonic::{Request, Response, Status, Streaming};
 use super::{Answering, BytesCodec};
 use crate::codec::{WireCodec, decode_message};
 
-/// An answer on its way to the transport.
+/// The future that resolves to a call's HTTP response.
 type Sending = BoxFuture<http::Response<Body>, Infallible>;
 
 /// Handles an encoded message of one method.
@@ -31,7 +31,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Answers a call with one message in each direction, without decoding them.
+    /// Serves a unary call without decoding its messages.
     pub fn bytes(self, request: http::Request<Body>, method: Method) -> Sending {
         Box::pin(async move {
             let mut grpc =
@@ -40,7 +40,7 @@ impl Limits {
         })
     }
 
-    /// Answers a call with one message in each direction.
+    /// Serves a unary call.
     pub fn unary<Q, R, A>(
         self,
         request: http::Request<Body>,
@@ -62,7 +62,7 @@ impl Limits {
         self.bytes(request, Box::new(method))
     }
 
-    /// Answers a call with one message from the client, and a stream of messages back.
+    /// Serves a server-streaming call.
     pub fn server_streaming<Q, R, S, A>(
         self,
         request: http::Request<Body>,
@@ -82,7 +82,7 @@ impl Limits {
         })
     }
 
-    /// Answers a call with a stream in each direction.
+    /// Serves a bidirectional streaming call.
     pub fn streaming<Q, R, S, A>(
         self,
         request: http::Request<Body>,
@@ -103,13 +103,13 @@ impl Limits {
     }
 }
 
-/// Answers a call of an unknown method.
+/// Responds with `UNIMPLEMENTED`.
 pub fn unknown_method() -> Sending {
     let words = "there is no such method here; see the .proto files of this version";
     Box::pin(async move { Ok(Status::unimplemented(words).into_http()) })
 }
 
-/// A method in the form in which tonic calls it: once.
+/// Adapts an `FnOnce` handler to a `Service`, which tonic calls only once.
 struct MethodCall<F>(Option<F>);
 
 impl<F, Q, R, A> Service<Request<Q>> for MethodCall<F>

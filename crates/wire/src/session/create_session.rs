@@ -1,4 +1,4 @@
-//! `CreateSession`.
+//! Encodes and decodes the messages of `CreateSession`.
 
 use jeton_types::command::CreateSession;
 use jeton_types::reply::{Done, SessionCreated};
@@ -27,6 +27,6 @@ message!(
         CreatedSession { expires_at: expires_at_unix_ms, idle_expires_at: idle_expires_at_unix_ms }
 );
 response!(
-    /// When it ends.
-    Done::SessionCreated(it) => CreateSessionResponse::Created(it) -> SessionCreated
+    /// Decodes the expiry times of the new session.
+    Done::SessionCreated(created) => CreateSessionResponse::Created(created) -> SessionCreated
 );

@@ -1,4 +1,4 @@
-//! `EndSession`.
+//! Encodes and decodes the messages of `EndSession`.
 
 use jeton_types::command::EndSession;
 use jeton_types::ids::{ClientId, Mac};
@@ -45,7 +45,7 @@ pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::EndSessionRespons
 }
 
 answer!(
-    /// What it did, and the clients to notify.
+    /// Decodes the result, and the clients to notify.
     (r: EndSessionResponse, position) -> WriteOutcome<SessionEnded> {
         Outcome::Ended(it) => SessionEnded {
             revocation: read("result", it.result)?,

@@ -1,4 +1,4 @@
-//! `GetSession`.
+//! Encodes and decodes the messages of `GetSession`.
 
 use jeton_types::ids::SessionId;
 use jeton_types::reply::SessionView;
@@ -25,7 +25,7 @@ pub fn reply(read: v1::ReadMark, session: SessionView) -> Result<v1::GetSessionR
 }
 
 answer!(
-    /// The session, also if it has ended.
+    /// Decodes the session, which may have ended.
     (r: GetSessionResponse, read) -> ReadOutcome<SessionView> {
         Outcome::Session(it) => view::decode(*it)?
     }

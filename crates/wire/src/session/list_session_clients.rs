@@ -51,7 +51,7 @@ pub fn reply(read: v1::ReadMark, page: Rows<ClientId, ClientId>) -> v1::ListSess
 }
 
 answer!(
-    /// The page.
+    /// Decodes one page of the listing.
     (r: ListSessionClientsResponse, read) -> ReadOutcome<Page<ClientId>> {
         Outcome::Page(it) => page(it.clients, it.next_page_token, client)?
     }

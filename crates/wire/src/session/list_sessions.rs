@@ -59,7 +59,7 @@ pub fn reply(
 }
 
 answer!(
-    /// The page.
+    /// Decodes one page of the listing.
     (r: ListSessionsResponse, read) -> ReadOutcome<Page<SessionView>> {
         Outcome::Page(it) => page(it.sessions, it.next_page_token, view::decode)?
     }

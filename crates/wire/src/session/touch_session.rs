@@ -1,4 +1,4 @@
-//! `TouchSession`.
+//! Encodes and decodes the messages of `TouchSession`.
 
 use jeton_types::command::TouchSession;
 use jeton_types::reply::{Done, SessionTouched};
@@ -23,6 +23,6 @@ message!(
     SessionTouched = TouchedSession { version: version, idle_expires_at: idle_expires_at_unix_ms }
 );
 response!(
-    /// The new version, and when it ends if it isn't touched again.
-    Done::SessionTouched(it) => TouchSessionResponse::Touched(it) -> SessionTouched
+    /// Decodes the session's new version and idle expiry time.
+    Done::SessionTouched(touched) => TouchSessionResponse::Touched(touched) -> SessionTouched
 );

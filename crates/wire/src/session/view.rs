@@ -1,4 +1,4 @@
-//! Converts visible sessions between messages and core types.
+//! Converts [`SessionView`] to and from its protobuf message.
 
 use std::mem::take;
 

@@ -1,4 +1,4 @@
-//! `CountFamilies`.
+//! Encodes and decodes the messages of `CountFamilies`.
 
 use jeton_types::read::FamilyQuery;
 
@@ -11,7 +11,7 @@ use crate::response::shown;
 /// The number of families.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Count {
-    /// The number. Exact, unless `at_least` is set.
+    /// The number of matching families. A lower bound if `at_least` is set.
     pub families: u64,
     /// Whether counting stopped early, so that there are at least this many.
     pub at_least: bool,
@@ -20,6 +20,6 @@ pub struct Count {
 message!(Count = FamilyCount { families: families, at_least: at_least });
 question!(CountFamiliesRequest { filter: &FamilyQuery } => Query::FamilyCount);
 shown!(
-    /// The count.
+    /// Decodes the number of families.
     CountFamiliesResponse::Count(Count)
 );

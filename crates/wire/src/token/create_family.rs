@@ -1,4 +1,4 @@
-//! `CreateFamily`.
+//! Encodes and decodes the messages of `CreateFamily`.
 
 use jeton_types::command::CreateFamily;
 use jeton_types::ids::{FamilyId, Mac};
@@ -27,8 +27,9 @@ pub struct Created {
 
 request!(CreateFamily = CreateFamilyRequest, checked by check_request);
 
-/// Rejects a request that still asks the node to mint. Outside transactions the node has done so by
-/// now, and inside one it can't. Also rejects the id zero, which the Go client reads as no family.
+/// Rejects a request that still has `mint` set: the node mints before decoding, except in
+/// transactions, where it can't. Also rejects the all-zero id, which the Go client treats as no
+/// family.
 fn check_request(r: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     if r.mint {
         let problem = "is not allowed in a transaction: create the family in a call of its own";
@@ -51,7 +52,7 @@ pub(crate) fn reply(done: Done, mac: Option<&Mac>) -> Result<v1::CreateFamilyRes
 }
 
 answer!(
-    /// What became of it.
+    /// Decodes the new family's first token and the evicted families.
     (r: CreateFamilyResponse, position) -> WriteOutcome<Created> {
         Outcome::Created(token) => {
             let evicted = r.evicted_family_ids.iter();

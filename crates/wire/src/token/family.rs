@@ -1,5 +1,5 @@
-//! The fields of a family: as it is created, and as it is shown. A shown family never contains a
-//! secret, digest or seal.
+//! Converts the fields of a family, for its creation and for reads. Reads never return a secret,
+//! digest or seal.
 
 use std::mem::take;
 

@@ -66,7 +66,7 @@ pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::GetFamilyResp
 }
 
 answer!(
-    /// The family, also if it was revoked or has expired.
+    /// Decodes the family, which may be revoked or expired.
     (r: GetFamilyResponse, read) -> ReadOutcome<FamilyView> {
         Outcome::Family(it) => family::decode(*it)?
     }

@@ -89,7 +89,7 @@ pub fn reply(
 }
 
 answer!(
-    /// The page.
+    /// Decodes one page of the listing.
     (r: ListFamiliesResponse, read) -> ReadOutcome<Page<FamilyView>> {
         Outcome::Page(it) => page(it.families, it.next_page_token, family::decode)?
     }

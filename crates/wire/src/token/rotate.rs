@@ -1,4 +1,4 @@
-//! `Rotate`.
+//! Encodes and decodes the messages of `Rotate`.
 
 use bytes::Bytes;
 use jeton_types::command::{Losers, Operation, Rotate};
@@ -28,7 +28,7 @@ pub enum Rotated {
         /// The seal, as the earlier caller made it.
         seal: Bytes,
     },
-    /// A sibling already holds a newer token.
+    /// A concurrent caller already holds a newer token.
     Superseded {
         /// Generation of the newest token.
         head: Generation,
@@ -115,13 +115,14 @@ pub(crate) fn reply(done: Done, mac: Option<&Mac>) -> Result<v1::RotateResponse,
 }
 
 answer!(
-    /// What became of it.
+    /// Decodes the result of the rotation.
     (r: RotateResponse, position) -> WriteOutcome<Rotated> {
         Outcome::Rotated(token) => Rotated::Rotated(issued("rotated", &token)?),
         Outcome::Adopted(token) => Rotated::Adopted(issued("adopted", &token)?),
-        Outcome::Replayed(replayed) => Rotated::Replayed {
-            token: issued("replayed.token", &check::required("replayed.token", replayed.token)?)?,
-            seal: replayed.seal,
+        Outcome::Replayed(replayed) => {
+            let token = check::required("replayed.token", replayed.token)?;
+            let token = issued("replayed.token", &token)?;
+            Rotated::Replayed { token, seal: replayed.seal }
         },
         Outcome::Superseded(it) => Rotated::Superseded { head: Generation(it.head_generation) },
     }

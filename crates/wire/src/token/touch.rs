@@ -1,4 +1,4 @@
-//! `Touch`.
+//! Encodes and decodes the messages of `Touch`.
 
 use jeton_types::command::{Operation, Touch};
 use jeton_types::ids::Mac;
@@ -12,7 +12,7 @@ use crate::pb::v1;
 use crate::reply::misfit;
 use crate::{Failure, refusal};
 
-/// The answer to a client.
+/// The decoded response.
 pub type Answer = WriteOutcome<()>;
 
 /// Builds the request.

@@ -1,4 +1,4 @@
-//! `UpdateFamily`.
+//! Encodes and decodes the messages of `UpdateFamily`.
 
 use jeton_types::command::UpdateFamily;
 use jeton_types::reply::Done;
@@ -26,6 +26,6 @@ fn something_changes(r: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
 }
 
 response!(
-    /// The new version.
+    /// Decodes the family's new version.
     Done::FamilyUpdated { version } => UpdateFamilyResponse { version } -> u64
 );

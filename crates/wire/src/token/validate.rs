@@ -1,4 +1,4 @@
-//! `Validate`.
+//! Encodes and decodes the messages of `Validate`.
 
 use jeton_types::command::Binding;
 use jeton_types::ids::{ClientId, TenantId};
@@ -50,7 +50,7 @@ pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::ValidateRespo
 }
 
 answer!(
-    /// The family, if the token is its live head.
+    /// Decodes the token's family, which is returned if it is active and the token is its newest.
     (r: ValidateResponse, read) -> ReadOutcome<FamilyView> {
         Outcome::Active(it) => family::decode(*it)?
     }

@@ -1,4 +1,4 @@
-//! What a client receives of what a server sends: everything goes through bytes.
+//! Helpers that pass a server's responses through their encoding, as a client receives them.
 
 use bytes::Bytes;
 use jeton_types::ids::{Mac, Position, UnixMs};
@@ -13,19 +13,19 @@ pub fn through_bytes<M: Message + prost::Name + Default>(message: &M) -> M {
     codec::decode_message(Bytes::from(message.encode_to_vec())).expect("own bytes decode")
 }
 
-/// The response to a mutation that did this, at position 99.
+/// Builds the response to a successful mutation at position 99.
 pub fn done(kind: Kind, done: Done, mac: Option<&Mac>) -> Result<Response, Failure> {
     let reply = Reply { position: Position(99), at: UnixMs(1), outcome: Ok(done) };
     operation::reply(kind, reply, mac)
 }
 
-/// A response as it arrives in a pipeline.
+/// Encodes and decodes a response as a pipeline result.
 pub fn sent(response: Response) -> Response {
     let result = v1::OperationResult { tag: 1, response: Some(response) };
     through_bytes(&result).response.expect("it was one")
 }
 
-/// The answer that the client's side of an operation decodes from this reply.
+/// Encodes a reply as a server does, and decodes it as a client does.
 macro_rules! received {
     ($name:ident by $folder:ident::$label:ident: $done:expr) => {
         received!($name by $folder::$label: $done, None)
@@ -33,11 +33,11 @@ macro_rules! received {
     ($name:ident by $folder:ident::$label:ident: $done:expr, $mac:expr) => {{
         let kind = jeton_wire::operation::Kind::$name;
         let response = crate::arrival::done(kind, $done, $mac).expect("a response");
-        match crate::arrival::sent(response) {
+        match crate::arrival::pipeline_round_trip(response) {
             jeton_wire::pb::v1::operation_result::Response::$name(response) => {
-                jeton_wire::$folder::$label::answer(response).expect("well formed")
+                jeton_wire::$folder::$label::decode_response(response).expect("well formed")
             }
-            other => panic!("another answer: {other:?}"),
+            other => panic!("unexpected response: {other:?}"),
         }
     }};
 }

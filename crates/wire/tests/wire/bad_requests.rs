@@ -1,4 +1,4 @@
-//! Every bad input, the field that is blamed for it, and the message that its sender receives.
+//! Tests the field path and message that each invalid request is rejected with.
 
 use std::collections::BTreeMap;
 
@@ -10,34 +10,34 @@ use jeton_wire::{admin, decode, operation};
 
 use crate::samples;
 
-fn change<R>(request: &mut R, spoil: impl FnOnce(&mut R)) {
-    spoil(request);
+fn change<R>(request: &mut R, mutate: impl FnOnce(&mut R)) {
+    mutate(request);
 }
 
-/// A good request, spoilt.
+/// Mutates a valid request, and returns the resulting violation.
 macro_rules! case {
-    ($kind:ident, $good:expr, $spoil:expr) => {{
+    ($kind:ident, $good:expr, $mutate:expr) => {{
         let request = samples::request(&$good);
         let Request::$kind(mut r) = request else { panic!("the sample is of another kind") };
-        change(&mut r, $spoil);
-        operation::decode(Some(Request::$kind(r))).expect_err("it was spoilt")
+        change(&mut r, $mutate);
+        operation::decode(Some(Request::$kind(r))).expect_err("the request is invalid")
     }};
 }
 
 #[track_caller]
-fn expect_violation(violation: &Violation, field: &str, words: &str) {
+fn expect_violation(violation: &Violation, field: &str, message: &str) {
     assert_eq!(violation.field, field, "{violation}");
-    assert!(violation.description.contains(words), "{violation} does not say: {words}");
+    assert!(violation.description.contains(message), "{violation} does not say: {message}");
 }
 
 macro_rules! table {
     (
         $name:ident: $kind:ident of $good:expr;
-        $($spoil:expr => $field:literal, $words:literal;)+
+        $($mutate:expr => $field:literal, $message:literal;)+
     ) => {
         #[test]
         fn $name() {
-            $( expect_violation(&case!($kind, $good, $spoil), $field, $words); )+
+            $( expect_violation(&case!($kind, $good, $mutate), $field, $message); )+
         }
     };
 }
@@ -58,7 +58,7 @@ fn successor(r: &mut v1::RotateRequest) -> &mut v1::Successor {
     r.successor.as_mut().expect("the sample has one")
 }
 
-table! { a_bad_rotation_is_refused_by_field: Rotate of samples::rotate();
+table! { bad_rotation_names_the_field: Rotate of samples::rotate();
     |r| r.tenant.clear() => "tenant", "is empty: give 1 to 256 bytes";
     |r| r.tenant = long(257) => "tenant", "257 bytes: the limit is 256";
     |r| r.tenant = "a\nb".into() => "tenant", "control character at byte 1";
@@ -90,7 +90,8 @@ table! { a_bad_rotation_is_refused_by_field: Rotate of samples::rotate();
         => "origin.ip", "65 bytes: the limit is 64";
 }
 
-table! { a_bad_denial_is_refused_by_field: RevokeAccessToken of samples::revoke_access_token();
+table! { bad_revoke_access_token_names_the_field:
+    RevokeAccessToken of samples::revoke_access_token();
     |r| r.tenant.clear() => "tenant", "is empty";
     |r| r.request = None => "request", "missing";
     |r| r.jti.clear() => "jti", "is empty";
@@ -98,7 +99,7 @@ table! { a_bad_denial_is_refused_by_field: RevokeAccessToken of samples::revoke_
     |r| r.client.clear() => "client", "is empty";
 }
 
-table! { a_bad_token_to_track_is_refused_by_field:
+table! { bad_track_access_token_names_the_field:
     TrackAccessToken of samples::track_access_token();
     |r| r.tenant.clear() => "tenant", "is empty";
     |r| r.request = None => "request", "missing";
@@ -107,7 +108,7 @@ table! { a_bad_token_to_track_is_refused_by_field:
         => "claims.client", "send the client that the jti was issued to";
 }
 
-table! { a_bad_signal_is_refused_by_field: SendSignal of samples::send_signal();
+table! { bad_signal_names_the_field: SendSignal of samples::send_signal();
     |r| r.tenant.clear() => "tenant", "is empty";
     |r| r.request = None => "request", "missing";
     |r| r.subject.clear() => "subject", "is empty";
@@ -117,7 +118,7 @@ table! { a_bad_signal_is_refused_by_field: SendSignal of samples::send_signal();
     |r| r.details = long(16 * 1024 + 1) => "details", "has 16385 bytes: the limit is 16384";
 }
 
-table! { a_bad_check_is_refused_by_field: CheckAccess of samples::check_access();
+table! { bad_check_access_names_the_field: CheckAccess of samples::check_access();
     |r| r.tenant = long(257) => "tenant", "257 bytes";
     |r| r.tokens.clear() => "tokens", "has 0 entries: send 1 to 256";
     |r| r.tokens = vec![v1::AccessClaims::default(); 257] => "tokens", "has 257 entries";
@@ -145,7 +146,7 @@ fn attributes(entries: impl IntoIterator<Item = (String, String)>) -> BTreeMap<S
     entries.into_iter().collect()
 }
 
-table! { a_bad_creation_is_refused_by_field: CreateFamily of samples::create_family();
+table! { bad_create_family_names_the_field: CreateFamily of samples::create_family();
     |r| r.family_id = zeros(8) => "family_id", "8 bytes";
     |r| r.family_id = zeros(16) => "family_id", "only zeros";
     |r| r.secret_digest = zeros(15) => "secret_digest", "15 bytes";
@@ -174,7 +175,7 @@ table! { a_bad_creation_is_refused_by_field: CreateFamily of samples::create_fam
     } => "attributes[0]", "257 bytes: the limit is 256";
 }
 
-table! { a_bad_update_is_refused_by_field: UpdateFamily of samples::update_family();
+table! { bad_update_names_the_field: UpdateFamily of samples::update_family();
     |r| r.family_id.clear() => "family_id", "0 bytes";
     |r| r.payload = Some(zeros(65_537)) => "payload", "65537 bytes";
     |r| r.grace_ms = Some(u64::MAX) => "grace_ms", "the limit is";
@@ -182,7 +183,7 @@ table! { a_bad_update_is_refused_by_field: UpdateFamily of samples::update_famil
         => "attributes", "changes nothing";
 }
 
-table! { a_bad_validation_is_refused_by_field: Validate of samples::validate();
+table! { bad_validation_names_the_field: Validate of samples::validate();
     |r| r.token = None => "token", "missing";
     |r| r.client = long(257) => "client", "257 bytes";
     |r| {
@@ -195,12 +196,12 @@ table! { a_bad_validation_is_refused_by_field: Validate of samples::validate();
     } => "consistency.bounded_max_age_ms", "is 60001: the limit is 60000";
 }
 
-table! { a_bad_question_is_refused_by_field: GetFamily of samples::get_family();
+table! { bad_get_family_names_the_field: GetFamily of samples::get_family();
     |r| r.family_id = zeros(17) => "family_id", "17 bytes";
     |r| r.tenant.clear() => "tenant", "is empty";
 }
 
-table! { a_bad_revocation_is_refused_by_field: RevokeWhere of samples::revoke_where(false);
+table! { bad_revocation_names_the_field: RevokeWhere of samples::revoke_where(false);
     |r| { r.subject.clear(); r.device.clear(); r.session.clear(); }
         => "whole_tenant", "nothing is named";
     |r| r.whole_tenant = true => "whole_tenant", "leave one of them out";
@@ -209,7 +210,7 @@ table! { a_bad_revocation_is_refused_by_field: RevokeWhere of samples::revoke_wh
     |r| r.reason = "a\tb".into() => "reason", "control character";
 }
 
-table! { a_bad_predicate_is_refused_by_field: RevokeWhere of samples::revoke_by_predicate();
+table! { bad_predicate_names_the_field: RevokeWhere of samples::revoke_by_predicate();
     |r| r.ip = "10.0.0.1/8".into() => "ip", "write 10.0.0.0/8 if you mean the whole range";
     |r| r.ip = "office".into() => "ip", "not an address";
     |r| r.region = long(257) => "region", "257 bytes: the limit is 256";
@@ -222,7 +223,7 @@ table! { a_bad_predicate_is_refused_by_field: RevokeWhere of samples::revoke_by_
     |r| r.request = None => "request", "missing";
 }
 
-table! { a_bad_session_is_refused_by_field: CreateSession of samples::create_session();
+table! { bad_session_names_the_field: CreateSession of samples::create_session();
     |r| r.session.clear() => "session", "is empty: give 1 to 256 bytes";
     |r| r.session = long(257) => "session", "257 bytes: the limit is 256";
     |r| r.subject.clear() => "subject", "is empty";
@@ -236,7 +237,7 @@ table! { a_bad_session_is_refused_by_field: CreateSession of samples::create_ses
     } => "attributes", "17 entries: the limit is 16";
 }
 
-table! { a_bad_touch_is_refused_by_field: TouchSession of samples::touch_session();
+table! { bad_touch_names_the_field: TouchSession of samples::touch_session();
     |r| r.session.clear() => "session", "is empty";
     |r| r.version = None => "version", "is missing: send the version";
     |r| r.payload = Some(zeros(65_537)) => "payload", "65537 bytes";
@@ -246,12 +247,12 @@ table! { a_bad_touch_is_refused_by_field: TouchSession of samples::touch_session
     } => "attributes.values[0]", "257 bytes: the limit is 256";
 }
 
-table! { a_bad_end_is_refused_by_field: EndSession of samples::end_session();
+table! { bad_end_session_names_the_field: EndSession of samples::end_session();
     |r| r.session = "a\0".into() => "session", "control character";
     |r| r.reason = long(257) => "reason", "257 bytes: the limit is 256";
 }
 
-table! { a_bad_listing_of_sessions_is_refused_by_field: ListSessions of samples::list_sessions();
+table! { bad_session_listing_names_the_field: ListSessions of samples::list_sessions();
     |r| r.subject.clear() => "subject", "is empty";
     |r| r.page_size = 1_001 => "page_size", "is 1001: the limit is 1000";
     |r| r.page_token = "xyz".into() => "page_token", "is invalid";
@@ -261,13 +262,13 @@ table! { a_bad_listing_of_sessions_is_refused_by_field: ListSessions of samples:
     |r| r.page_token = long(513) => "page_token", "is invalid";
 }
 
-table! { a_bad_listing_of_clients_is_refused_by_field:
+table! { bad_client_listing_names_the_field:
     ListSessionClients of samples::list_session_clients();
     |r| r.session.clear() => "session", "is empty";
     |r| r.page_size = u32::MAX => "page_size", "the limit is 1000";
 }
 
-table! { a_bad_suspension_is_refused_by_field:
+table! { bad_suspension_names_the_field:
     Suspend of samples::suspend(jeton_types::command::Suspendable::Tenant);
     |r| r.what = None => "what", "missing";
     |r| r.what = Some(v1::Suspendable::default()) => "what.root", "missing";
@@ -281,7 +282,7 @@ table! { a_bad_suspension_is_refused_by_field:
     |r| r.reason = long(257) => "reason", "257 bytes";
 }
 
-table! { a_bad_call_to_log_in_is_refused_by_field:
+table! { bad_reauthentication_names_the_field:
     RequireReauthentication of samples::reauthenticate();
     |r| r.subject.clear() => "subject", "is empty";
     |r| r.reason = long(257) => "reason", "257 bytes";

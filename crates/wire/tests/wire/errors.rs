@@ -1,4 +1,4 @@
-//! Failures keep their details on the way, and refusals become the errors that the table says.
+//! Tests the encoding of failures, and the mapping of refusals to gRPC errors.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Whatever bytes come in: an error or a request, never a panic.
+//! Tests that decoding arbitrary bytes never panics.
 
 use bytes::Bytes;
 use jeton_types::command::KeyMaterial;
@@ -62,7 +62,7 @@ fn everything() -> Vec<jeton_wire::decode::CheckedRequest> {
     samples::all().into_iter().chain([crate::transactions::all()]).collect()
 }
 
-/// A good message with all operations in it.
+/// Returns a valid pipeline request with all sample operations.
 fn good() -> Vec<u8> {
     let operations = everything()
         .iter()

@@ -1,4 +1,4 @@
-//! Listings, counts and caps: what arrives, and every bound with one above it.
+//! Round trips and limits of family listings, counts and caps.
 
 use jeton_types::ids::{FamilyId, Position, TenantId};
 use jeton_types::limits;
@@ -96,15 +96,15 @@ fn a_page_token_belongs_to_its_listing() {
 fn pages_and_counts_arrive() {
     let page = Page { rows: vec![crate::round_trips::view(None)], next: Some("ab".into()) };
     let response = list_families::reply(mark(Position(9), None), page.clone()).unwrap();
-    let seen = list_families::answer(through_bytes(&response)).unwrap();
+    let seen = list_families::decode_response(through_bytes(&response)).unwrap();
     assert_eq!((seen.position, seen.outcome), (Position(9), Ok(page)));
 
     for count in [
         Count { families: 0, at_least: false },
         Count { families: limits::COUNT_EXACT_MAX, at_least: true },
     ] {
-        let response = count_families::reply(mark(Position(9), None), count);
-        let seen = count_families::answer(through_bytes(&response)).unwrap();
+        let response = count_families::encode_response(mark(Position(9), None), count);
+        let seen = count_families::decode_response(through_bytes(&response)).unwrap();
         assert_eq!(seen.outcome, Ok(count));
     }
 }

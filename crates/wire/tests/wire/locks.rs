@@ -1,4 +1,4 @@
-//! Locks: what arrives, and every bound with one beyond it.
+//! Round trips and limits of lock operations.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ fn read(query: Query) -> CheckedRequest {
     })
 }
 
-/// One of each.
+/// Returns a sample request for each lock operation.
 pub fn all() -> Vec<CheckedRequest> {
     let lock = lock_name();
     let holder = holder();
@@ -71,16 +71,16 @@ pub fn all() -> Vec<CheckedRequest> {
     ]
 }
 
-/// Of which field a good request is refused, once it is spoilt.
+/// Mutates a valid request and decodes it. The error is the path of the invalid field.
 macro_rules! blamed {
-    ($kind:ident, $spoil:expr) => {{
-        let all = all().into_iter().map(|asked| samples::request(&asked));
+    ($kind:ident, $mutate:expr) => {{
+        let all = all().into_iter().map(|sample| samples::request(&sample));
         let mut kinds = all.filter_map(|request| match request {
             Request::$kind(request) => Some(request),
             _ => None,
         });
         let mut request = kinds.next().expect("a sample of this kind");
-        samples::spoil(&mut request, $spoil);
+        samples::mutate(&mut request, $mutate);
         operation::decode(Some(Request::$kind(request))).map_err(|Violation { field, .. }| field)
     }};
 }
@@ -176,15 +176,15 @@ fn what_was_read_arrives_and_a_result_is_never_printed() {
     for flight in [landed, Flight::Flying(held.clone()), Flight::Grounded] {
         let response = r#await::reply(read, flight.clone());
         assert!(!format!("{response:?}").contains("the result"));
-        let seen = r#await::answer(through_bytes(&response)).expect("well formed");
+        let seen = r#await::decode_response(through_bytes(&response)).expect("well formed");
         assert_eq!((seen.position, seen.age), (Position(12), Some(Duration::from_millis(15))));
         assert!(!format!("{seen:?}").contains("the result"));
         assert_eq!(seen.outcome, Ok(flight));
     }
     for held in [None, Some(held)] {
         let lock = LockView { held, waiters: 3 };
-        let response = get_lock::reply(mark(Position(12), None), &lock);
-        let seen = get_lock::answer(through_bytes(&response)).expect("well formed");
+        let response = get_lock::encode_response(mark(Position(12), None), &lock);
+        let seen = get_lock::decode_response(through_bytes(&response)).expect("well formed");
         assert_eq!(seen.outcome, Ok(lock));
     }
 }

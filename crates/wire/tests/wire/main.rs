@@ -1,4 +1,4 @@
-//! The wire as both ends see it: what is sent arrives, what is wrong is named, nothing panics.
+//! Tests of the wire format: round trips, validation errors, and malformed input.
 
 mod arrival;
 mod bad_requests;

@@ -1,4 +1,4 @@
-//! Opaque tokens: what is wrong with how one is shown, or with what is asked of it.
+//! Validation of requests with opaque tokens.
 
 use bytes::Bytes;
 use jeton_types::command::Operation;
@@ -39,7 +39,7 @@ fn an_opaque_token_is_shown_by_its_digest_alone() {
     assert_eq!(field(|r| token(r).family_id = Bytes::from_static(&[0; 16])), mixed);
     assert_eq!(field(|r| token(r).opaque_digest = Bytes::from_static(&[0; 15])), mixed);
     assert_eq!(field(|r| token(r).opaque_digest = Bytes::from_static(&[0; 17])), mixed);
-    // Nothing at all is a native token that lacks everything.
+    // An empty token is decoded as a native token with missing fields.
     assert_eq!(field(|r| token(r).opaque_digest.clear()), Err("token.family_id".to_owned()));
 }
 

@@ -1,5 +1,4 @@
-//! Records on the wire: every request arrives as it was meant, answers arrive, and what is beyond a
-//! bound is refused with the field that is wrong.
+//! Round trips and limits of record operations.
 
 use bytes::Bytes;
 use jeton_types::command::*;
@@ -64,7 +63,7 @@ fn put() -> PutRecord {
     }
 }
 
-/// One that ends when unused, or at an hour, and hangs on a grant.
+/// Returns a put with an idle lifetime, an absolute expiry time and a grant.
 fn idle() -> PutRecord {
     let key = KeyDigest([6; 16]);
     PutRecord {
@@ -77,7 +76,7 @@ fn idle() -> PutRecord {
     }
 }
 
-/// One that changes all that can be changed.
+/// Returns an update of the value, lifetime and index keys.
 fn update() -> UpdateRecord {
     UpdateRecord {
         kind: kind(),
@@ -97,7 +96,7 @@ fn write(operation: Operation) -> CheckedRequest {
     CheckedRequest::Write(Write { command, mac: None, part_macs: Vec::new() })
 }
 
-/// One of each operation.
+/// Returns sample requests for all record operations.
 pub fn all() -> Vec<CheckedRequest> {
     let key = KeyDigest([1; 16]);
     let guesser = KeyDigest([2; 16]);
@@ -217,11 +216,11 @@ fn answers_arrive() {
 #[test]
 fn reads_arrive_and_pages_lead_on() {
     let read = mark(Position(5), None);
-    let shown = get_record::answer(through_bytes(&get_record::reply(read, view())));
+    let shown = get_record::decode_response(through_bytes(&get_record::reply(read, view())));
     assert_eq!(shown.expect("well formed").outcome, Ok(view()));
     let next = Some(KeyDigest([0x1f; 16]));
     let page = RecordPage { records: vec![view()], next };
-    let seen = find_records::answer(through_bytes(&find_records::reply(read, page)));
+    let seen = find_records::decode_response(through_bytes(&find_records::reply(read, page)));
     let page = seen.expect("well formed").outcome.expect("a page");
     assert_eq!(page.rows, [view()]);
     let tenant = samples::tenant();
@@ -236,7 +235,7 @@ fn reads_arrive_and_pages_lead_on() {
     assert!(matches!(read.query, Query::Records(asked) if asked.after == next));
 }
 
-/// A good put, spoilt.
+/// Mutates a valid `PutRecord` request and decodes it.
 fn spoilt(spoil: impl FnOnce(&mut v1::PutRecordRequest)) -> Result<CheckedRequest, Violation> {
     let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
     let Request::PutRecord(mut r) = request else { panic!("the sample is a put") };

@@ -48,7 +48,7 @@ fn what_became_of_a_revocation_arrives_as_it_was_seen() {
     };
     for view in [view.clone(), RevocationView { sweep: None, ..view }] {
         let response = get_revocation::reply(mark(Position(10), None), &view);
-        let seen = get_revocation::answer(through_bytes(&response)).expect("well formed");
+        let seen = get_revocation::decode_response(through_bytes(&response)).expect("well formed");
         assert_eq!((seen.position, seen.outcome), (Position(10), Ok(view)));
     }
     let count = MatchCount {
@@ -94,7 +94,7 @@ fn reused() -> Refusal {
     })
 }
 
-/// All refusals that travel as data.
+/// Returns all refusals that are encoded as data rather than as gRPC errors.
 fn refusals() -> Vec<Refusal> {
     vec![
         Refusal::NotFound,
@@ -151,9 +151,9 @@ fn every_refusal_arrives_on_every_operation() {
 fn a_refusal_says_where_it_was_decided() {
     let at = mark(Position(99), Some(DurationMs(3)));
     let refuse = |kind| operation::refuse(kind, at, Refusal::NotFound).expect("data");
-    let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("another answer") };
+    let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("unexpected response") };
     assert_eq!(touch.position, 99);
-    let Response::GetLock(lock) = refuse(Kind::GetLock) else { panic!("another answer") };
+    let Response::GetLock(lock) = refuse(Kind::GetLock) else { panic!("unexpected response") };
     assert_eq!(lock.read, Some(at));
 }
 
@@ -309,9 +309,9 @@ fn reads_arrive_with_their_mark() {
     let read = mark(Position(12), Some(DurationMs(15)));
     for family in [view(None), view(Some(revoked()))] {
         let response = validate::reply(read, family.clone()).expect("a response");
-        let active = validate::answer(through_bytes(&response)).expect("well formed");
+        let active = validate::decode_response(through_bytes(&response)).expect("well formed");
         let response = get_family::reply(read, family.clone()).expect("a response");
-        let shown = get_family::answer(through_bytes(&response)).expect("well formed");
+        let shown = get_family::decode_response(through_bytes(&response)).expect("well formed");
         assert_eq!(active, shown);
         assert_eq!((shown.position, shown.age), (Position(12), Some(Duration::from_millis(15))));
         assert_eq!(shown.outcome, Ok(family));
@@ -327,7 +327,7 @@ fn answers_show_text_as_it_was_stored() {
         ..view(Some(Refusal::Revoked(by)))
     };
     let response = get_family::reply(mark(Position(1), None), family.clone()).expect("a response");
-    let shown = get_family::answer(through_bytes(&response)).expect("well formed");
+    let shown = get_family::decode_response(through_bytes(&response)).expect("well formed");
     assert_eq!(shown.outcome, Ok(family));
 }
 
@@ -366,8 +366,8 @@ fn access_that_says_nothing_is_an_error_and_never_active() {
 fn a_failed_operation_arrives_as_the_failure_it_was() {
     let failure = Failure::from(jeton_wire::Violation::new("client", "is empty"));
     let response = sent(Response::Failure(failure.clone().into()));
-    assert!(operation::outcome(&response).is_none(), "it is no answer");
-    let Response::Failure(decoded) = response else { panic!("an answer") };
+    assert!(operation::outcome(&response).is_none(), "a failure has no outcome");
+    let Response::Failure(decoded) = response else { panic!("expected a failure") };
     assert_eq!(Failure::from(decoded), failure);
 }
 

@@ -1,4 +1,4 @@
-//! One good value of everything.
+//! Valid sample values and requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -357,7 +357,7 @@ pub fn list_session_clients() -> CheckedRequest {
     about_sessions(Query::SessionClients(ClientPageQuery { session, after, rows_max: 1_000 }))
 }
 
-/// One of each operation.
+/// Returns sample requests for the token, revocation, session and lock operations.
 pub fn all() -> Vec<CheckedRequest> {
     let reason: Option<Arc<str>> = Some("by the user".into());
     let mac = Some(Mac([13; 16]));
@@ -404,7 +404,7 @@ pub fn all() -> Vec<CheckedRequest> {
     .collect()
 }
 
-/// Changes a request. A function, so that what changes it knows its type.
+/// Applies `mutation` to a request. Being a function, it lets the closure infer its argument type.
 pub fn spoil<R>(request: &mut R, how: impl FnOnce(&mut R)) {
     how(request);
 }
@@ -417,31 +417,31 @@ macro_rules! table {
     ) => {
         fn mutation(header: Header<'_>, operation: &Operation) -> Request {
             match operation {
-                $(Operation::$part(it) => {
-                    Request::$part(jeton_wire::$part_of::$part_label::encode(header, it))
+                $(Operation::$part(op) => {
+                    Request::$part(jeton_wire::$part_of::$part_label::encode_request(header, op))
                 })*
-                $(Operation::$write(it) => {
-                    Request::$write(jeton_wire::$write_of::$write_label::encode(header, it))
+                $(Operation::$write(op) => {
+                    Request::$write(jeton_wire::$write_of::$write_label::encode_request(header, op))
                 })*
-                Operation::RevokeGrant(it) => {
-                    Request::RevokeWhere(revocation::revoke_where::encode_grant(header, it))
+                Operation::RevokeGrant(op) => {
+                    Request::RevokeWhere(revocation::revoke_where::encode_grant(header, op))
                 }
                 other => panic!("clients can't ask for it: {other:?}"),
             }
         }
 
-        /// The refusal that a client receives, whatever it asked for.
+        /// Decodes the response of any operation, and returns its refusal, if any.
         pub fn refusal(response: Response) -> Result<Option<Refusal>, Violation> {
             Ok(match response {
                 Response::Failure(_) => None,
                 $(Response::$part(r) => {
-                    jeton_wire::$part_of::$part_label::answer(r)?.outcome.err()
+                    jeton_wire::$part_of::$part_label::decode_response(r)?.outcome.err()
                 })*
                 $(Response::$write(r) => {
-                    jeton_wire::$write_of::$write_label::answer(r)?.outcome.err()
+                    jeton_wire::$write_of::$write_label::decode_response(r)?.outcome.err()
                 })*
                 $(Response::$read(r) => {
-                    jeton_wire::$read_of::$read_label::answer(r)?.outcome.err()
+                    jeton_wire::$read_of::$read_label::decode_response(r)?.outcome.err()
                 })*
             })
         }
@@ -449,7 +449,7 @@ macro_rules! table {
 }
 jeton_wire::operations!(table);
 
-/// The request that a client sends.
+/// Encodes a sample request as a client does.
 pub fn request(asked: &CheckedRequest) -> Request {
     match asked {
         CheckedRequest::Write(Write { command, mac, part_macs }) => {
@@ -485,13 +485,13 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
             Request::ListFamilies(request)
         }
         Query::FamilyCount(query) => {
-            Request::CountFamilies(tokens::count_families::encode(tenant, query, fresh))
+            Request::CountFamilies(tokens::count_families::encode_request(tenant, query, fresh))
         }
         Query::Access(tokens) => {
             Request::CheckAccess(revocation::check_access::encode(tenant, tokens, fresh))
         }
         Query::Session(session) => {
-            Request::GetSession(sessions::get_session::encode(tenant, session, fresh))
+            Request::GetSession(sessions::get_session::encode_request(tenant, session, fresh))
         }
         Query::Sessions(SessionPageQuery { subject, ended, after, rows_max }) => {
             let after = after.as_ref().map(|after| sessions::token(after.as_str()));
@@ -510,12 +510,12 @@ fn question(Read { tenant, query, consistency }: &Read) -> Request {
             Request::ListSessionClients(request)
         }
         Query::Flight(asked) => Request::Await(lock::r#await::encode(tenant, asked, fresh)),
-        Query::Lock(name) => Request::GetLock(lock::get_lock::encode(tenant, name, fresh)),
+        Query::Lock(name) => Request::GetLock(lock::get_lock::encode_request(tenant, name, fresh)),
         Query::Matching(asked) => {
             Request::RevokeWhere(revocation::revoke_where::encode_dry_run(tenant, asked))
         }
         Query::Revocation(at) => {
-            Request::GetRevocation(revocation::get_revocation::encode(tenant, *at, fresh))
+            Request::GetRevocation(revocation::get_revocation::encode_request(tenant, *at, fresh))
         }
         Query::Record { kind, by, include_suspended } => {
             let request = record::get_record::encode(tenant, kind, by, *include_suspended, fresh);

@@ -1,4 +1,4 @@
-//! Answers about sessions and suspensions arrive as they were meant.
+//! Round trips of session and suspension responses.
 
 use std::time::Duration;
 
@@ -86,18 +86,18 @@ fn reads_of_sessions_arrive_with_their_mark() {
     let odd = SessionView { attributes: vec![("a\nb".into(), "2".into())], ..view(None) };
     for view in [view(None), view(Some(revoked())), odd] {
         let response = get_session::reply(read, view.clone()).expect("a response");
-        let seen = get_session::answer(through_bytes(&response)).expect("well formed");
+        let seen = get_session::decode_response(through_bytes(&response)).expect("well formed");
         assert_eq!((seen.position, seen.age), (Position(12), Some(Duration::from_millis(15))));
         assert_eq!(seen.outcome, Ok(view));
     }
     let page = Rows { rows: vec![view(None)], next: Some(samples::session()) };
     let response = list_sessions::reply(read, page).expect("a response");
-    let seen = list_sessions::answer(through_bytes(&response)).expect("well formed");
+    let seen = list_sessions::decode_response(through_bytes(&response)).expect("well formed");
     let next = Some(session::token(samples::session().as_str()));
     assert_eq!(seen.outcome, Ok(Page { rows: vec![view(None)], next }));
     let page = Rows { rows: vec![samples::client()], next: None };
     let response = list_session_clients::reply(read, page);
-    let seen = list_session_clients::answer(through_bytes(&response)).expect("well formed");
+    let seen = list_session_clients::decode_response(through_bytes(&response)).expect("well formed");
     assert_eq!(seen.outcome, Ok(Page { rows: vec![samples::client()], next: None }));
 }
 

@@ -1,5 +1,4 @@
-//! Transactions on the wire: every operation and every comparison arrives as it was meant, answers
-//! arrive in their place, and what is wrong is named with its way there.
+//! Round trips, limits and validation errors of transactions.
 
 use bytes::Bytes;
 use jeton_types::command::*;
@@ -20,14 +19,14 @@ use jeton_wire::transaction::transact::{self, Ran, Transacted};
 use crate::arrival::through_bytes;
 use crate::{records, samples};
 
-/// Every operation that can be part of a transaction, and the macs that they present.
+/// Returns every operation that can be part of a transaction, and the MACs that they present.
 fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
     let all = samples::all().into_iter().chain(records::all());
     let mut rotated = false;
     let all = all.filter_map(|asked| {
         let CheckedRequest::Write(write) = asked else { return None };
         let part = Part::try_from(write.command.operation).ok()?;
-        // One for each family.
+        // A transaction may rotate a family only once.
         let again = matches!(&part, Part::Rotate(_)) && std::mem::replace(&mut rotated, true);
         (!again).then_some((part, write.mac))
     });

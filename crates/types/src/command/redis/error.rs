@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 
-/// Why a command was refused, in Redis' words. Clients recognize errors by their first word.
+/// The error reply to a Redis command. Clients recognize an error by the first word of its message.
 ///
-/// Rows contain these errors for some seconds, so all releases must agree on them. Their words may
-/// change.
+/// Rows store these errors for a few seconds, so all releases must agree on the variants. The
+/// messages may change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RedisError {
     /// The key has a value of another type.
@@ -55,7 +55,7 @@ pub enum RedisError {
         limits::KEY_SHORT_NAME_BYTES
     )]
     NameTooLong {
-        /// Its length.
+        /// The length of the name.
         bytes: u64,
     },
     /// The value would be too large.
@@ -66,7 +66,7 @@ pub enum RedisError {
         limits::KEY_VALUE_BYTES_MAX
     )]
     ValueTooLarge {
-        /// The size.
+        /// The size that the value would have.
         bytes: u64,
     },
     /// The command reads too much.
@@ -76,7 +76,7 @@ pub enum RedisError {
         limits::KEY_READ_BYTES_MAX
     )]
     TooMuch,
-    /// Any other error. Only nodes use it: no row contains one.
+    /// Any other error, with its message. Raised by nodes, and never stored in a row.
     #[error("{0}")]
     Said(Arc<str>),
     /// The command needs more work than its budget.
@@ -85,12 +85,12 @@ pub enum RedisError {
          was changed: split it, and use fewer or smaller values, or a simpler pattern"
     )]
     TooCostly,
-    /// A node refused the command for its size or cost. No row contains one.
+    /// A node refused the command for its size or cost. Never stored in a row.
     #[error("{words}")]
     OverLimit {
         /// The limit's name in `docs/reference/limits.md`.
         limit: Arc<str>,
-        /// The error, which begins with a code like `ERR`.
+        /// The error message, which begins with a code like `ERR`.
         words: Arc<str>,
     },
     /// A key would belong to a suspended user, so nobody could read it.
@@ -105,25 +105,25 @@ pub enum RedisError {
          changed: use another name, or see `redis_subjects` if the key is no session"
     )]
     OwnerRevoked,
-    /// The command needs a higher level. No row contains this.
+    /// The command needs a higher cluster level. Never stored in a row.
     #[error("ERR this command is new, and not every member knows it yet: upgrade all of them")]
     BeyondLevel,
 }
 
 impl RedisError {
-    /// An error in these words, which begin with a code like `ERR`.
+    /// Creates an error from a message that begins with a code like `ERR`.
     #[must_use]
     pub fn new(words: &str) -> Self {
         Self::Said(Arc::from(words))
     }
 
-    /// A refusal for size or cost. Nodes count these by the name of the limit.
+    /// Creates an error for an exceeded size or cost limit. Nodes count such errors by limit name.
     #[must_use]
     pub fn over_limit(limit: &'static str, words: &str) -> Self {
         Self::OverLimit { limit: limit.into(), words: words.into() }
     }
 
-    /// The name of the limit, if the command was refused for its size or cost.
+    /// Returns the name of the limit, if the command was refused for its size or cost.
     #[must_use]
     pub fn limit(&self) -> Option<&str> {
         match self {
@@ -136,7 +136,7 @@ impl RedisError {
         }
     }
 
-    /// The number of arguments is wrong.
+    /// Creates the error for a wrong number of arguments.
     #[must_use]
     pub fn arity(command: &str) -> Self {
         Self::new(&format!("ERR wrong number of arguments for '{command}' command"))

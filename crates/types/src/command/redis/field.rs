@@ -10,12 +10,12 @@ use super::{
 };
 use crate::ids::UnixMs;
 
-/// Commands on the lifetimes of a hash's fields. An end in the past deletes a field.
+/// Commands on the lifetimes of a hash's fields. An expiry time in the past deletes a field.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum FieldCommand {
     /// `HTTL`, `HPTTL`, `HEXPIRETIME`, `HPEXPIRETIME`.
     Time { name: Bytes, fields: Vec<Bytes>, is_left: bool, in_seconds: bool },
-    /// `HEXPIRE` and its like.
+    /// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT`, `HPEXPIREAT`.
     SetEnd { name: Bytes, fields: Vec<Bytes>, end: NewEnd, when: EndWhen },
     /// `HPERSIST`.
     Persist { name: Bytes, fields: Vec<Bytes> },
@@ -50,7 +50,7 @@ commands! {
     "hsetex" -6 writes [1 1 1] set;
 }
 
-/// `FIELDS`, their number, and so many words for each.
+/// Parses `FIELDS`, the field count, and `args_per_field` arguments for each field.
 fn fields(it: &mut Args<'_>, each: usize) -> Result<Vec<Bytes>, RedisError> {
     if !it.skip("FIELDS") {
         let words = "ERR Mandatory argument FIELDS is missing or not at the right position";
@@ -65,7 +65,7 @@ fn fields(it: &mut Args<'_>, each: usize) -> Result<Vec<Bytes>, RedisError> {
     Ok(words)
 }
 
-/// An end with its unit, or this other option.
+/// Parses an expiry option with its value, or the `alternative` option.
 fn end(it: &mut Args<'_>, other: (&str, EndChange)) -> Result<Option<EndChange>, RedisError> {
     match ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|unit| it.skip(unit)) {
         Some(unit) => Ok(Some(EndChange::Set(it.end(unit, 0)?))),

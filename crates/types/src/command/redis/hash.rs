@@ -26,11 +26,11 @@ pub enum HashCommand {
     Count { name: Bytes },
     /// `HSTRLEN`.
     Length { name: Bytes, field: Bytes },
-    /// `HSCAN`: its usual first step, which older levels have, too.
+    /// `HSCAN` from cursor 0, with values. Older levels support only this form.
     Scan { name: Bytes, pattern: Option<Bytes> },
-    /// `HRANDFIELD`: without a number one field, with a negative one also the same several times.
+    /// `HRANDFIELD`. Returns one field if there is no count. A negative count allows duplicates.
     Random { name: Bytes, count: Option<i64>, with_values: bool, seed: u64 },
-    /// `HSET`, which answers how many fields are new, and `HMSET`.
+    /// `HSET`, which returns the number of new fields, and `HMSET`.
     Set { name: Bytes, pairs: Vec<(Bytes, Bytes)>, counts: bool },
     /// `HSETNX`.
     SetNew { name: Bytes, field: Bytes, value: Bytes },
@@ -40,7 +40,7 @@ pub enum HashCommand {
     Add { name: Bytes, field: Bytes, by: i64 },
     /// `HINCRBYFLOAT`.
     AddFloat { name: Bytes, field: Bytes, by: f64 },
-    /// `HSCAN`: any other step.
+    /// Any `HSCAN` that [`Self::Scan`] can't represent.
     ScanFrom(MemberScan),
 }
 
@@ -86,7 +86,8 @@ commands! {
         Ok(HashCommand::Add { name: it.text()?, field: it.text()?, by: it.int()? }.into())
     };
     "hincrbyfloat" 4 writes [1 1 1] |it| {
-        Ok(HashCommand::AddFloat { name: it.text()?, field: it.text()?, by: it.float()? }.into())
+        let name = it.text()?;
+        Ok(HashCommand::AddFloat { name, field: it.text()?, by: it.float()? }.into())
     };
 }
 

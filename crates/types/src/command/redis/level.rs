@@ -11,7 +11,7 @@ use super::{
 use crate::command::level::Level;
 
 impl RedisCommand {
-    /// The first level with this command.
+    /// Returns the lowest level that supports this command.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Args, Parsed, RedisCommandSpec, RedisError, commands};
 
-/// Commands on lists. `front`: at the first element instead of the last.
+/// Commands on lists. `front` selects the head of the list instead of the tail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ListCommand {
     /// `LLEN`.
@@ -28,7 +28,7 @@ pub enum ListCommand {
     Set { name: Bytes, index: i64, value: Bytes },
     /// `LINSERT`.
     Insert { name: Bytes, before: bool, pivot: Bytes, value: Bytes },
-    /// `LREM`. A negative number counts from the end; 0: all.
+    /// `LREM`. A negative count removes from the tail, and 0 removes all matches.
     Remove { name: Bytes, count: i64, value: Bytes },
     /// `LTRIM`.
     Trim { name: Bytes, from: i64, to: i64 },
@@ -52,7 +52,9 @@ commands! {
     "lmove" 5 writes [1 2 1] |it| {
         let from = it.text()?;
         let to = it.text()?;
-        Ok(ListCommand::Move { from, to, from_front: side(it)?, to_front: side(it)? }.into())
+        let from_front = side(it)?;
+        let to_front = side(it)?;
+        Ok(ListCommand::Move { from, to, from_front, to_front }.into())
     };
     "rpoplpush" 3 writes [1 2 1] |it| {
         let from = it.text()?;
@@ -71,7 +73,8 @@ commands! {
         Ok(ListCommand::Insert { name, before, pivot: it.text()?, value: it.text()? }.into())
     };
     "lrem" 4 writes [1 1 1] |it| {
-        Ok(ListCommand::Remove { name: it.text()?, count: it.int()?, value: it.text()? }.into())
+        let name = it.text()?;
+        Ok(ListCommand::Remove { name, count: it.int()?, value: it.text()? }.into())
     };
     "ltrim" 4 writes [1 1 1] |it| {
         Ok(ListCommand::Trim { name: it.text()?, from: it.int()?, to: it.int()? }.into())
@@ -92,10 +95,12 @@ fn pop(it: &mut Args<'_>, front: bool) -> Parsed {
 }
 
 fn side(it: &mut Args<'_>) -> Result<bool, RedisError> {
-    match it.skip("LEFT") {
-        true => Ok(true),
-        false if it.skip("RIGHT") => Ok(false),
-        false => Err(RedisError::Syntax),
+    if it.skip("LEFT") {
+        Ok(true)
+    } else if it.skip("RIGHT") {
+        Ok(false)
+    } else {
+        Err(RedisError::Syntax)
     }
 }
 

@@ -1,7 +1,7 @@
-//! Where the values of some keys name their user: one entry of the setting `redis_subjects`.
+//! Rules that locate the user id in the value of a Redis key: the entries of `redis_subjects`.
 //!
-//! The setting belongs to a node. So each command carries the rules of its tenant, and all replicas
-//! read its values by the same ones.
+//! The setting is local to a node. Each command therefore carries the rules of its tenant, so that
+//! all replicas apply the same rules.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,25 +10,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::TenantId;
 
-/// Where the values of some keys name their user.
+/// Locates the user id in the values of the keys with a given prefix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "OwnerRule")]
 pub struct OwnerRule {
-    /// How the names of these keys begin. Empty: any key may be a session.
+    /// The key prefix that the rule applies to. If empty, any key may be a session.
     pub prefix: Arc<str>,
     /// The names of nested fields, separated by dots. A dot alone is the whole value.
     pub place: Arc<str>,
     /// Whether a later login may use the name of an ended session.
     pub reuses_names: bool,
-    /// `names=unique`: no later login does, so the app's own logout and an expiry close the name.
+    /// Whether logins never reuse a key name (`names=unique`). If so, the app's own logout or an
+    /// expiry blocks further writes to the name.
     pub closes_names: bool,
 }
 
-/// What is wrong with an entry of `redis_subjects`.
+/// An error from parsing an entry of `redis_subjects`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OwnerRuleError {
-    /// It consists of options.
+    /// The entry has options, but no field path.
     #[error("names no field: end it with the field that contains the user, such as `userId`")]
     NoPlace,
     /// An option is unknown, empty, repeated or in the wrong place.
@@ -37,10 +38,10 @@ pub enum OwnerRuleError {
          `names=reused`, at most once each, before the field"
     )]
     Option(String),
-    /// The value of every key would be a user.
+    /// The rule would treat the whole value of every key as a user id.
     #[error("would take every value for a user: add `prefix=` with the beginning of the names")]
     NoPrefix,
-    /// Keys that are no sessions could not be written again after a deletion.
+    /// `names=unique` without a prefix would block rewriting deleted keys that are not sessions.
     #[error("has `names=unique` for all keys: add `prefix=` with the beginning of the names")]
     UniqueWithoutPrefix,
 }
@@ -61,14 +62,15 @@ impl fmt::Display for OwnerRule {
 }
 
 impl OwnerRule {
-    /// The place that stands for the whole value.
+    /// The field path that selects the whole value.
     pub const WHOLE_VALUE: &str = ".";
 
     /// Parses `[tenant=NAME] [prefix=TEXT] [names=unique|reused] PLACE`. Without a tenant, the
     /// rule is for all tenants.
     ///
     /// # Errors
-    /// [`OwnerRuleError`], whose words follow the entry in a sentence.
+    /// Returns an [`OwnerRuleError`] if the entry is invalid. Print its message after the entry to
+    /// form a sentence.
     pub fn parse(entry: &str) -> Result<(Option<TenantId>, Self), OwnerRuleError> {
         let mut tenant = None;
         let mut prefix = "";

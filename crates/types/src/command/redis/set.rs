@@ -18,13 +18,13 @@ pub enum SetCommand {
     HasMany { name: Bytes, members: Vec<Bytes> },
     /// `SCARD`.
     Count { name: Bytes },
-    /// `SSCAN`: its usual first step, which older levels have, too.
+    /// `SSCAN` from cursor 0. Older levels support only this form.
     Scan { name: Bytes, pattern: Option<Bytes> },
-    /// `SRANDMEMBER`: without a number one member, with a negative one also the same several times.
+    /// `SRANDMEMBER`. Returns one member if there is no count. A negative count allows duplicates.
     Random { name: Bytes, count: Option<i64>, seed: u64 },
-    /// `SINTER`, `SUNION`, `SDIFF`; `into`: with `STORE` at the end.
+    /// `SINTER`, `SUNION`, `SDIFF`. `into` is the destination of their `STORE` variants.
     Combine { names: Vec<Bytes>, how: Combination, into: Option<Bytes> },
-    /// `SINTERCARD`. 0: no limit.
+    /// `SINTERCARD`. A `max` of 0 means no limit.
     CountCommon { names: Vec<Bytes>, max: u64 },
     /// `SADD`.
     Add { name: Bytes, members: Vec<Bytes> },
@@ -34,7 +34,7 @@ pub enum SetCommand {
     Pop { name: Bytes, count: Option<u64>, seed: u64 },
     /// `SMOVE`.
     Move { from: Bytes, to: Bytes, member: Bytes },
-    /// `SSCAN`: any other step.
+    /// Any `SSCAN` that [`Self::Scan`] can't represent.
     ScanFrom(MemberScan),
 }
 
@@ -43,7 +43,7 @@ pub enum SetCommand {
 pub enum Combination {
     Intersection,
     Union,
-    /// What only the first one has.
+    /// The members that are only in the first set.
     Difference,
 }
 
@@ -63,7 +63,8 @@ commands! {
         other => Ok(SetCommand::ScanFrom(other).into()),
     };
     "srandmember" -2 reads [1 1 1] |it| {
-        Ok(SetCommand::Random { name: it.text()?, count: it.choices()?, seed: it.seed }.into())
+        let name = it.text()?;
+        Ok(SetCommand::Random { name, count: it.choices()?, seed: it.seed }.into())
     };
     "sinter" -2 reads [1 -1 1] |it| combine(it, Combination::Intersection, false);
     "sunion" -2 reads [1 -1 1] |it| combine(it, Combination::Union, false);
@@ -79,7 +80,8 @@ commands! {
         Ok(SetCommand::Remove { name: it.text()?, members: it.all() }.into())
     };
     "spop" -2 writes [1 1 1] |it| {
-        Ok(SetCommand::Pop { name: it.text()?, count: it.optional_count()?, seed: it.seed }.into())
+        let name = it.text()?;
+        Ok(SetCommand::Pop { name, count: it.optional_count()?, seed: it.seed }.into())
     };
     "smove" 4 writes [1 2 1] |it| {
         Ok(SetCommand::Move { from: it.text()?, to: it.text()?, member: it.text()? }.into())

@@ -23,11 +23,11 @@ pub enum SortedCommand {
     Rank { name: Bytes, member: Bytes, reverse: bool },
     /// `ZCOUNT`, `ZLEXCOUNT`.
     CountRange { name: Bytes, span: SortedSpan },
-    /// `ZRANGE` and its like.
+    /// `ZRANGE` and its variants.
     Range(SortedRange),
-    /// `ZSCAN`: its usual first step, which older levels have, too.
+    /// `ZSCAN` from cursor 0, with scores. Older levels support only this form.
     Scan { name: Bytes, pattern: Option<Bytes> },
-    /// `ZADD`; `changes`: it answers how many scores changed, not only how many members are new.
+    /// `ZADD`. With `changes` (`CH`), the reply counts changed scores as well as new members.
     Add { name: Bytes, pairs: Vec<(f64, Bytes)>, when: ScoreWhen, changes: bool },
     /// `ZINCRBY`, and `ZADD` with `INCR`.
     AddTo { name: Bytes, member: Bytes, by: f64, when: ScoreWhen },
@@ -37,18 +37,18 @@ pub enum SortedCommand {
     RemoveRange { name: Bytes, span: SortedSpan },
     /// `ZPOPMIN`, `ZPOPMAX`.
     Pop { name: Bytes, count: Option<u64>, max: bool },
-    /// `ZSCAN`: any other step.
+    /// Any `ZSCAN` that [`Self::Scan`] can't represent.
     ScanFrom(MemberScan),
     /// `ZRANK` and `ZREVRANK` with `WITHSCORE`.
     RankAndScore { name: Bytes, member: Bytes, reverse: bool },
-    /// `ZINTER`, `ZUNION`, `ZDIFF`, also with `STORE` at the end.
+    /// `ZINTER`, `ZUNION`, `ZDIFF`, and their `STORE` variants.
     Combine(SortedCombination),
 }
 
 /// See [`SortedCommand::Combine`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SortedCombination {
-    /// The keys, and the factors for their scores.
+    /// The input keys with their weights.
     pub weighted: Vec<(Bytes, f64)>,
     pub how: Combination,
     pub aggregate: Aggregate,
@@ -56,7 +56,7 @@ pub struct SortedCombination {
     pub with_scores: bool,
 }
 
-/// What becomes of the scores of a member that several keys have.
+/// How to combine the scores of a member that occurs in several keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Aggregate {
     Sum,
@@ -72,15 +72,15 @@ pub struct SortedRange {
     /// From the highest score to the lowest.
     pub reverse: bool,
     pub skip: u64,
-    /// `None`: all.
+    /// The maximum number of members to return; `None` for no limit.
     pub max: Option<u64>,
     pub with_scores: bool,
 }
 
-/// Which members are meant.
+/// A range of members of a sorted set.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum SortedSpan {
-    /// By rank: the first and the last. Negative ones count from the end.
+    /// The first and last rank. Negative ranks count from the end.
     Ranks(i64, i64),
     Scores(Bound<f64>, Bound<f64>),
     /// By name, among members with the same score.
@@ -89,7 +89,7 @@ pub enum SortedSpan {
     Nothing,
 }
 
-/// Whether a score is set: `NX`, `XX`, `GT`, `LT`.
+/// The conditions for setting a score: `NX`, `XX`, `GT`, `LT`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScoreWhen {
     pub absent: bool,
@@ -109,17 +109,28 @@ commands! {
     "zrank" -3 reads [1 1 1] |it| rank(it, false);
     "zrevrank" -3 reads [1 1 1] |it| rank(it, true);
     "zcount" 4 reads [1 1 1] |it| {
-        Ok(SortedCommand::CountRange { name: it.text()?, span: scores(it, false)? }.into())
+        let name = it.text()?;
+        Ok(SortedCommand::CountRange { name, span: scores(it, false)? }.into())
     };
     "zlexcount" 4 reads [1 1 1] |it| {
         Ok(SortedCommand::CountRange { name: it.text()?, span: names(it, false)? }.into())
     };
     "zrange" -4 reads [1 1 1] range;
-    "zrevrange" -4 reads [1 1 1] |it| options(it.text()?, ranks(it)?, true, it);
-    "zrangebyscore" -4 reads [1 1 1] |it| options(it.text()?, scores(it, false)?, false, it);
-    "zrevrangebyscore" -4 reads [1 1 1] |it| options(it.text()?, scores(it, true)?, true, it);
-    "zrangebylex" -4 reads [1 1 1] |it| options(it.text()?, names(it, false)?, false, it);
-    "zrevrangebylex" -4 reads [1 1 1] |it| options(it.text()?, names(it, true)?, true, it);
+    "zrevrange" -4 reads [1 1 1] |it| {
+        options(it.text()?, ranks(it)?, true, it)
+    };
+    "zrangebyscore" -4 reads [1 1 1] |it| {
+        options(it.text()?, scores(it, false)?, false, it)
+    };
+    "zrevrangebyscore" -4 reads [1 1 1] |it| {
+        options(it.text()?, scores(it, true)?, true, it)
+    };
+    "zrangebylex" -4 reads [1 1 1] |it| {
+        options(it.text()?, names(it, false)?, false, it)
+    };
+    "zrevrangebylex" -4 reads [1 1 1] |it| {
+        options(it.text()?, names(it, true)?, true, it)
+    };
     "zscan" -3 reads [1 1 1] |it| match it.scan()? {
         MemberScan { name, pattern, cursor: 0, with_values: true } => {
             Ok(SortedCommand::Scan { name, pattern }.into())
@@ -199,7 +210,7 @@ fn ranks(it: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
     Ok(SortedSpan::Ranks(it.int()?, it.int()?))
 }
 
-/// Two scores; `reversed`: the higher one comes first.
+/// Parses a score range. If `reversed`, the upper bound comes first.
 fn scores(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     let mut bound = || {
         let text = it.text()?;
@@ -214,7 +225,7 @@ fn scores(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     Ok(if reversed { SortedSpan::Scores(other, one) } else { SortedSpan::Scores(one, other) })
 }
 
-/// Two names; `reversed`: the last one comes first.
+/// Parses a lexicographical range. If `reversed`, the upper bound comes first.
 fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     let one = it.text()?;
     let other = it.text()?;
@@ -227,12 +238,12 @@ fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     };
     let begin = bound(&from)?;
     let end = bound(&to)?;
-    // From the last name on, or up to the first one.
+    // A range that starts at `+` or ends at `-` is empty.
     let is_empty = &*from == b"+" || &*to == b"-";
     Ok(if is_empty { SortedSpan::Nothing } else { SortedSpan::Names(begin, end) })
 }
 
-/// `ZRANGE`, whose options say what its bounds are.
+/// Parses `ZRANGE`, whose options determine the type of its bounds.
 fn range(it: &mut Args<'_>) -> Parsed {
     let name = it.text()?;
     let bounds = it.some(2)?;
@@ -273,8 +284,7 @@ fn options(name: Bytes, span: SortedSpan, reverse: bool, it: &mut Args<'_>) -> P
         match &*option {
             "WITHSCORES" => range.with_scores = true,
             "LIMIT" if has_limit => {
-                // Redis shows nothing if the offset is negative, and everything for a negative
-                // number.
+                // Redis returns nothing for a negative offset, and everything for a negative count.
                 let skip = it.int()?;
                 let max = it.int()?;
                 range.skip = u64::try_from(skip).unwrap_or(u64::MAX);
@@ -319,15 +329,12 @@ fn add(it: &mut Args<'_>) -> Parsed {
     let scored = |(score, member): &(Bytes, Bytes)| Some((float(score)?, member.clone()));
     let pairs: Option<Vec<_>> = pairs.iter().map(scored).collect();
     let mut pairs = pairs.ok_or(RedisError::NotFloat)?;
-    Ok(match adds {
-        false => SortedCommand::Add { name, pairs, when, changes }.into(),
-        true if pairs.len() == 1 => {
-            let (by, member) = pairs.remove(0);
-            SortedCommand::AddTo { name, member, by, when }.into()
-        }
-        true => {
-            let words = "ERR INCR option supports a single increment-element pair";
-            return Err(RedisError::new(words));
-        }
-    })
+    if !adds {
+        return Ok(SortedCommand::Add { name, pairs, when, changes }.into());
+    }
+    if pairs.len() != 1 {
+        return Err(RedisError::new("ERR INCR option supports a single increment-element pair"));
+    }
+    let (by, member) = pairs.remove(0);
+    Ok(SortedCommand::AddTo { name, member, by, when }.into())
 }

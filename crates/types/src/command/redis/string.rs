@@ -46,7 +46,7 @@ pub struct SetText {
     pub answer: SetAnswer,
 }
 
-/// What happens to the end of a key.
+/// How a command changes the expiry time of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EndChange {
     Keep,
@@ -54,7 +54,7 @@ pub enum EndChange {
     Set(NewEnd),
 }
 
-/// Whether a value replaces the current one.
+/// The condition for setting a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetWhen {
     Always,
@@ -64,14 +64,14 @@ pub enum SetWhen {
     Present,
 }
 
-/// How the command answers.
+/// The form of the reply to `SET` or one of its variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SetAnswer {
-    /// `OK`, or nothing.
+    /// `OK`, or nil if the value was not set.
     Done,
     /// The old value.
     Old,
-    /// 1 or 0.
+    /// 1 if the value was set, otherwise 0.
     Number,
 }
 
@@ -104,7 +104,9 @@ commands! {
     "setrange" 4 writes [1 1 1] overwrite;
     "incr" 2 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: 1 }.into());
     "decr" 2 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: -1 }.into());
-    "incrby" 3 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: it.int()? }.into());
+    "incrby" 3 writes [1 1 1] |it| {
+        Ok(TextCommand::Add { name: it.text()?, by: it.int()? }.into())
+    };
     "decrby" 3 writes [1 1 1] |it| {
         let name = it.text()?;
         let by = it.int()?;

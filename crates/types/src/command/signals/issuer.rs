@@ -18,36 +18,36 @@ never_shown!(Hidden);
 /// A signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningKey {
-    /// `kid`, by which receivers look it up.
+    /// The key id (`kid`), by which receivers look up the key.
     pub id: Arc<str>,
     /// The private key: RSA, as in PKCS #1 (DER).
     pub private: Hidden,
-    /// When it starts to sign. It is published before that.
+    /// When the issuer starts signing with the key. The key is published earlier.
     pub signs_from: UnixMs,
-    /// When its publication ends; `None` as long as no other key has replaced it.
+    /// When the key stops being published; `None` until another key replaces it.
     pub ends_at: Option<UnixMs>,
 }
 
 /// The issuer that signs for a tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Issuer {
-    /// `iss` of everything that it signs.
+    /// The `iss` claim of everything that the issuer signs.
     pub url: Arc<str>,
-    /// The URL at which others reach the HTTP port of the nodes.
+    /// The external base URL of the nodes' HTTP port.
     pub endpoints: Arc<str>,
-    /// Oldest first.
+    /// The signing keys, oldest first.
     pub keys: Vec<SigningKey>,
 }
 
 impl Issuer {
-    /// The key that signs now: the newest one whose `signs_from` has passed.
+    /// Returns the newest key whose `signs_from` has passed, or else the oldest key.
     #[must_use]
     pub fn signs_at(&self, now: UnixMs) -> Option<&SigningKey> {
         let ready = self.keys.iter().rev().find(|key| key.signs_from <= now);
         ready.or(self.keys.first())
     }
 
-    /// The keys that are published now.
+    /// Returns the keys that are published at `now`.
     pub fn published_at(&self, now: UnixMs) -> impl Iterator<Item = &SigningKey> {
         self.keys.iter().filter(move |key| key.ends_at.is_none_or(|at| now < at))
     }
@@ -58,9 +58,9 @@ impl Issuer {
 pub struct SetIssuer {
     /// The issuer's tenant.
     pub tenant: TenantId,
-    /// Its new definition; `None` deletes it.
+    /// The new definition; `None` deletes the issuer.
     pub issuer: Option<Issuer>,
-    /// The version that it must still have; 0 if it must not exist yet.
+    /// The expected current version; 0 if the issuer must not exist yet.
     pub version: u64,
 }
 
@@ -93,7 +93,7 @@ impl SetIssuer {
     }
 }
 
-/// Checks that a text is a URL that can be called.
+/// Checks that `url` is a usable HTTP or HTTPS URL.
 pub(crate) fn check_address(field: &str, url: &str) -> Result<(), Violation> {
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let problem = match host {
@@ -128,6 +128,6 @@ fn check_base(field: &str, url: &str) -> Result<(), Violation> {
 pub struct KeptIssuer {
     /// The issuer.
     pub issuer: Issuer,
-    /// The number of its changes, from 1.
+    /// The version, which starts at 1 and grows with each change.
     pub version: u64,
 }

@@ -37,13 +37,13 @@ pub fn word_of(event: &str) -> &str {
     event.strip_prefix(CAEP).unwrap_or(event)
 }
 
-/// The short names of all events, as text for error messages and help.
+/// Returns the short names of all events, comma-separated, for error messages and help.
 #[must_use]
 pub fn words() -> String {
     EVENTS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ")
 }
 
-/// The types of all events.
+/// Returns the type URIs of all supported events.
 pub fn types() -> impl Iterator<Item = String> {
     EVENTS.iter().map(|(word, _)| format!("{CAEP}{word}"))
 }
@@ -51,9 +51,9 @@ pub fn types() -> impl Iterator<Item = String> {
 /// See [`crate::command::Operation::SendSignal`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signal {
-    /// The subject of the event; `None`: the stream itself.
+    /// The subject of the event; `None` if the event is about the stream itself.
     pub subject: Option<SubjectId>,
-    /// The only receiver; `None`: all streams that requested this type of event.
+    /// The stream to send to; `None` for all streams that requested this event type.
     pub stream: Option<StreamId>,
     /// The type of the event, a URI.
     pub event: Arc<str>,

@@ -1,4 +1,5 @@
-//! Streams: who receives a tenant's revocation events, how, and how far delivery has come.
+//! Event streams: the receivers of a tenant's revocation events, their delivery methods and their
+//! progress.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ pub enum Delivery {
 }
 
 impl Delivery {
-    /// The URL that the server calls, if any.
+    /// Returns the URL that the server calls, if any.
     #[must_use]
     pub fn url(&self) -> Option<&str> {
         match self {
@@ -58,7 +59,7 @@ impl Status {
     /// All values.
     pub const ALL: [Self; 3] = [Self::Enabled, Self::Paused, Self::Disabled];
 
-    /// The name in the Shared Signals Framework (SSF).
+    /// Returns the name of the status in the Shared Signals Framework (SSF).
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -76,11 +77,11 @@ pub struct Stream {
     /// The identity that created the stream. Only it may change the stream; empty if any caller
     /// may.
     pub owner: Arc<str>,
-    /// `aud` of the events.
+    /// The `aud` claim of the events.
     pub audience: Arc<str>,
     /// How the receiver gets its events.
     pub delivery: Delivery,
-    /// The types of events that the receiver requested, as it named them; empty: all.
+    /// The event types as the receiver requested them. An empty list means all types.
     pub events: Vec<Arc<str>>,
     /// The receiver's own description.
     pub description: Arc<str>,
@@ -90,20 +91,20 @@ pub struct Stream {
     pub reason: Arc<str>,
     /// The client knows users by pairwise subjects, so logouts name only the session.
     pub pairwise: bool,
-    /// Events name users and tokens only as `opaque`.
+    /// Whether events identify users and tokens only in the `opaque` subject format.
     pub opaque_subjects: bool,
-    /// An operator created the stream, but its owner has chosen the present address for pushes.
+    /// Whether the owner has changed the push URL of a stream that an operator created.
     pub redirected: bool,
 }
 
 impl Stream {
-    /// What an owner begins with if it is an OAuth client, and no identity.
+    /// The prefix of an owner that is an OAuth client rather than an identity.
     pub const OF_CLIENT: &'static str = "client:";
-    /// A stream that a receiver creates has an id of so many random bytes, in hexadecimal.
+    /// The number of random bytes in the hexadecimal id of a stream that a receiver creates.
     pub const RANDOM_ID_BYTES: usize = 16;
 
-    /// Whether it exists by its owner's permission, and not by an operator's decision: its owner
-    /// has created or redirected it.
+    /// Returns whether the stream depends on its owner's permissions, because the owner rather than
+    /// an operator created or redirected it.
     #[must_use]
     pub fn depends_on_owner(&self, id: &StreamId) -> bool {
         let is_random = hex::decode_array::<{ Self::RANDOM_ID_BYTES }>(id.as_str()).is_some();
@@ -116,45 +117,45 @@ impl Stream {
 pub struct Acknowledged {
     /// All events up to here are acknowledged.
     pub through: EventPosition,
-    /// The machine's clock at that position.
+    /// The state machine's time at the position `through`.
     pub at: UnixMs,
     /// Later events that are also acknowledged, ascending.
     pub ahead: Vec<EventPosition>,
 }
 
 impl Acknowledged {
-    /// Whether this event is acknowledged.
+    /// Returns whether `event` is acknowledged.
     #[must_use]
     pub fn has(&self, event: EventPosition) -> bool {
         event <= self.through || self.ahead.binary_search(&event).is_ok()
     }
 }
 
-/// Identifies one event of a stream. The order is that of delivery.
+/// Identifies one event of a stream. Sorts in delivery order.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct EventPosition {
     /// The command that caused the event.
     pub position: Position,
-    /// The number of the event among those of the command.
+    /// The index of the event within its command.
     pub part: u64,
 }
 
 impl EventPosition {
-    /// The last possible event of a command.
+    /// Returns the last possible event position of a command.
     #[must_use]
     pub fn all_of(position: Position) -> Self {
         Self { position, part: u64::MAX }
     }
 
-    /// The last command whose events are all at or before this one.
+    /// Returns the last command whose events are all at or before this event.
     #[must_use]
     pub fn before_it(self) -> Position {
         Position(self.position.0.saturating_sub(u64::from(self.part != u64::MAX)))
     }
 
-    /// The first event that can follow this one.
+    /// Returns the next possible event position.
     #[must_use]
     pub fn next(self) -> Self {
         match self.part.checked_add(1) {
@@ -163,7 +164,7 @@ impl EventPosition {
         }
     }
 
-    /// The last event that can precede this one.
+    /// Returns the previous possible event position.
     #[must_use]
     pub fn previous(self) -> Self {
         match self.part.checked_sub(1) {
@@ -180,9 +181,9 @@ pub struct SetStream {
     pub tenant: TenantId,
     /// The stream's id.
     pub id: StreamId,
-    /// Its new definition; `None` deletes the stream.
+    /// The new definition; `None` deletes the stream.
     pub stream: Option<Stream>,
-    /// The version that it must still have; 0 if it must not exist yet.
+    /// The expected current version; 0 if the stream must not exist yet.
     pub version: u64,
 }
 
@@ -232,6 +233,6 @@ impl SetStream {
 pub struct KeptStream {
     /// The stream.
     pub stream: Stream,
-    /// The number of its changes, from 1.
+    /// The version, which starts at 1 and grows with each change.
     pub version: u64,
 }

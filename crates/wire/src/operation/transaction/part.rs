@@ -20,16 +20,16 @@ macro_rules! table {
         parts { $($name:ident $folder:ident::$label:ident $place:ident;)* }
         $($others:tt)*
     ) => {
-        /// The answer to an operation of a transaction.
+        /// The decoded response to one operation of a transaction.
         #[derive(Debug, Clone, PartialEq)]
         pub enum PartAnswer {
             $(
-                #[doc = concat!("To `", stringify!($name), "`.")]
+                #[doc = concat!("The response to `", stringify!($name), "`.")]
                 $name(crate::$folder::$label::Answer),
             )*
         }
 
-        /// Which operation it is.
+        /// Returns the operation's kind.
         #[must_use]
         pub fn kind(part: &Part) -> Kind {
             match part {
@@ -37,49 +37,53 @@ macro_rules! table {
             }
         }
 
-        /// Its request, with the mac of the native token that it presents.
-        pub(super) fn encode(part: &Part, mac: Option<&Mac>) -> v1::TransactOperation {
+        /// Encodes an operation, with the MAC of the native token that it presents.
+        pub(super) fn encode_request(part: &Part, mac: Option<&Mac>) -> v1::TransactOperation {
             let header = Header::default().mac(mac);
             let operation = match part {
-                $(Part::$name(it) => {
-                    Operation::$name(crate::$folder::$label::encode(header, it))
+                $(Part::$name(command) => {
+                    Operation::$name(crate::$folder::$label::encode_request(header, command))
                 })*
             };
             v1::TransactOperation { operation: Some(operation) }
         }
 
-        /// Its request as a mutation of its own, and the field that it stands in.
-        pub(super) fn decode(operation: Operation) -> (&'static str, Result<Write, Violation>) {
+        /// Decodes an operation as a standalone write. Also returns its field name for errors.
+        pub(super) fn decode_request(
+            operation: Operation,
+        ) -> (&'static str, Result<Write, Violation>) {
             match operation {
                 $(Operation::$name(r) => {
-                    let unnamed = unnamed(&r.tenant, r.request.as_ref());
-                    let write = unnamed.and_then(|()| crate::$folder::$label::decode(r));
+                    let write = check_no_header(&r.tenant, r.request.as_ref())
+                        .and_then(|()| crate::$folder::$label::decode_request(r));
                     (stringify!($label), write)
                 })*
             }
         }
 
-        /// What it came to, in words.
-        pub(super) fn reply(
+        /// Encodes the state machine's reply to one operation.
+        pub(super) fn encode_response(
             kind: Kind,
             reply: Reply,
             mac: Option<&Mac>,
         ) -> Result<v1::TransactAnswer, Failure> {
             let answer = match operation::reply(kind, reply, mac)? {
                 $(Response::$name(r) => Pb::$name(r),)*
-                _ => return Err(misfit()),
+                _ => return Err(reply_mismatch()),
             };
             Ok(v1::TransactAnswer { answer: Some(answer) })
         }
 
-        /// What became of it.
-        pub(super) fn answer(answer: Pb) -> Result<PartAnswer, Violation> {
+        /// Decodes the response to one operation.
+        pub(super) fn decode_response(answer: Pb) -> Result<PartAnswer, Violation> {
             match answer {
-                $(Pb::$name(r) => crate::$folder::$label::answer(r).map(PartAnswer::$name),)*
+                $(Pb::$name(r) => {
+                    crate::$folder::$label::decode_response(r).map(PartAnswer::$name)
+                })*
             }
         }
 
-        /// Why it stopped its transaction.
+        /// Returns the refusal with which the operation aborted its transaction, if any.
         pub(super) fn refusal(answer: &Pb) -> Option<&v1::Refusal> {
             match answer {
                 $(Pb::$name(r) => refusal_in!($place r),)*
@@ -89,7 +93,7 @@ macro_rules! table {
 }
 crate::operations!(table);
 
-fn unnamed(tenant: &str, request: Option<&v1::RequestName>) -> Result<(), Violation> {
+fn check_no_header(tenant: &str, request: Option<&v1::RequestName>) -> Result<(), Violation> {
     let field = match (tenant, request) {
         ("", None) => return Ok(()),
         ("", Some(_)) => "request",

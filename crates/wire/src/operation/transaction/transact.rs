@@ -1,4 +1,4 @@
-//! `Transact`.
+//! Encodes and decodes the messages of `Transact`.
 
 use std::sync::LazyLock;
 
@@ -19,7 +19,7 @@ use crate::pb::v1::transact_response::Outcome;
 use crate::reply::bug;
 use crate::{Failure, refusal};
 
-/// The answer to a client.
+/// The decoded response.
 pub type Answer = WriteOutcome<Transacted>;
 
 /// The result of a transaction.
@@ -31,16 +31,16 @@ pub struct Transacted {
     pub ran: Ran,
 }
 
-/// How far the operations of a transaction got.
+/// The result of the branch that a transaction ran.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Ran {
-    /// All operations took effect. Contains their answers, in order.
+    /// All operations took effect. Contains their responses, in order.
     Through(Vec<PartAnswer>),
     /// One operation was refused, or its rotation was superseded. None took effect.
     Stopped {
         /// The operation's index in its branch.
         operation: u32,
-        /// The operation's answer.
+        /// The operation's response.
         answer: Box<PartAnswer>,
     },
 }
@@ -50,7 +50,7 @@ pub enum Ran {
 pub fn encode(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
     let mut macs = header.macs_of_parts().iter();
     let mut branch = |parts: &[Part]| {
-        let parts = parts.iter().map(|it| part::encode(it, macs.next().and_then(Option::as_ref)));
+        let parts = parts.iter().map(|it| part::encode_request(it, macs.next().and_then(Option::as_ref)));
         parts.collect()
     };
     let then = branch(&transact.then);
@@ -134,7 +134,7 @@ impl Wire<v1::Comparison> for Comparison {
 }
 
 fn part(it: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violation> {
-    let (field, write) = part::decode(check::required("operation", it.operation)?);
+    let (field, write) = part::decode_request(check::required("operation", it.operation)?);
     let read = write.and_then(|Write { command, mac, .. }| {
         command.operation.check()?;
         let part = Part::try_from(command.operation);
@@ -143,7 +143,7 @@ fn part(it: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violation> {
     read.map_err(|wrong| inside(field, wrong))
 }
 
-/// A transaction's response also needs its operations: see [`reply_with`].
+/// Always fails, because a transaction needs [`encode_response_with_parts`].
 pub(crate) fn reply(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
     Err(bug("a transaction was answered without its operations"))
 }
@@ -161,7 +161,7 @@ pub fn reply_with(
 ) -> Result<v1::TransactResponse, Failure> {
     let worded = |at: usize, answer, mac: Option<&Mac>| {
         let kind = kinds.get(at).ok_or_else(|| bug("more answers than operations"))?;
-        part::reply(*kind, answer, mac)
+        part::encode_response(*kind, answer, mac)
     };
     let outcome = match done.ran {
         reply::TransactionRun::Through(answers) => {
@@ -203,7 +203,7 @@ pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
 /// [`Violation`] if the response violates the protocol.
 pub fn answer(r: v1::TransactResponse) -> Result<Answer, Violation> {
     let one = |answer: Option<v1::TransactAnswer>| {
-        part::answer(check::required("answer", answer.and_then(|it| it.answer))?)
+        part::decode_response(check::required("answer", answer.and_then(|it| it.answer))?)
     };
     let ran = match check::required("outcome", r.outcome)? {
         Outcome::Done(done) => {
