@@ -1,6 +1,6 @@
-//! Whole-system tests live beside this file, one folder a subject; the library itself is empty.
+//! An empty library. The system tests are in the neighbouring folders, one per subject.
 
-/// The examples on the page of the Rust client compile.
+/// Compiles the examples in the Rust client's manual page as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/clients/rust.md")]
-struct PageOfTheRustClient;
+struct RustClientDoctests;

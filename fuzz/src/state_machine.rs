@@ -1,5 +1,5 @@
-//! Entries of the log and rows: what every node applies and reads. A panic or an error here would
-//! stop all of them.
+//! Fuzzes log entries and rows. Every node applies and reads the same ones, so a panic or an error
+//! here would stop the whole cluster.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,10 +18,10 @@ use jeton_core::tables::{MemTables, Tables as _};
 
 use crate::seeds::golden;
 
-/// The time of the state: that of the golden files.
+/// The timestamp that the golden files use.
 const STAMP: UnixMs = UnixMs(1_800_000_000_000);
 
-/// Ignores replies, but has them made.
+/// Requests replies, encodes them and discards them.
 struct Ignored;
 
 impl Replies for Ignored {
@@ -57,7 +57,7 @@ pub fn propose(mut commands: Vec<Arc<Command>>) {
     let entry = entry_of(commands);
     match codec::decode_entry(&codec::encode_entry(&entry)) {
         Ok(read) => assert!(read == entry, "another entry is read: {entry:?}"),
-        // Batches are smaller.
+        // Real batches are never this large.
         Err(DecodeError::TooLarge { .. }) => return,
         Err(error) => panic!("{error}: {entry:?}"),
     }
@@ -84,7 +84,8 @@ fn apply(entry: &Entry) {
     }
 }
 
-/// An entry, or a reply on its way from the leader.
+/// Decodes the input as a reply and as an entry, and applies the entry. Returns whether the entry
+/// was valid.
 pub fn entry(input: &[u8]) -> bool {
     LazyLock::force(&STATE);
     let _ = codec::decode::<Reply>(input, input.len());
@@ -94,7 +95,7 @@ pub fn entry(input: &[u8]) -> bool {
     })
 }
 
-/// A row: the length of its key, key, value.
+/// Decodes the input as a row (key length, key, value). Returns whether the row was valid.
 pub fn row(input: &[u8]) -> bool {
     let Some((len, rest)) = input.split_first() else { return false };
     let (key, value) = rest.split_at(rest.len().min(usize::from(*len)));

@@ -1,5 +1,5 @@
-//! Decodes the good inputs of every target, and thousands that differ a little from them. They are
-//! the same in each run; `scripts/fuzz` tries others.
+//! Decodes the seed inputs of every target, and thousands of mutations of them. The mutations are
+//! deterministic; `scripts/fuzz` tries others.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -9,13 +9,13 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-/// Changed inputs of each target.
+/// The number of mutated inputs per target.
 const INPUTS: usize = 3_000;
 
-/// Numbers at which lengths and counters go wrong.
+/// Boundary values for lengths and counters.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, i32::MAX as u64, u32::MAX as u64, u64::MAX];
 
-/// Changes an input in one place.
+/// Applies one random mutation to `input`.
 fn change(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
     let at = rng.random_range(0..=input.len());
     let end = (at + rng.random_range(1..=16)).min(input.len());
@@ -64,7 +64,7 @@ fn try_changed_inputs(name: &str) {
     }
 }
 
-/// One test for each target, so that they run side by side.
+/// Defines one test per target, so that the targets run in parallel.
 macro_rules! targets {
     ($($name:ident)*) => {
         $(#[test]
@@ -73,7 +73,7 @@ macro_rules! targets {
         })*
 
         #[test]
-        fn all_targets_are_here() {
+        fn every_target_has_a_test() {
             let names: Vec<_> = TARGETS.iter().map(|target| target.name).collect();
             assert_eq!(names, [$(stringify!($name)),*]);
         }
@@ -85,7 +85,7 @@ targets!(token request json form proxy settings import session peer entry row lo
 fn an_entry_of_a_million_empty_commands_is_refused_before_they_take_memory() {
     let target = Target::named("entry").expect("there is such a target");
     let _ = target.begin();
-    // Its form; three fields: stamp, advance, and so many commands.
+    // The encoding version, then three fields: stamp, lease advance and command count.
     let mut entry = vec![3, 3, 0, 0, 252];
     entry.extend(1_000_000_u32.to_le_bytes());
     entry.resize(1_000_009, 0);

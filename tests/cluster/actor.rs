@@ -1,5 +1,5 @@
-//! Processes of a test: its own binary, in a role that a variable of the environment names. They
-//! print lines, and can be paused.
+//! Child processes of a test. Each runs the test binary in a role that an environment variable
+//! describes, reports on stdout, and can be paused.
 
 use std::process::Stdio;
 
@@ -8,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 
-/// The clock that all processes of this machine share.
+/// Returns the wall-clock time in nanoseconds, which is comparable between processes.
 #[allow(clippy::disallowed_types)] // it compares processes; nothing here is decided by it
 pub fn clock_ns() -> u128 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -21,8 +21,8 @@ pub struct Actor {
 }
 
 impl Actor {
-    /// Runs the test called `role` in a process of its own, with a variable that contains its task.
-    /// Returns the printed lines that `parse` accepts.
+    /// Runs the test `role` in a child process, passing its task in an environment variable. Sends
+    /// each stdout line that `parse` accepts to `line_sender`.
     pub fn start<T: Send + 'static>(
         role: &str,
         (name, value): (&str, &str),
@@ -49,12 +49,12 @@ impl Actor {
         Ok(Self { child })
     }
 
-    /// Makes it stand still (SIGSTOP).
+    /// Pauses the process with SIGSTOP.
     pub async fn freeze(&self) -> Result<()> {
         self.signal("-STOP").await
     }
 
-    /// Lets it go on (SIGCONT).
+    /// Resumes the process with SIGCONT.
     pub async fn thaw(&self) -> Result<()> {
         self.signal("-CONT").await
     }

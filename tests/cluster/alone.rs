@@ -1,4 +1,4 @@
-//! Backups from the shell, and nodes that were restored from one, alone.
+//! Creates backups with the command line, and restores single nodes from them.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::world::{COME_UP, binary};
 
-/// What an operator has to write to keep what a restore would cut.
+/// The confirmation that an operator must give to keep the logins that a restore would revoke.
 pub const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
 const POLL: Duration = Duration::from_millis(25);
 
@@ -23,7 +23,7 @@ pub async fn jeton(args: &[&str]) -> Result<Output> {
     Ok(Command::new(binary()?).args(args).output().await?)
 }
 
-/// Runs it, and reads what it prints.
+/// Runs `jeton` and parses its JSON output.
 pub async fn json(args: &[&str]) -> Result<Value> {
     let output = jeton(&[args, &["-o", "json"]].concat()).await?;
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -35,12 +35,12 @@ pub fn text(path: &Path) -> &str {
     path.to_str().unwrap_or_default()
 }
 
-/// A backup of a cluster, by way of this endpoint.
+/// Backs up the cluster at `endpoint` to a file.
 pub async fn back_up(endpoint: &str, to: &Path) -> Result<Value> {
     json(&["backup", "create", "--to", text(to), "--endpoint", endpoint]).await
 }
 
-/// A node that was restored, alone.
+/// A single node that was restored from a backup.
 pub struct Alone {
     pub process: Process,
     pub endpoint: String,
@@ -67,7 +67,7 @@ pub fn node(data: &Path, endpoint: &str, peer: &str, log: &Path) -> Result<Proce
     Process::start(ProcessSpec { binary: binary()?, args, log: log.to_owned(), network: None })
 }
 
-/// Connects to this node alone, once it takes calls and has a leader.
+/// Connects to this node only, once it is ready and has a leader.
 pub async fn until_ready(endpoint: &str) -> Result<Client> {
     let until = Instant::now() + COME_UP;
     loop {
@@ -86,7 +86,7 @@ pub async fn until_ready(endpoint: &str) -> Result<Client> {
     }
 }
 
-/// Restores a backup and starts the node, at a port of its own.
+/// Restores a backup and starts the node on a free port.
 pub async fn restore(backup: &Path, home: &Path, more: &[&str]) -> Result<Alone> {
     restore_at(&free_port()?, backup, home, more).await
 }

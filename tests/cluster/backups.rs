@@ -17,7 +17,7 @@ use crate::alone::{WORDS, back_up, free_port, jeton, json, node, restore, text, 
 use crate::load::Load;
 use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World, own};
 
-/// A tenant that is kept.
+/// The tenant that is restored with `--keep`.
 const KEPT: &str = "kept";
 const POLL: Duration = Duration::from_millis(25);
 
@@ -95,7 +95,7 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
     ensure!(looked["tenants"] == serde_json::json!([TENANT, KEPT]), "{looked}");
     ensure!(looked["kinds"].get("reply").is_none(), "answers are no part of it: {looked}");
 
-    // Acknowledged, and not in the backup.
+    // These writes are acknowledged, but are not in the backup.
     let rotated = rotate(&tenant, &families[0]).await?;
     tenant.revoke_where(jeton_client::Cut::of_subject("alice"), PATIENCE).await?;
     ensure!(matches!(consume(&tenant, "used after").await?, Consumed::First { .. }));
@@ -119,7 +119,7 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
         let refused = restored.rotate(&issued.token, own(), PATIENCE).await?;
         ensure!(matches!(refused, Rotation::Refused(_)), "{refused:?}");
     }
-    // One that was used before is known for it; the others are nobody's.
+    // A code that was consumed before the backup is still marked as used. The other codes are gone.
     let before = consume(&restored, "used before").await?;
     ensure!(matches!(before, Consumed::Refused(Refusal::Already { .. })), "{before:?}");
     for code in ["used after", "never used"] {
@@ -127,21 +127,21 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
         ensure!(matches!(gone, Consumed::Refused(Refusal::NotFound)), "{code}: {gone:?}");
     }
     let level = jeton_client::Consistency::Linearizable;
-    // What is not consumed is still there.
+    // Records that are not single-use survive the restore.
     restored.get_record("consent", digest("alice"), level, PATIENCE).await?;
     let seen = restored.seen_once("dpop", CLIENT, "jti", soon, PATIENCE).await?;
     ensure!(seen == Seen::Replay, "{seen:?}");
     let higher = fence(&restored, "job").await?;
     ensure!(higher > fenced, "{higher:?} is not above {fenced:?}");
 
-    // The operator accepted that for this one.
+    // The operator chose to keep this tenant's logins.
     let kept = alone.client.tenant(KEPT)?;
     ensure!(matches!(validate(&kept, &other).await?, Validation::Active(_)));
     rotate(&kept, &other).await?;
     let unknown = validate(&kept, &late).await?;
     ensure!(matches!(unknown, Validation::Refused(_)), "it was made later: {unknown:?}");
 
-    // New ones live, over a restart too.
+    // New families are active, and survive a restart.
     let new = restored.create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
     let new = rotate(&restored, &new).await?;
     alone.process.stop(PATIENCE).await?;
@@ -150,7 +150,7 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
     let restored = client.tenant(TENANT)?;
     ensure!(matches!(validate(&restored, &new).await?, Validation::Active(_)));
 
-    // Others join as empty nodes; one of the old cluster doesn't.
+    // Empty nodes can join, but a node of the old cluster can't.
     let endpoint = free_port()?;
     let peer = free_port()?;
     let home = folder.path().join("second");
@@ -199,7 +199,7 @@ async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()>
             ensure!(!data.exists(), "something was written");
         }
     }
-    // What a crash in the middle of a restore leaves.
+    // Simulate a crash in the middle of a restore.
     std::fs::create_dir_all(&data)?;
     std::fs::write(data.join("RESTORE"), b"unfinished")?;
     let words = |output: Output| String::from_utf8_lossy(&output.stderr).into_owned();
@@ -220,7 +220,7 @@ async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()>
     world.cluster.stop_all(PATIENCE).await
 }
 
-/// The flags that name a passphrase.
+/// Returns the flags that select a passphrase file.
 fn under(path: &Path) -> [&str; 2] {
     ["--passphrase-file", text(path)]
 }
@@ -247,7 +247,8 @@ async fn an_encrypted_backup_is_restored_under_its_passphrase_and_no_other() -> 
     ensure!(made["encrypted"] == true && made["result"] == "CREATED", "{made}");
     back_up(&endpoints[0], &clear).await?;
 
-    // Rows are compressed, so that no subject can be looked for; but every file begins alike.
+    // Rows are compressed, so searching for a subject proves nothing. Search for the magic bytes
+    // instead.
     let bytes = std::fs::read(&backup)?;
     let plain = std::fs::read(&clear)?;
     ensure!(bytes.len() as u64 == made["bytes"].as_u64().unwrap_or(0), "{made}");

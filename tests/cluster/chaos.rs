@@ -1,7 +1,8 @@
-//! `jeton chaos` for a few seconds: all workloads at once, some faults, and nothing is left behind.
+//! Runs `jeton chaos` for a few seconds with all workloads and some faults, and checks that it
+//! leaves no files behind.
 //!
-//! A soak is the command itself, for longer. `JETON_LINEAR_HISTORIES` names a directory for the
-//! histories that it judges, for a second opinion by `scripts/judge-histories`.
+//! For a soak test, run the command itself for longer. It saves its histories in the directory
+//! `JETON_LINEAR_HISTORIES`, where `scripts/judge-histories` can check them independently.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
@@ -9,7 +10,7 @@ use tokio::process::Command;
 
 use crate::world::binary;
 
-/// Each comes once, if this machine allows it.
+/// Each of these faults is injected once, if this machine supports it.
 const FAULTS: [&str; 3] = ["kill", "partition", "power"];
 
 #[tokio::test]

@@ -1,9 +1,9 @@
-//! Contended locks on three nodes, while leaders are killed or stand still, holders stand still,
-//! and single nodes' clocks are wrong: fences only grow, a holder's own deadline comes before the
-//! next grant, no two overlap, and the record that a lock guards takes no write that comes late.
+//! Tests contended locks on three nodes while leaders are killed or paused, holders are paused, and
+//! clocks are skewed. Fences must increase, a holder's local deadline must precede the next grant,
+//! holds must not overlap, and the guarded record must refuse stale writes.
 //!
-//! Longer, with another seed (see `CONTRIBUTING.md`):
-//! `JETON_LOCK_GRANTS=10000 JETON_LOCK_SEED=7`.
+//! For a longer run with another seed (see `CONTRIBUTING.md`), set `JETON_LOCK_GRANTS=10000
+//! JETON_LOCK_SEED=7`.
 
 mod holder;
 mod reports;
@@ -22,24 +22,24 @@ use reports::{HolderReport, LockHistory};
 const PROCESSES: usize = 3;
 const LOCKS: usize = 6;
 const TTL: Duration = Duration::from_millis(800);
-/// A holder's own deadline is earlier than its lease's end by 2 ε = 4 %, but for the millisecond
-/// that lease time is counted in.
+/// A holder's local deadline precedes the end of its lease by 2 ε = 4 %, minus one millisecond for
+/// the resolution of lease time.
 const MARGIN: Duration = Duration::from_millis(TTL.as_millis() as u64 * 4 / 100 - 1);
 /// Kind of the guarded records.
 const KIND: &str = "guarded";
-/// How far ahead a clock is set, in milliseconds: so little that its node keeps serving, and more
-/// than any lease lasts.
+/// The clock offsets to inject, in milliseconds. Each exceeds the lease TTL, and the first is small
+/// enough that the node keeps serving.
 const AHEAD_MS: [i64; 4] = [1_000, 60_000, 600_000, 86_400_000];
-/// Beyond this a node doesn't serve (`clock_skew_max_ms`).
+/// A node with a larger clock skew stops serving (`clock_skew_max_ms`).
 const SKEW_MAX_MS: i64 = 2_000;
-/// How often a condition is looked at that is waited for.
+/// The interval at which a wait polls its condition.
 const LOOK: Duration = Duration::from_millis(25);
-/// Faults that every run has.
+/// The minimum number of faults of each kind in a run.
 const KILLS_MIN: u64 = 2;
 const PAUSES_MIN: u64 = 3;
 const CLOCKS_MIN: u64 = 2;
 
-/// Which lock, and the key of the record that it guards.
+/// Returns the name of a lock, which is also the key of the record that it guards.
 fn lock_name(lock: usize) -> String {
     format!("guard-{lock}")
 }
@@ -48,14 +48,14 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// A whole number below `bound`.
+/// Returns a random integer below `bound`.
 fn below(entropy: &SeededEntropy, bound: u64) -> Result<u64> {
     let mut bytes = [0; 8];
     entropy.fill(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes) % bound)
 }
 
-/// Holders at work, and what becomes of their nodes.
+/// The state of a run: the cluster, the lock holders and the injected faults.
 struct Drill {
     world: World,
     dice: SeededEntropy,
@@ -107,7 +107,7 @@ impl Drill {
             && self.faults.leaders_clocks_set > 0
     }
 
-    /// Some grants go well, then there is a fault; again and again.
+    /// Alternates between waiting for grants and injecting a fault, until there are enough of both.
     async fn run(&mut self, grants: u64) -> Result<()> {
         while !self.enough(grants) {
             self.wait_for_grants(10 + below(&self.dice, 20)?).await?;
@@ -124,7 +124,7 @@ impl Drill {
         Ok(())
     }
 
-    /// Waits for this many more grants than were reported before.
+    /// Waits until the holders have reported `more` further grants.
     async fn wait_for_grants(&mut self, more: u64) -> Result<()> {
         while let Ok(line) = self.lines.try_recv() {
             self.note(line)?;
@@ -147,7 +147,7 @@ impl Drill {
         cluster.kill(leader).await?;
         cluster.restart(leader)?;
         match self.ahead {
-            // It is back with the wrong clock, and can't be ready.
+            // The node restarts with its skewed clock, so it can't become ready.
             Some((node, ahead)) if node == leader && ahead > SKEW_MAX_MS => {
                 self.until_seen_ahead(node, ahead).await?;
             }
@@ -159,7 +159,7 @@ impl Drill {
 
     async fn pause_the_leader(&mut self) -> Result<()> {
         let leader = self.world.cluster.leader(PATIENCE).await?;
-        // Longer than an election takes, or not: the node stays leader, or finds another one.
+        // The pause may be shorter or longer than an election, so the node may lose its leadership.
         let still = TTL / 20 * (1 + below(&self.dice, 30)? as u32);
         let process = self.world.cluster.process(leader);
         process.freeze()?;
@@ -171,7 +171,7 @@ impl Drill {
 
     async fn pause_a_holder(&mut self) -> Result<()> {
         let holder = &self.holders[below(&self.dice, PROCESSES as u64)? as usize];
-        // The fault lasts longer than its leases, or not quite.
+        // The pause may be shorter or longer than the holder's leases.
         let twentieths = 10 + below(&self.dice, 31)? as u32;
         holder.stand_still(TTL / 20 * twentieths).await?;
         self.faults.holders_paused += 1;
@@ -193,8 +193,8 @@ impl Drill {
         Ok(())
     }
 
-    /// Waits until the fault is there: the cluster knows how wrong the clock is, and its node
-    /// doesn't lead if that is too much.
+    /// Waits until the cluster has measured the node's clock skew and, if the skew exceeds the
+    /// limit, another node leads.
     async fn until_seen_ahead(&self, node: usize, ahead: i64) -> Result<()> {
         let cluster = &self.world.cluster;
         let deadline = Instant::now() + PATIENCE;
@@ -213,7 +213,7 @@ impl Drill {
         self.world.cluster.wait_node_ready(node, Instant::now() + COME_UP).await
     }
 
-    /// Ends the holders, and checks what they have reported.
+    /// Kills the holders and checks their reports.
     async fn judge(&mut self) -> Result<()> {
         if let Some((node, _)) = self.ahead.take() {
             self.set_right(node).await?;
@@ -238,7 +238,7 @@ impl Drill {
             least = least.into_iter().chain(judged.await.context(name)?).min();
         }
         self.print(least);
-        // What is left for the clocks' rates to differ must be left whole: they don't here.
+        // All clocks run at the same rate here, so the whole margin for clock drift must remain.
         let least = least.context("no lease ran out")?;
         ensure!(least > MARGIN.as_nanos(), "only {least} ns between a deadline and a grant");
         self.proves_something()?;
@@ -266,7 +266,8 @@ impl Drill {
         );
     }
 
-    /// A run in which nobody came late, or a lock had no use, proves nothing.
+    /// Fails if a lock was never used or no stale write was tried, because such a run proves
+    /// nothing.
     fn proves_something(&self) -> Result<()> {
         ensure!(self.stories.iter().all(|it| it.grants() > 0 && it.writes() > 0), "an idle lock");
         ensure!(self.sum(|it| it.refused_reckless) > 0, "no reckless holder came late");

@@ -30,10 +30,10 @@ use crate::world::binary;
 
 /// The tenant that sends expensive requests.
 const COSTLY: &str = "costly";
-/// The tenant that must not notice.
+/// The tenant whose calls must stay unaffected.
 const BYSTANDER: &str = "bystander";
 
-/// What a run does.
+/// The configuration of a run.
 struct Options {
     seed: u64,
     binary: PathBuf,
@@ -42,14 +42,14 @@ struct Options {
     /// The memory cap of each node.
     memory_bytes: u64,
     kinds: Vec<Kind>,
-    /// No phase begins after this time. Zero: each kind has one phase.
+    /// No phase starts after this duration. If zero, each kind runs for one phase.
     duration: Duration,
-    /// How long a phase repeats its requests. Zero: a slice, which stores little, and sends the
-    /// largest and the smallest requests once.
+    /// How long a phase repeats its requests. Zero selects a slice: a short run that stores little
+    /// data, and sends the largest and smallest requests once.
     phase: Duration,
     connections: usize,
     revocations_per_s: u32,
-    /// How long a caller waits for a node that is silent.
+    /// The timeout for a node's response.
     patience: Duration,
 }
 

@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep};
 use crate::alone::{WORDS, back_up, restore};
 use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World};
 
-/// Logins that end soon, that are revoked, and that stay.
+/// The subject, count and idle lifetime of the logins that expire, are revoked, and stay active.
 const KINDS: [(&str, usize, Duration); 3] = [
     ("brief", 40, Duration::from_secs(5)),
     ("revoked", 30, Duration::from_secs(3_600)),
     ("alive", 20, Duration::from_secs(3_600)),
 ];
 
-/// Waits until the node's live counts are these, and checks them against a full count.
+/// Waits until the node reports the expected live counts, and checks them against a full count.
 async fn agree(node: &Client, families: usize, sessions: usize) -> Result<()> {
     let until = Instant::now() + COME_UP;
     loop {

@@ -1,4 +1,4 @@
-//! One node after the other is killed and restarted, and still has everything.
+//! Kills and restarts each node in turn, and checks that no data is lost.
 
 use anyhow::Result;
 use jeton_client::{Check, Rotation, Validation};

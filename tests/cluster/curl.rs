@@ -1,4 +1,4 @@
-//! What the page for callers with nothing but HTTP shows, run as it stands.
+//! Runs the script from the manual's curl page.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use crate::world::World;
 
 const PAGE: &str = "docs/clients/curl.md";
-/// Of the OAuth client `web`, and its SHA-256.
+/// The secret of the OAuth client `web`, and its SHA-256 hash.
 const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
 const HASH: &str = "f8f9f83d045a7c65ea6bd349ef8aaf734ca065ec80b82d74a0a51659b11065e1";
 

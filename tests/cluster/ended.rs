@@ -1,7 +1,8 @@
-//! What has ended stays ended, and nobody else is logged out.
+//! Checks that revoked or expired access never returns, and that other users stay logged in.
 //!
-//! Each test ends everything that grants access in every way, lets one event follow, and tries all
-//! of it. `docs/reference/ended.md` has the table, and names the cells in which something returns.
+//! Each test ends every kind of access by every method, triggers one event, and then tries each
+//! kind of access. `docs/reference/ended.md` has the table, and lists the cases in which access
+//! returns.
 
 mod node;
 mod records;
@@ -30,7 +31,7 @@ macro_rules! walks {
     ($($test:ident: $event:ident,)*) => {$(
         #[tokio::test]
         async fn $test() -> Result<()> {
-            walk(Event::$event, binary()?).await
+            check_matrix(Event::$event, binary()?).await
         }
     )*};
 }
@@ -46,8 +47,8 @@ walks! {
     it_stays_ended_after_an_erasure: Erasure,
     it_stays_ended_after_a_resume: Resume,
     it_stays_ended_after_an_import: Import,
-    it_stays_ended_after_a_jump_of_the_clock_is_undone: ClockSetBack,
-    it_stays_ended_after_the_wrong_clock_of_its_end_is_set_back: ClockWasWrong,
+    it_stays_ended_after_a_clock_jump_is_undone: ClockSetBack,
+    it_stays_ended_after_a_skewed_clock_is_corrected: ClockWasWrong,
     it_stays_ended_after_its_login_is_forgotten: DaysPass,
     it_stays_ended_after_its_revocation_is_forgotten: YearsPass,
 }
@@ -138,7 +139,8 @@ async fn views_keep_their_revocations_during_a_jump_and_begin_anew_when_it_is_un
         let view = tenant.view(ViewOptions::default())?;
         view.fresh(during, PATIENCE).await?;
         assert!(matches!(view.check(&claims), Verdict::Denied(_)), "a new view, {jump:?}");
-        // A running view removes what has expired by the time of an echo.
+        // A running view drops the entries that have expired by the timestamp of a freshness
+        // notice.
         let echoed_at = loop {
             match next().await? {
                 Notice::Fresh { place, .. } if place.position >= during => break place.at,

@@ -36,7 +36,8 @@ async fn logins(
     answers.into_iter().map(|answer| answer.expect("no caller panics")).collect()
 }
 
-/// Counts on every node until the test ends: the result never exceeds the cap.
+/// Lists the subject's families on every node until `stop` is set, and asserts that they never
+/// exceed the cap.
 fn watch(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>) -> Vec<Watcher> {
     let watcher = |tenant: &Tenant| {
         let tenant = tenant.clone();
@@ -74,17 +75,17 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
     for answer in answers {
         match answer {
             Ok(issued) => made.push(issued),
-            // After an election a call is repeated, and others may have evicted its login by then.
+            // A call is retried after an election, and its login may have been evicted by then.
             Err(error) if matches!(error.refusal(), Some(Refusal::Revoked(_))) => unseen += 1,
             Err(error) => return Err(error.into()),
         }
     }
     made.sort_by_key(|issued: &Issued| issued.position);
     let seen: BTreeSet<FamilyId> = made.iter().map(|issued| issued.family).collect();
-    // In the order of everything: each login beyond the third evicts the oldest that lives. `None`
-    // is one that was not seen.
+    // In position order, each login after the third evicts the oldest active one. `None` is a login
+    // whose id the caller never received.
     let mut live: VecDeque<Option<FamilyId>> = VecDeque::new();
-    // Between three of them in a row, any number may have evicted one another.
+    // After three unseen logins in a row, any number of them may have evicted each other.
     let mut are_uncounted = false;
     for issued in &made {
         let evicted: Vec<_> =
@@ -145,7 +146,7 @@ async fn a_cap_that_denies_lets_exactly_so_many_in() -> Result<()> {
     Ok(())
 }
 
-/// All pages of a listing, and how often each family appeared.
+/// Reads all pages of a listing, and counts how often each family appears.
 async fn walk(tenant: &Tenant, families: &Families) -> Result<BTreeMap<FamilyId, usize>> {
     let mut page = None::<String>;
     let mut met = BTreeMap::new();
@@ -169,7 +170,7 @@ async fn what_matches_all_the_while_is_listed_exactly_once() -> Result<()> {
     let staying = world.families("carol", 200).await?;
     let ids: BTreeSet<FamilyId> = staying.iter().map(|issued| issued.family).collect();
 
-    // Families come, rotate and go while others walk through them.
+    // Create, rotate and revoke families while other callers page through the listing.
     let stop = Arc::new(AtomicBool::new(false));
     let tenant = tenants[0].clone();
     let stopped = Arc::clone(&stop);

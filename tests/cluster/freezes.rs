@@ -1,5 +1,5 @@
-//! A leader that is paused for longer than an election takes, and then continues: it must not
-//! answer from its old state.
+//! A node that is paused for longer than an election takes must not serve stale reads when it
+//! resumes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use jeton_core::reply::Refusal;
 use crate::load::Load;
 use crate::world::{COME_UP, PATIENCE, World};
 
-/// Reads that wait at the frozen node when it wakes up.
+/// The number of reads that are queued at the frozen node when it resumes.
 const READS: usize = 200;
 
 #[tokio::test]
@@ -24,13 +24,14 @@ async fn a_leader_that_was_frozen_reads_nothing_from_before_a_revocation() -> Re
         load.go_on(100).await?;
         let frozen = world.cluster.leader(PATIENCE).await?;
         let tenant = world.tenant_on(frozen)?;
-        // A call before the freeze, so that the connection stands.
+        // Establish the connection before the freeze.
         let before = tenant.validate(&families[0].token, Check::new(), PATIENCE).await?;
         ensure!(matches!(before, Validation::Active(_)), "{before:?}");
 
         world.cluster.process(frozen).freeze()?;
         let other = world.tenant_on((frozen + 1) % 3)?;
-        // Acknowledged: so another one leads, and the frozen one knows nothing of it.
+        // Once this is acknowledged, another node leads, and the frozen node has missed the
+        // revocation.
         let cut = other.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
         let reads: Vec<_> = (0..READS)
             .map(|n| {
@@ -39,7 +40,7 @@ async fn a_leader_that_was_frozen_reads_nothing_from_before_a_revocation() -> Re
                 tokio::spawn(async move { tenant.validate(&token, Check::new(), PATIENCE).await })
             })
             .collect();
-        // The fault lasts until they lie in the frozen node's socket.
+        // Keep the node frozen until the reads are in its socket buffer.
         tokio::time::sleep(Duration::from_millis(200)).await;
         world.cluster.process(frozen).thaw()?;
         for read in join_all(reads).await {

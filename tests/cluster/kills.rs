@@ -1,7 +1,7 @@
-//! The leader is killed, and all nodes together, under load: nothing acknowledged is lost, nothing
-//! is judged twice, all replicas stay equal.
+//! Kills the leader, or all nodes at once, under load. No acknowledged write may be lost, no
+//! request may take effect twice, and all replicas must stay equal.
 //!
-//! A soak is the same for longer, with other seeds: `JETON_DRILL_SECONDS=600 JETON_DRILL_SEED=7`.
+//! For a soak test, set `JETON_DRILL_SECONDS=600 JETON_DRILL_SEED=7`.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn drill(plan: Plan, flags: &[&str]) -> Result<()> {
     cluster.stop_all(PATIENCE).await
 }
 
-/// A number from the environment, for soaks.
+/// Reads a number from an environment variable, or returns `default`.
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
@@ -66,7 +66,7 @@ async fn nothing_acknowledged_is_lost_when_leaders_die() -> Result<()> {
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_when_all_nodes_die_at_once() -> Result<()> {
-    // Checkpoints and base files all the time, so that some die in the middle of them.
+    // Write checkpoints and base files constantly, so that some kills interrupt them.
     let small = ["--checkpoint-bytes", "1048576", "--base-bytes-min", "1048576"];
     let more = ["--overlay-bytes-max", "4194304", "--log-segment-bytes", "1048576"];
     drill(plan(12, Kill::All), &[small, more].concat()).await

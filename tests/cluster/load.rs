@@ -1,4 +1,4 @@
-//! Callers that rotate without pause, while something happens to the cluster.
+//! Background load: callers that rotate tokens continuously during a test.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +17,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts this many. Their clients know all nodes, and go on when one of them is gone.
+    /// Starts `callers` callers. Their clients know all nodes, and fail over between them.
     pub async fn start(world: &World, callers: usize) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let rotations = Arc::new(AtomicU64::new(0));
@@ -29,7 +29,8 @@ impl Load {
             handles.push(tokio::spawn(async move {
                 let mut token = family.token;
                 while !stop.load(Ordering::Relaxed) {
-                    // Whatever became of earlier attempts: the chain has one head, and we hold it.
+                    // Even after retries, the family has one current token, and this caller holds
+                    // it.
                     token = match tenant.rotate(&token, own(), PATIENCE).await? {
                         Rotation::Rotated(issued) | Rotation::Replayed(issued) => issued.token,
                         other => bail!("the only holder of a family received {other:?}"),
@@ -42,12 +43,12 @@ impl Load {
         Ok(Self { stop, rotations, callers: handles })
     }
 
-    /// How many rotations succeeded so far.
+    /// Returns the number of successful rotations so far.
     pub fn rotations(&self) -> u64 {
         self.rotations.load(Ordering::Relaxed)
     }
 
-    /// Waits until this many more have succeeded.
+    /// Waits until `count` more rotations have succeeded.
     pub async fn go_on(&self, more: u64) -> Result<()> {
         let wanted = self.rotations() + more;
         let deadline = tokio::time::Instant::now() + PATIENCE;
@@ -59,7 +60,8 @@ impl Load {
         Ok(())
     }
 
-    /// Stops them. An error if any of them was refused anything, or not answered in time.
+    /// Stops the callers and returns the number of rotations. Fails if any call was refused or
+    /// timed out.
     pub async fn stop(self) -> Result<u64> {
         self.stop.store(true, Ordering::Relaxed);
         for caller in self.callers {

@@ -1,5 +1,5 @@
-//! Locks on three nodes: who waits keeps its place over failovers, and one flight serves all who
-//! wait for it. What holds under contention and faults is in `contended.rs`.
+//! Locks on three nodes: waiters keep their queue position across failovers, and a single flight
+//! serves all its waiters. `contended.rs` tests contention and faults.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,7 +33,7 @@ async fn who_waits_keeps_its_place_when_its_node_and_the_leader_die() -> Result<
             ensure!(Instant::now() < until, "nobody took place {place}");
         }
     }
-    // Every node is down once; two of the three deaths are a leader's.
+    // Kill and restart the leader twice, and then a follower.
     for _ in 0..2 {
         let leader = world.cluster.leader(PATIENCE).await?;
         world.cluster.kill(leader).await?;
@@ -109,7 +109,7 @@ async fn a_hundred_callers_on_three_nodes_share_one_flight() -> Result<()> {
         ensure!(results.len() == 1, "one result for all: {results:?}");
         let done = work.load(std::sync::atomic::Ordering::SeqCst);
         ensure!(done == round + 1, "{done} times in round {round}");
-        // It has become stale: the next ones want a newer one.
+        // Treat this result as stale, so that the next round needs a newer one.
         after = results.first().context("a result")?.0;
     }
     let none = tenants[1].await_result("flight", after, Duration::ZERO, PATIENCE).await?;

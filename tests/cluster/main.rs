@@ -1,8 +1,8 @@
-//! Three real node processes on loopback, seen only through the client.
+//! Black-box tests against three real node processes on loopback.
 //!
-//! The binary is the one beside this test's own: `cargo build` makes it.
+//! They use the `jeton` binary next to the test binary, which `cargo build` creates.
 
-#![allow(clippy::disallowed_methods)] // tests look at the nodes' files
+#![allow(clippy::disallowed_methods)] // tests inspect the nodes' files
 
 mod actor;
 mod alone;

@@ -1,4 +1,4 @@
-//! Nodes come, go, hand over leadership and lose their disks, under load.
+//! Membership changes, leadership transfers and disk loss under load.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use crate::load::Load;
 use crate::world::{COME_UP, PATIENCE, World};
 
-/// How often conditions are looked at.
+/// The interval at which a wait polls its condition.
 const POLL: Duration = Duration::from_millis(25);
 
-/// The leader's status.
+/// Returns the leader's index and status.
 async fn of_leader(world: &World) -> Result<(usize, ClusterStatus)> {
     let leader = world.cluster.leader(PATIENCE).await?;
     Ok((leader, world.cluster.status(leader).await?))
@@ -49,7 +49,7 @@ async fn a_node_fed_by_a_base_file_serves_and_votes() -> Result<()> {
     ensure!(voters(&world).await?.contains(&id), "it was not promoted");
     world.cluster.client(leader)?.admin().transfer_leader(Some(id), PATIENCE).await?;
     load.go_on(200).await?;
-    // A cut by way of a client that knows the new node only, seen by an old one.
+    // Revoke through the new node, and check the result on an old node.
     let cut = tenant.revoke_where(Cut::of_subject("mallory"), PATIENCE).await?;
     let read = world.tenant_on(0)?.validate(&families[1].token, Check::new(), PATIENCE).await?;
     let Validation::Refused(Refusal::Revoked(by)) = read else { bail!("{read:?}") };
@@ -65,7 +65,7 @@ async fn changes_of_members_sent_to_a_follower_are_made_by_the_leader() -> Resul
     let address = world.cluster.peer_address(new);
     let (leader, _) = of_leader(&world).await?;
     let follower = world.cluster.endpoints()[(leader + 1) % 3].clone();
-    // The client knows the follower alone, and finds the leader by the follower's answer.
+    // The client knows only the follower, whose response redirects it to the leader.
     let client = Client::connect(Config::new([&follower])).await?;
     let admin = client.admin();
     let deadline = Instant::now() + PATIENCE;
@@ -78,18 +78,19 @@ async fn changes_of_members_sent_to_a_follower_are_made_by_the_leader() -> Resul
         }
     };
     world.cluster.wait_node_ready(new, Instant::now() + COME_UP).await?;
-    // As after a timeout: whether the first call has added it is unknown.
+    // Repeat the call, as a caller would after a timeout.
     ensure!(admin.add_member(&address, false, PATIENCE).await? == id, "it was added again");
     ensure!(!voters(&world).await?.contains(&id), "it votes");
     ensure!(admin.add_member(&address, true, PATIENCE).await? == id, "it was added again");
     ensure!(voters(&world).await?.contains(&id), "it does not vote");
     admin.promote_member(id, PATIENCE).await?;
-    // The client remembers who led. After this, the former leader names the new one.
+    // The client caches the leader. After the transfer, the old leader redirects it to the new one.
     let heir = world.cluster.status((leader + 2) % 3).await?.node_id;
     ensure!(admin.transfer_leader(Some(heir), PATIENCE).await? == heir, "another one leads");
     admin.remove_member(id, PATIENCE).await?;
     ensure!(!voters(&world).await?.contains(&id), "it still votes");
-    // Where the client may not go, it says what stands in the way, and nothing has happened.
+    // A pinned client can't follow the redirect. Its error names the leader, and the call has no
+    // effect.
     let (leader, _) = of_leader(&world).await?;
     let pinned = world.cluster.client((leader + 1) % 3)?.admin();
     let error = pinned.transfer_leader(None, Duration::from_secs(1)).await.unwrap_err();
@@ -134,7 +135,7 @@ async fn a_leader_that_is_removed_steps_down_and_disturbs_nobody() -> Result<()>
     let (_, after) = of_leader(&world).await?;
     ensure!(after.node_id != status.node_id, "it still leads");
     ensure!(after.members.iter().all(|m| m.node_id != status.node_id), "{:?}", after.members);
-    // It may refuse, or take long: it must not answer from before.
+    // The removed node may fail or time out, but must not serve a stale read.
     let read = removed.validate(&families[0].token, Check::new(), Duration::from_secs(2)).await;
     match read {
         Ok(Validation::Active(_)) => bail!("a removed node answers from before the cut"),
@@ -142,7 +143,7 @@ async fn a_leader_that_is_removed_steps_down_and_disturbs_nobody() -> Result<()>
         Ok(other) => bail!("{other:?}"),
         Err(error) => println!("the removed node says {error}"),
     }
-    // Longer than several elections.
+    // Wait for several election timeouts.
     tokio::time::sleep(Duration::from_secs(4)).await;
     let (_, later) = of_leader(&world).await?;
     ensure!(later.term == after.term, "a removed node disturbs: {} {}", after.term, later.term);
@@ -232,7 +233,7 @@ async fn a_node_that_kept_its_stamp_alone_is_refused_and_can_be_replaced() -> Re
     for part in ["log", "state"] {
         std::fs::remove_dir_all(data.join(part))?;
     }
-    // However often it is tried.
+    // Every start must fail, not only the first.
     for _ in 0..2 {
         world.cluster.restart(lost)?;
         let status = world.cluster.process(lost).ended(PATIENCE).await?;

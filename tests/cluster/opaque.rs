@@ -1,4 +1,4 @@
-//! Opaque tokens: a thousand callers, three nodes, one chain.
+//! Concurrent rotation of opaque tokens by a thousand callers on three nodes.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,13 +17,13 @@ use crate::world::{CLIENT, PATIENCE, World, own};
 const CALLERS: usize = 1_000;
 static MINTED: AtomicUsize = AtomicUsize::new(0);
 
-/// As an authorization server would, but for the randomness.
+/// Generates a unique opaque token from a counter.
 fn mint() -> OpaqueToken {
     let number = MINTED.fetch_add(1, Ordering::SeqCst);
     OpaqueToken::new(&format!("opaque-token-of-this-test-{number}")).expect("long enough")
 }
 
-/// Each caller presents its token, with a successor of its own, through the next node.
+/// Rotates all tokens concurrently, each with its own successor, spread over the nodes.
 async fn present(
     tenants: &[Tenant],
     tokens: &[OpaqueToken],
@@ -50,7 +50,7 @@ struct RotationCounts {
     adopted: usize,
     replayed: BTreeSet<String>,
     superseded: usize,
-    /// What each caller holds now.
+    /// The token that each caller received.
     held: Vec<OpaqueToken>,
 }
 
@@ -97,7 +97,7 @@ async fn a_thousand_losers_are_adopted_or_answered_and_the_chain_is_a_path() -> 
     assert_eq!(one.adopted, usize::from(ALIASES_MAX), "as many are adopted as may be");
     assert_eq!(one.replayed.len(), 1, "everyone else holds the winner's");
     assert_eq!(one.held.len(), CALLERS, "everyone has a token");
-    // Everyone's works, on every node.
+    // Every caller's token is valid, also on another node.
     let checks = one.held.iter().enumerate().map(|(n, token)| {
         let tenant = &tenants[(n + 1) % 3];
         tenant.validate(token, Check::new().client(CLIENT), PATIENCE)
@@ -144,7 +144,7 @@ async fn a_stampede_of_opaque_tokens_has_one_successor_and_theft_is_found() -> R
     let commands = world.commands(leader).await? - before;
     assert!(commands <= 5, "{commands} commands entered the log for one rotation");
 
-    // What nobody minted is refused on every node without an entry, whatever is asked of it.
+    // Every node handles calls with an unknown token without writing to the log.
     let before = world.commands(leader).await?;
     for tenant in &tenants {
         let forged = mint();
@@ -157,9 +157,8 @@ async fn a_stampede_of_opaque_tokens_has_one_successor_and_theft_is_found() -> R
     }
     assert_eq!(world.commands(leader).await?, before);
 
-    // Its owner keeps using the family. A caller that kept the first token is a thief after the
-    // grace window. This one doesn't say when the token was presented, so that is now, and the
-    // window has passed.
+    // Presenting the first token after the grace counts as theft. The request has no presentation
+    // time, so the current time applies, and a grace of zero has passed.
     let change = jeton_client::FamilyUpdate::new(1).grace(std::time::Duration::ZERO);
     tenants[0].update_family(family, change, PATIENCE).await?;
     let caught = tenants[2].rotate_opaque(&first, &mint(), own(), PATIENCE).await?;

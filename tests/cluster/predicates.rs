@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 use crate::world::{CLIENT, COME_UP, PATIENCE, World, own};
 
-/// Families at the office, and as many at home.
+/// The number of families in each of the two networks, office and home.
 const FAMILIES: usize = 2_000;
-/// Rows of a step of the sweep, of 4,000.
+/// The number of rows per sweep step, out of 4,000 in total.
 const STEP_ROWS: &str = "10";
-/// How long a node that stands still is waited for.
+/// The timeout for waiting for a frozen node.
 const SHORT: Duration = Duration::from_secs(3);
 
 async fn families(world: &World, subject: &str, network: &str) -> Result<Vec<Issued>> {
@@ -65,7 +65,7 @@ async fn nobody_is_saved_or_pulled_in_while_a_sweep_survives_its_leader() -> Res
     let position = made.revocation;
     ensure!(made.predicate && made.matched == Some(would), "{made:?}");
 
-    // At once, some families rotate from outside the office, and others from inside.
+    // Immediately rotate some office families from a home address, and vice versa.
     let fled = office[..200]
         .iter()
         .map(async |family| tenant.rotate(&family.token, own().ip("192.168.9.9"), PATIENCE).await);
@@ -86,7 +86,7 @@ async fn nobody_is_saved_or_pulled_in_while_a_sweep_survives_its_leader() -> Res
         }
     }
 
-    // The leader dies as soon as something is marked.
+    // Kill the leader as soon as the sweep has started.
     let leader = world.cluster.leader(PATIENCE).await?;
     let deadline = Instant::now() + PATIENCE;
     loop {
@@ -97,7 +97,7 @@ async fn nobody_is_saved_or_pulled_in_while_a_sweep_survives_its_leader() -> Res
         ensure!(Instant::now() < deadline, "nothing is swept: {sweep:?}");
     }
     world.cluster.kill(leader).await?;
-    // What every acknowledged step has left, as a survivor reports it: the sweep had not finished.
+    // A surviving node reports the committed progress: the sweep has not finished.
     let rows = 2 * FAMILIES as u64;
     let survivor = world.tenant_on((leader + 1) % 3)?;
     let taken_over = progress(&survivor, position).await?;

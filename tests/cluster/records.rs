@@ -32,8 +32,8 @@ fn own(code: &str) -> Consumption {
     Consumption::new(CODE, digest(code)).precondition("client", CLIENT)
 }
 
-/// This many callers with names of their own want one code at once; the leader is killed while they
-/// wait, if that is asked for. Returns the names of the callers that got it.
+/// Consumes one code from `callers` concurrent callers, and kills the leader meanwhile if `kill` is
+/// set. Returns the request ids of the callers that succeeded.
 async fn stampede(
     world: &mut World,
     code: &str,
@@ -86,7 +86,7 @@ async fn a_code_has_one_winner_however_many_want_it_and_whichever_node_dies() ->
     for (callers, kill) in [(100, false), (100, true), (1_000, true)] {
         let code = format!("code {callers} {kill}");
         put_code(&world.tenant()?, &code).await?;
-        // The wrong client burns nothing.
+        // A request from the wrong client doesn't consume the code.
         let wrong = Consumption::new(CODE, digest(&code)).precondition("client", "evil");
         let refused = world.tenant()?.consume(wrong.clone(), PATIENCE).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
@@ -94,7 +94,7 @@ async fn a_code_has_one_winner_however_many_want_it_and_whichever_node_dies() ->
         let winners = stampede(&mut world, &code, callers, kill).await?;
         ensure!(winners.len() == 1, "{} of {callers} were first", winners.len());
 
-        // The winner asks again by way of every node, and gets the same.
+        // The winner's retries get the same response from every node.
         for tenant in tenants(&world)? {
             let again = tenant.consume(own(&code).request_id(winners[0]), PATIENCE).await?;
             let Consumed::First { record, .. } = again else { bail!("the winner got {again:?}") };
@@ -107,7 +107,7 @@ async fn a_code_has_one_winner_however_many_want_it_and_whichever_node_dies() ->
     Ok(())
 }
 
-/// Adds one to a number in a record, as often as it takes to do it once.
+/// Increments the counter record by compare-and-swap, retrying on conflicts.
 async fn add_one(tenant: &Tenant) -> Result<u64> {
     let key = digest("counter");
     loop {
@@ -175,7 +175,7 @@ async fn a_code_makes_one_family_and_ends_it_when_it_comes_back() -> Result<()> 
 async fn a_proof_is_fresh_once_and_pages_show_what_is_there() -> Result<()> {
     let world = World::new(&[]).await?;
     let tenants = tenants(&world)?;
-    // The cluster's own clock: that of a record's creation.
+    // Read the cluster's clock from a record's creation time.
     put_code(&tenants[0], "clock").await?;
     let seen = tenants[0].get_record(CODE, digest("clock"), Consistency::Linearizable, PATIENCE);
     let later = UnixMs(seen.await?.value.created_at.0 + 60_000);

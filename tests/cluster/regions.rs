@@ -13,7 +13,8 @@ use crate::world::{COME_UP, TENANT, World, binary, risen};
 const COUNT: &str =
     "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return n";
 
-/// A cluster whose nodes all know their distances.
+/// Starts a cluster in three regions, and waits until its nodes have measured their round-trip
+/// times.
 async fn far_apart(flags: &[&str]) -> Result<World> {
     let round_trips = Some("65,80,140".parse().map_err(anyhow::Error::msg)?);
     let mut spec = ClusterSpec { round_trips, ..ClusterSpec::small(binary()?, 3) };
@@ -33,7 +34,7 @@ async fn redis(world: &World, node: usize) -> Result<RedisConnection> {
     Ok(RedisConnection::log_in(&config, &TenantId::new(TENANT)?).await?)
 }
 
-/// Sends one pipeline of scripts that count on these keys.
+/// Increments each key with a script, all in one pipeline.
 async fn count(connection: &mut RedisConnection, keys: &[&str]) -> Result<Vec<i64>> {
     let scripts: Vec<_> = keys.iter().map(|key| vec!["EVAL", COUNT, "1", key]).collect();
     let number = |answer| match answer {
@@ -90,7 +91,7 @@ async fn a_pipeline_of_scripts_shares_entries_and_each_script_fails_alone() -> R
 async fn each_script_of_a_pipeline_counts_once_towards_a_limit() -> Result<()> {
     let world = far_apart(&["--limits", r#"[{ tenant = "*", per_second = 50 }]"#]).await?;
     let mut connection = redis(&world, (world.cluster.leader(COME_UP).await? + 1) % 3).await?;
-    // Not all of them fit into one entry, so most are looked at several times.
+    // The scripts don't all fit into one entry, so most are considered for batching several times.
     let keys: Vec<String> = (0..40).map(|key| key.to_string()).collect();
     let counted =
         count(&mut connection, &keys.iter().map(String::as_str).collect::<Vec<_>>()).await?;
@@ -112,7 +113,7 @@ async fn a_script_that_waits_at_a_lost_leader_does_not_run_after_later_commands(
     });
     let mut connection = try_join_all(contend).await?.swap_remove((leader + 1) % 3);
     world.cluster.process(leader).freeze()?;
-    // Its outcome is unknown, unless it ran under the next leader.
+    // This script's outcome is unknown, unless it ran under the next leader.
     connection.ask(&[vec!["EVAL", COUNT, "1", "shared"]]).await?;
     let set = connection.ask(&[vec!["SET", "shared", "1000"]]).await?;
     ensure!(set == [RedisAnswer::Ok], "{set:?}");

@@ -1,8 +1,8 @@
-//! A resource server is paused while a session is revoked. When it continues, its first answer must
-//! not be that the session is active.
+//! A resource server is paused while a session is revoked. After resuming, it must not report the
+//! session as active.
 //!
-//! It is a process of its own: this test's binary, in another role. It checks its view all the
-//! time, so that it is paused in the middle of a check.
+//! The server is a child process that runs the test binary. It checks its view in a busy loop, so
+//! that the pause interrupts a check.
 
 use std::time::Duration;
 
@@ -14,14 +14,15 @@ use tokio::time::timeout;
 use crate::actor::{Actor, clock_ns};
 use crate::world::{CLIENT, PATIENCE, TENANT, World};
 
-/// Makes the binary a resource server. The value has endpoints, a space, and sessions.
+/// The environment variable that passes the endpoints and the sessions' positions to the child,
+/// separated by a space.
 const SERVER: &str = "JETON_TEST_RESOURCE_SERVER";
 const SUBJECT: &str = "alice";
 const MAX_STALENESS: Duration = Duration::from_secs(1);
-/// A server whose view was not asked for this long stood still.
+/// A longer gap between two checks means that the server was paused.
 const STOOD_STILL_NS: u128 = 100_000_000;
 
-/// What the view answered about a session, and when it was asked.
+/// The view's verdict on a session, and the time of the check.
 #[derive(Debug, Clone, Copy)]
 struct Decision {
     session: usize,
@@ -68,7 +69,7 @@ async fn child_process() -> Result<()> {
     let options = ViewOptions { max_staleness: MAX_STALENESS, ..ViewOptions::default() };
     let view = client.tenant(TENANT)?.view(options)?;
     let mut last: Vec<Option<(Kind, u128)>> = vec![None; names.len()];
-    // Away from the runtime's own threads, so that the view is kept meanwhile.
+    // Leave the runtime's workers free to update the view.
     tokio::task::block_in_place(|| {
         loop {
             for (number, name) in names.iter().enumerate() {
@@ -85,7 +86,7 @@ async fn child_process() -> Result<()> {
                     Verdict::Denied(_) => Kind::Denied,
                     Verdict::Stale(_) => Kind::Stale,
                 };
-                // What is new, and whatever comes first after a pause.
+                // Report each changed verdict, and the first verdict after a pause.
                 let is_news = last[number].is_none_or(|(before, at)| {
                     before != verdict || asked_ns.saturating_sub(at) > STOOD_STILL_NS
                 });
@@ -105,7 +106,7 @@ fn session(number: usize) -> String {
 #[tokio::test]
 async fn a_resource_server_that_stood_still_over_a_revocation_never_calls_it_active() -> Result<()>
 {
-    // Beyond what the view may be stale, and well within it.
+    // Pauses above and below the view's staleness limit.
     let pauses = [1_500, 2_500, 300, 1_200].map(Duration::from_millis);
     let mut world = World::new(&[]).await?;
     let tenant = world.tenant()?;
@@ -147,7 +148,7 @@ async fn a_resource_server_that_stood_still_over_a_revocation_never_calls_it_act
     world.cluster.stop_all(PATIENCE).await
 }
 
-/// A resource server's process, and what it said last of each session.
+/// A resource server process, with its latest verdict on each session.
 struct Server {
     process: Actor,
     said: mpsc::UnboundedReceiver<Decision>,

@@ -1,5 +1,5 @@
-//! What is revoked, suspended or bound stays so over a backup and its restore; and watchers notice
-//! that the cluster is another one.
+//! Revocations, suspensions and session bindings survive a backup and restore, and watchers detect
+//! the new cluster.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use tokio::time::{Instant, timeout};
 use crate::alone::{Alone, WORDS, back_up, restore, restore_at};
 use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World, own};
 
-/// A tenant that is kept.
+/// The tenant that is restored with `--keep`.
 const KEPT: &str = "kept";
-/// Families of each region: more than a sweep visits at once.
+/// The number of families per region, which exceeds one sweep step.
 const REGION: usize = 300;
 const POLL: Duration = Duration::from_millis(25);
 
-/// What was there when the backup was made.
+/// The logins that a tenant has at the time of the backup.
 struct Lives {
     european: Vec<Issued>,
     american: Vec<Issued>,
@@ -44,8 +44,8 @@ fn mallory() -> Suspendable {
     Suspendable::Subject(SubjectId::new("mallory").expect("a subject"))
 }
 
-/// Families in two regions, one of which is revoked; a session and what is bound to it; someone who
-/// is suspended.
+/// Creates families in two regions and revokes one region. Also creates a session with a bound
+/// family, and a suspended user.
 async fn live(tenant: &Tenant) -> Result<Lives> {
     let many = async |region: &'static str| {
         let calls = (0..REGION).map(|_| family(tenant, in_region("alice", region)));
@@ -74,7 +74,7 @@ async fn is_active(tenant: &Tenant, issued: &Issued) -> Result<()> {
     }
 }
 
-/// Dead or suspended, by this.
+/// Checks that both validation and rotation refuse the token because of `cause`.
 async fn is_dead_by(tenant: &Tenant, issued: &Issued, cause: RevocationCause) -> Result<()> {
     match validate(tenant, issued).await? {
         Validation::Refused(Refusal::Revoked(by)) if by.cause == cause => {}
@@ -98,7 +98,7 @@ async fn until_swept(tenant: &Tenant, revocation: Position) -> Result<u64> {
     }
 }
 
-/// A world with the tenants, one of which will be kept.
+/// Starts a cluster with the default tenant and [`KEPT_TENANT`].
 async fn world(flags: &[&str]) -> Result<World> {
     let world = World::new(flags).await?;
     let no_limit = SettingsChange::new().rotations_per_s(0);
@@ -114,7 +114,7 @@ async fn restored(world: &mut World, backup: &Path, home: &Path) -> Result<Alone
 
 #[tokio::test]
 async fn what_was_revoked_suspended_or_bound_is_so_after_a_restore() -> Result<()> {
-    // Sweeps by single rows: the backup finds them under way, if the machine is not too slow.
+    // Sweep one row per step, so that the sweeps are likely still running during the backup.
     let mut world = world(&["--revocation-step-rows", "1"]).await?;
     let cut = live(&world.tenant()?).await?;
     let kept = world.clients[0].tenant(KEPT)?;
@@ -148,7 +148,7 @@ async fn what_was_revoked_suspended_or_bound_is_so_after_a_restore() -> Result<(
     is_dead_by(&tenant, &lives.bound, RevocationCause::Session).await?;
     is_active(&tenant, &lives.loose).await?;
 
-    // In the other one the restore has cut all, whatever else was said of it.
+    // In the other tenant, the restore has revoked every login, whatever its earlier state.
     let tenant = alone.client.tenant(TENANT)?;
     let lives = &cut;
     for issued in [&lives.european[0], &lives.american[0], &lives.bound, &lives.loose] {
@@ -179,7 +179,7 @@ async fn what_was_revoked_suspended_or_bound_is_so_after_a_restore() -> Result<(
     Ok(())
 }
 
-/// What an access token says that was made from a reply.
+/// Returns the claims of an access token that was issued at `position`.
 fn of(subject: &str, position: Position) -> Claims<'_> {
     let subject = Some(subject);
     let client = Some(CLIENT);
@@ -217,10 +217,10 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
     world.cluster.stop_all(PATIENCE).await?;
     let keep = format!("{KEPT}={WORDS}");
     let home = folder.path().join("new");
-    // Where a node of the old cluster was: no client needs another address.
+    // Reuse an endpoint of the old cluster, so that the existing clients reconnect.
     let mut alone = restore_at(&endpoint, &backup, &home, &["--keep", &keep]).await?;
 
-    // The watcher's place means nothing here: the node sends all that is in force instead.
+    // The watcher's cursor is invalid in the new cluster, so the node sends a snapshot.
     let until = Instant::now() + COME_UP;
     let (entries, there) = loop {
         ensure!(Instant::now() < until, "no snapshot: {:?}", watcher.why_left());
@@ -235,7 +235,7 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
     });
     ensure!(cuts_all, "the restore's cut is not in it: {entries:?}");
 
-    // So is the view, which has been closed since the old cluster was gone.
+    // The view, which has been stale since the old cluster stopped, reloads as well.
     let restored = alone.client.tenant(TENANT)?;
     let new = family(&restored, NewFamily::new("alice", CLIENT)).await?;
     view.fresh(new.position, COME_UP).await?;
@@ -246,7 +246,7 @@ async fn a_watcher_and_a_view_take_a_snapshot_of_the_restored_cluster() -> Resul
     let verdict = view.check(&of("alice", new.position));
     ensure!(verdict.allows(), "{verdict:?}");
 
-    // What was revoked before the backup is so in the tenant that was kept; the rest lives on.
+    // In the kept tenant, earlier revocations still apply, and other logins stay active.
     let restored = alone.client.tenant(KEPT)?;
     let new = family(&restored, NewFamily::new("erin", CLIENT)).await?;
     kept_view.fresh(new.position, COME_UP).await?;

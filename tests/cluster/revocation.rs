@@ -1,4 +1,5 @@
-//! Revoking a subject is one command however much it hits, and nothing slips through.
+//! Revoking a subject takes one command for any number of families, and no concurrent call escapes
+//! it.
 
 use anyhow::{Result, bail};
 use futures::future::join_all;
@@ -8,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::world::{CLIENT, PATIENCE, World, own};
 
-/// Families of the subject that is revoked: more than one entry of the log can have commands.
+/// The number of families to revoke, which exceeds the number of commands in a log entry.
 const FAMILIES: usize = 20_000;
 
 #[tokio::test]
@@ -19,7 +20,8 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     let families = world.families("mallory", FAMILIES).await?;
     let other = world.families("trudy", 1).await?.remove(0);
 
-    // On a busy machine, the client has repeated logins, and batches of copies may still wait.
+    // On a busy machine, the client may have retried logins, and the duplicates may still be
+    // queued.
     let deadline = Instant::now() + PATIENCE;
     let before = loop {
         assert!(Instant::now() < deadline, "the leader doesn't come to rest");
@@ -41,7 +43,7 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
     };
     println!("revoking {FAMILIES} families took {revoking:?}, a rotation {:?}", started.elapsed());
 
-    // On every node, every family that is looked at is dead.
+    // Every node refuses every sampled family.
     for node in 0..world.cluster.len() {
         let tenant = world.tenant_on(node)?;
         let checks = families
@@ -57,7 +59,7 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
             }
         }
     }
-    // Dead for good, and the user can log in again at once.
+    // The revocation is permanent, but the user can log in again immediately.
     match tenant.rotate(&families[0].token, own(), PATIENCE).await? {
         Rotation::Refused(Refusal::Revoked(_)) => {}
         other => bail!("a revoked family answers {other:?}"),
@@ -76,7 +78,7 @@ async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
         let families = world.families(&subject, 60).await?;
         let login = families.iter().map(|family| family.position).max().expect("sixty families");
 
-        // Rotations of what lives, and creations from a login before the cut, race with the cut.
+        // Race the cutoff against rotations, and against creations whose origin is before it.
         let rotations = families.iter().enumerate().map(|(n, family)| {
             let tenant = tenants[n % 3].clone();
             async move { tenant.rotate(&family.token, own(), PATIENCE).await }

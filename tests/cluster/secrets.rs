@@ -16,12 +16,12 @@ use crate::world::{CLIENT, PATIENCE, World, own};
 
 /// The secret of the OAuth client below.
 const OAUTH_SECRET: &str = "web-secret-0123456789abcdef";
-/// How every node is configured with that client.
+/// The value of `--gateway-clients` on every node.
 const OAUTH_CLIENTS: &str = "[{ id = \"web\", tenant = \"acme\", revoke = \"own\", introspect = \
     \"own\", secret_sha256 = \
     \"c96d2e36ea6e85281f3a009aca5fb1de0efeda42381c9068f4dbc9528e0541d7\" }]";
 
-/// Asks a node about a token as an OAuth client does; gives back all that it answered.
+/// Sends a token to an OAuth endpoint, and returns the raw HTTP response.
 async fn oauth(world: &World, path: &str, token: &str) -> Result<String> {
     let body = format!("token={token}&client_id=web&client_secret={OAUTH_SECRET}");
     let request = format!(
@@ -36,10 +36,11 @@ async fn oauth(world: &World, path: &str, token: &str) -> Result<String> {
     Ok(answer)
 }
 
-/// The secret's place in a decoded token: version, kid, tenant tag, family, generation before it.
+/// The offset of the secret in a decoded token, after version, kid, tenant tag, family and
+/// generation.
 const SECRET_AT: usize = 1 + 2 + 4 + 16 + 8;
 
-/// A needle for each form in which a token could leak.
+/// Returns a search pattern for each form in which a token could leak.
 fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
     let exposed = token.expose();
     let text = exposed.expose().as_bytes();
@@ -47,7 +48,7 @@ fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
     let raw = decode_base64url(body);
     let secret = &raw[SECRET_AT..SECRET_AT + 32];
     let hex = jeton_core::text::hex::encode(secret);
-    // Half a secret is enough to betray it; the text is cut where only secret characters are.
+    // Half a secret counts as a leak. The range 44..80 encodes only bytes of the secret.
     vec![text.to_vec(), body[44..80].to_vec(), secret[..16].to_vec(), hex.into_bytes()]
 }
 
@@ -81,7 +82,7 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// What is looked for, by its first bytes: one pass over a file for all of it.
+/// Search patterns indexed by their first four bytes, so that one pass over a file finds them all.
 struct Search(HashMap<[u8; 4], Vec<Vec<u8>>>);
 
 impl Search {
@@ -107,7 +108,7 @@ const OPAQUE: [&str; 2] = ["dump-opaque-refresh-7f2a91c4d5", "dump-opaque-succes
 const CODES: [&str; 2] = ["dump-code-used-5d0c7e2f9a8b", "dump-code-unused-1e6f4c3d8b"];
 const SEALED: [&str; 2] = ["dump-sealed-of-the-used-code", "dump-sealed-of-the-other-code"];
 
-/// Has the cluster keep them all, and take some of them again.
+/// Stores the opaque tokens, codes and sealed values in the cluster, and uses some of them.
 async fn plant(world: &World, tenant: &Tenant) -> Result<()> {
     let [first, second] = OPAQUE.map(|text| OpaqueToken::new(text).expect("long enough"));
     tenant.create_opaque_family(NewFamily::new("alice", CLIENT), &first, PATIENCE).await?;
@@ -145,11 +146,11 @@ async fn a_dump_of_everything_holds_no_token() -> Result<()> {
             token = next.token;
             tokens.push(token.clone());
         }
-        // Once more, so that a replay's seal is on its way, too.
+        // Replay a rotation, so that a sealed successor passes through the nodes, too.
         tenant.rotate(&tokens[tokens.len() - 2].clone(), own(), PATIENCE).await?;
     }
     plant(&world, &tenant).await?;
-    // Through OAuth's endpoints whole tokens come into a node, beside a client's secret.
+    // The OAuth endpoints receive complete tokens and the client secret.
     for (path, token) in [("introspect", &tokens[1]), ("revoke", &tokens[20])] {
         let exposed = token.expose();
         let answer = oauth(&world, path, exposed.expose()).await?;
@@ -172,7 +173,7 @@ async fn a_dump_of_everything_holds_no_token() -> Result<()> {
     let texts = [OPAQUE, CODES, SEALED].concat();
     let texts = texts.iter().map(|text| text.as_bytes().to_vec());
     let tokens = Search::new(tokens.iter().flat_map(needles).chain([secret]).chain(texts));
-    // The search finds what is there: the nodes' files do name the subject.
+    // Positive control: the search must find the subject, which the files do contain.
     let subject = Search::new([b"alice".to_vec()].into_iter());
     let mut searched = 0;
     let mut named = false;

@@ -1,5 +1,5 @@
-//! The end of a session is one command, and nothing that was bound to it gets past it. A suspension
-//! is seen at once on every node, and so is its end.
+//! Ending a session takes one command, and revokes every family bound to it. Suspending and
+//! resuming take effect immediately on every node.
 
 use anyhow::{Context, Result, bail};
 use futures::future::join_all;
@@ -97,7 +97,7 @@ async fn nothing_of_a_session_succeeds_after_its_end() -> Result<()> {
             let answer = tenants[n % 3].validate(token, Check::new(), PATIENCE).await?;
             assert_eq!(cause_of(&answer), Some(RevocationCause::Session), "{answer:?}");
         }
-        // Whom to notify, and who outlives it.
+        // The response lists the clients to notify, and unbound families stay active.
         let clients: Vec<_> = over.clients.iter().map(|client| client.as_str()).collect();
         assert!(clients.contains(&CLIENT) && over.next.is_none(), "{clients:?}");
         let rotated = tenants[1].rotate(&offline.token, own(), PATIENCE).await?;
@@ -165,7 +165,7 @@ async fn a_suspension_and_its_end_are_seen_at_once_on_every_node() -> Result<()>
         family = next;
     }
 
-    // Logging in anew is required at once, too, and a new log-in lives.
+    // Requiring reauthentication also takes effect immediately, and a new login is active.
     let position = tenants[1].require_reauthentication("alice", None, PATIENCE).await?;
     for tenant in &tenants {
         match tenant.rotate(&family.token, own(), PATIENCE).await? {

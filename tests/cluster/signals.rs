@@ -1,5 +1,5 @@
-//! Receivers of logouts get each of them, in order, even if leaders are killed and connections
-//! break. No event reuses the name of another one.
+//! Receivers get every logout in order, even if leaders are killed and connections break. Event ids
+//! are never reused.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,11 +20,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World};
 
-/// How long a receiver rests when nothing answers.
+/// The delay before a failed poll or check is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What one receiver got: names of events in the order of their first arrival, and the session of
-/// each.
+/// The event ids that one receiver got, in order of first arrival, and each event's session.
 #[derive(Default)]
 struct ReceivedEvents {
     order: Vec<String>,
@@ -37,11 +36,11 @@ impl ReceivedEvents {
         let claims = token.split('.').nth(1).context("a signed token has three parts")?;
         let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
         let jti = claims["jti"].as_str().context("it has a name")?;
-        // Each attempt to deliver a logout token has a name of its own, behind that of the event.
+        // A logout token's `jti` is the event id plus a suffix for the delivery attempt.
         let is_logout = claims["sid"].is_string();
         let event = jti.rsplit_once('.').map(|(event, _)| event).filter(|_| is_logout);
         let jti = event.unwrap_or(jti).to_owned();
-        // Of a logout token, and of an event.
+        // Logout tokens and security events carry the session in different claims.
         let session = claims["sid"].as_str().or(claims["sub_id"]["session"]["id"].as_str());
         let session = session.with_context(|| format!("about a session: {claims}"))?.to_owned();
         match self.sessions.insert(jti.clone(), session.clone()) {
@@ -59,7 +58,7 @@ impl ReceivedEvents {
     }
 }
 
-/// One call over HTTP; the body of its answer.
+/// Sends a JSON POST request, and returns the response body.
 async fn post(address: &str, path: &str, body: &Value) -> Result<Value> {
     let mut stream = TcpStream::connect(address).await?;
     let body = body.to_string();
@@ -78,7 +77,8 @@ async fn post(address: &str, path: &str, body: &Value) -> Result<Value> {
     Ok(serde_json::from_str(body)?)
 }
 
-/// Polls one node after the other. Of three answers one is lost, and of one half is acknowledged.
+/// Polls the nodes in turn. Out of every three responses, drops one and acknowledges only half of
+/// another.
 async fn poll(
     nodes: Vec<String>,
     path: String,
@@ -116,7 +116,8 @@ async fn poll(
     unreachable!("it polls for ever")
 }
 
-/// Is called. Of eight calls one breaks off behind its request, and one is answered with an error.
+/// Serves pushed events. Out of every eight requests, drops the connection for one and returns 503
+/// for another.
 async fn answer(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>>) -> Result<()> {
     for round in 0_usize.. {
         let (stream, _) = listener.accept().await?;
@@ -198,7 +199,7 @@ async fn receivers_get_every_logout_in_order_over_kills_of_the_leader() -> Resul
             sleep(PAUSE).await;
         }
         let mut received = received.lock().expect("no panic before");
-        // One that takes long holds back no other. The names of events sort in their order.
+        // A slow delivery doesn't block later ones, so restore the order by sorting the event ids.
         received.order.sort_unstable();
         ensure!(received.all() == ended, "{id} received {:?} of {ended:?}", received.all());
         println!("{id} was called, {} came again", received.repeated);

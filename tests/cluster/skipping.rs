@@ -1,5 +1,5 @@
-//! The latest release commits a Redis transaction for which no node has the memory. This build
-//! names it, and the commands of the manual bring the cluster back.
+//! An older release commits a Redis transaction that exhausts every node's memory. This build logs
+//! the command's id, and the manual's procedure recovers the cluster.
 //!
 //! Only release 0.2.0 accepts such a transaction.
 
@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(25);
 /// The id in the manual's examples.
 const EXAMPLE: &str = "4711-3-2-1-9f2c41d0";
 
-/// The block of the manual's page that begins with these words.
+/// Returns the manual's shell block that starts with `prefix`.
 fn block(begins: &str) -> Result<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/skip-a-command.md");
     let page = std::fs::read_to_string(page)?;
@@ -32,7 +32,7 @@ fn block(begins: &str) -> Result<String> {
     Ok(block.split("\n```").next().unwrap_or_default().to_owned())
 }
 
-/// A program that runs `binary` with little memory.
+/// Writes a script that runs `binary` under a memory limit, and returns its path.
 fn capped(binary: &Path, script: PathBuf) -> Result<PathBuf> {
     let run = format!("exec prlimit --data={MEMORY_BYTES} --core=0 {}", binary.display());
     std::fs::write(&script, format!("#!/bin/sh\n{run} \"$@\"\n"))?;
@@ -40,8 +40,8 @@ fn capped(binary: &Path, script: PathBuf) -> Result<PathBuf> {
     Ok(script)
 }
 
-/// Waits until most nodes have ended by themselves, and kills the other one. It may never learn
-/// that the entry is committed.
+/// Waits until a majority of the nodes has crashed, and kills the remaining node, which may never
+/// learn that the entry is committed.
 async fn majority_ends(cluster: &mut Cluster) -> Result<()> {
     let deadline = Instant::now() + COME_UP;
     while (0..3).filter(|node| cluster.process(*node).is_running()).count() > 1 {
@@ -80,7 +80,7 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     world.tenant()?.revoke_where(Cut::of_subject("mallory"), PATIENCE).await?;
     let mut app = redis(&world.cluster, world.cluster.leader(PATIENCE).await?).await?;
     let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
-    // The level with keys may not be in force yet.
+    // Retry, because the cluster may not yet be at the level that supports Redis keys.
     let set = [words(&["SET", "template", &"x".repeat(250_000)])];
     let stored = async {
         while matches!(app.ask(&set).await?[..], [RedisAnswer::Error(_)]) {
@@ -92,7 +92,7 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     let mut transaction = vec![words(&["MULTI"])];
     transaction.extend((0..9_000).map(|n| words(&["COPY", "template", &n.to_string()])));
     transaction.push(words(&["EXEC"]));
-    // The node ends before it answers, or reports that the outcome is unknown.
+    // The node crashes before it replies, or reports that the outcome is unknown.
     let answer = app.ask(&transaction).await.map(|mut answers| answers.pop());
     ensure!(matches!(answer, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "the nodes had the memory");
     let cluster = &mut world.cluster;
@@ -100,7 +100,7 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
 
     (0..3).try_for_each(|node| cluster.upgrade(node, &new))?;
     majority_ends(cluster).await?;
-    // If the watching thread was too late, the next start names the command.
+    // If the watchdog thread was too late, the next start logs the command.
     (0..3).try_for_each(|node| cluster.restart(node))?;
     majority_ends(cluster).await?;
     let logs = format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());

@@ -12,10 +12,10 @@ use tokio::task::JoinHandle;
 use crate::world::{PATIENCE, World, own};
 
 const CALLERS: usize = 1_000;
-/// No maintenance among the counted commands.
+/// Flags that disable maintenance commands, which would distort the command counts.
 const QUIET: &[&str] = &["--digest-every-ms", "0", "--sweep-every-ms", "0"];
 
-/// How many callers have their answer.
+/// Counts the callers that have received a response.
 #[derive(Default)]
 struct Answered {
     count: AtomicUsize,
@@ -52,7 +52,7 @@ fn stampede(tenants: &[Tenant], token: &RefreshToken, answered: &Arc<Answered>) 
         .collect()
 }
 
-/// How many rotated, and the successors that all of them hold.
+/// Joins the callers. Returns the number of rotations, the distinct successors, and one successor.
 async fn outcome(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshToken)> {
     let mut rotated = 0;
     let mut successors = BTreeSet::new();
@@ -96,7 +96,7 @@ async fn a_thousand_callers_get_one_rotation_one_successor_and_a_handful_of_comm
 async fn a_stampede_survives_its_leader() -> Result<()> {
     let mut world = World::new(QUIET).await?;
     let mut token = world.families("bob", 1).await?.remove(0).token;
-    // The leader dies at once, after the first answer, and among the answers.
+    // Kill the leader before any response, after the first, and after a third of them.
     for killed_after in [0, 1, CALLERS / 3] {
         let leader = world.cluster.leader(PATIENCE).await?;
         let tenants: Vec<Tenant> = world

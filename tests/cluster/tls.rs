@@ -1,4 +1,4 @@
-//! TLS and access control: by the commands of the manual, and on a running cluster.
+//! Sets up TLS and access control, both with the manual's commands and on a running cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -22,7 +22,7 @@ use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World, binary, own};
 const DAY: Duration = Duration::from_secs(86_400);
 const POLL: Duration = Duration::from_millis(50);
 
-/// The blocks of the section of the page, in order.
+/// Returns the code blocks of the manual's section "Three nodes with TLS", in order.
 fn blocks() -> Result<Vec<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/tls.md");
     let page = std::fs::read_to_string(page)?;
@@ -32,7 +32,7 @@ fn blocks() -> Result<Vec<String>> {
     Ok(fenced.map(|block| block.split_once('\n').map_or("", |(_, text)| text).to_owned()).collect())
 }
 
-/// Runs lines of the page in a directory; what they print.
+/// Runs a Bash script in `dir`, and returns its stdout.
 pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
     let binary = binary()?;
     let script = format!("set -euo pipefail\njeton() {{ {} \"$@\"; }}\n{lines}", binary.display());
@@ -75,7 +75,7 @@ async fn the_pages_commands_give_a_cluster_that_only_those_who_are_known_can_use
             ("--peer-listen", peer.to_string()),
             ("--bootstrap-expect", "3".to_owned()),
             ("--join", join.join(",")),
-            // All that could ever be said.
+            // Log everything, so that any leaked secret shows up.
             ("--log-filter", "trace".to_owned()),
         ];
         let flags = pairs.into_iter().flat_map(|(flag, value)| [flag.into(), value.into()]);
@@ -133,7 +133,7 @@ async fn the_pages_commands_give_a_cluster_that_only_those_who_are_known_can_use
     Ok(())
 }
 
-/// Callers that rotate all the time, and what failed them.
+/// Background callers that rotate tokens continuously.
 struct Load {
     stop: Arc<AtomicBool>,
     rotated: Arc<AtomicU64>,
@@ -166,7 +166,7 @@ impl Load {
         Ok(Self { callers: callers.collect(), stop, rotated })
     }
 
-    /// Each call has succeeded, and there were some.
+    /// Waits for 20 more rotations, and stops the callers. Fails if any call failed.
     async fn end(self) -> Result<()> {
         let before = self.rotated.load(Ordering::Relaxed);
         let deadline = Instant::now() + PATIENCE;
@@ -190,7 +190,7 @@ impl Files {
         Ok(jeton_pki::write(&self.0.join(name), text, true, "")?)
     }
 
-    /// Certificate and key of all nodes, each by a name of its own.
+    /// Issues the certificate and key that all nodes share, with one name per node.
     fn certify(&self, authority: &Authority) -> Result<()> {
         let names = ["one.test", "two.test", "three.test", "localhost", "127.0.0.1"];
         let issued = authority.issue(Purpose::Node, &names.map(str::to_owned), DAY)?;
@@ -222,7 +222,7 @@ async fn restart_all(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// Has all nodes look at their files.
+/// Sends SIGHUP, which makes all nodes reload their TLS files.
 fn hang_up(world: &mut World) -> Result<()> {
     for node in 0..3 {
         world.cluster.process(node).hang_up()?;
@@ -276,7 +276,8 @@ async fn a_cluster_gets_tls_access_control_and_new_authorities_without_a_failed_
     files.settings("require", "access_control = true\n")?;
     restart_all(&mut world).await?;
 
-    // A new certificate, then a new authority: trusted beside the old one, used, and alone.
+    // Renew the certificate. Then rotate the CA: trust both, switch certificates, and drop the old
+    // CA.
     let (second, _) = Authority::new("second", DAY)?;
     let both = format!("{}{}", first.certificate(), second.certificate());
     files.certify(&first)?;
@@ -292,7 +293,7 @@ async fn a_cluster_gets_tls_access_control_and_new_authorities_without_a_failed_
     sleep(Duration::from_secs(1)).await;
     let newcomer = Client::connect(known(Config::new(endpoints))).await?;
     newcomer.admin().status(PATIENCE).await?;
-    // They find each other by the new ones, too.
+    // The nodes must also reconnect to each other with the new certificates.
     restart_all(&mut world).await?;
     guarded.end().await?;
     Ok(())

@@ -27,7 +27,7 @@ async fn put_code(tenant: &Tenant, code: &str) -> Result<()> {
     Ok(())
 }
 
-/// The value of a record, and its version; `None` if there is none.
+/// Returns a record's value and version, or `None` if the record doesn't exist.
 async fn value(tenant: &Tenant, kind: &str, key: &str) -> Result<Option<(String, u64)>> {
     match tenant.get_record(kind, digest(key), FRESH, PATIENCE).await {
         Ok(read) => {
@@ -57,7 +57,7 @@ async fn is_active(tenant: &Tenant, issued: &Issued) -> Result<bool> {
     Ok(matches!(seen, Validation::Active(_)))
 }
 
-/// A code is exchanged for a family and the consent is written, in one entry.
+/// Exchanges a code for a family and writes the consent, in one transaction.
 async fn exchange(tenant: &Tenant, code: &str) -> Result<Transacted, Error> {
     let shown = Consumption::new("code", digest(code)).precondition("client", CLIENT);
     tenant
@@ -84,7 +84,7 @@ async fn an_exchange_is_one_entry_and_half_of_one_is_none() -> Result<()> {
     ensure!(family.created == done.position, "all of it stands at one position");
     ensure!(is_active(&tenants[1], &issued).await?, "the token is good");
 
-    // The consent is there: the exchange of another code stops at it, and nothing of it is left.
+    // The consent already exists, so a second exchange fails at that step and is rolled back.
     put_code(&tenants[0], "second").await?;
     let half = exchange(&tenants[1], "second").await?;
     let Err(stopped) = &half.outcome else { bail!("{half:?}") };
@@ -95,7 +95,7 @@ async fn an_exchange_is_one_entry_and_half_of_one_is_none() -> Result<()> {
     let families = Families::of_subject("alice");
     ensure!(tenants[0].count_families(&families, PATIENCE).await?.value.families == 1);
 
-    // With a condition, the other branch says what to do then.
+    // If a condition is not met, the `otherwise` branch runs.
     let done = tenants[2]
         .transact()
         .when(When::record_absent("consent", digest("alice")))
@@ -213,7 +213,7 @@ async fn a_transaction_has_one_name() -> Result<()> {
     Ok(())
 }
 
-/// Takes the lock, and lets go of it without giving it back: it is never renewed.
+/// Acquires the lock, and then neither renews nor releases it.
 async fn take(tenant: &Tenant, ttl: Duration) -> Result<LeaseName> {
     let wanted = NewLease::new("plan").ttl(ttl).wait(PATIENCE);
     match tenant.acquire(wanted, PATIENCE).await? {
@@ -222,7 +222,7 @@ async fn take(tenant: &Tenant, ttl: Duration) -> Result<LeaseName> {
     }
 }
 
-/// Overwrites whatever the lock guards, if the lock is held with this fence.
+/// Overwrites the guarded record if the lock is held with `fence`. Returns the new version.
 async fn write(tenant: &Tenant, fence: Fence) -> Result<Option<u64>> {
     let plan = NewRecord::new("plan", digest("p")).value(fence.0.to_string());
     let asked = tenant.transact().when(When::lock_held("plan", fence));
@@ -244,7 +244,7 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
     let ttl = Duration::from_millis(500);
     let first = take(&tenants[0], ttl).await?;
     ensure!(write(&tenants[0], first.fence).await?.is_some(), "its holder writes");
-    // The lock changes hands: the next one waits until lease time has overtaken the first.
+    // The second caller waits until the first lease has expired.
     let second = take(&tenants[1], MINUTE).await?;
     ensure!(second.fence > first.fence, "fences grow");
     ensure!(write(&tenants[0], first.fence).await?.is_none(), "the first one comes late");
@@ -252,7 +252,7 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
     for tenant in &tenants {
         ensure!(write(tenant, first.fence).await?.is_none(), "late by way of every node");
     }
-    // And under another leader: a failover gives the lock back to nobody, and takes it from none.
+    // A failover neither revives an expired lease nor ends a valid one.
     let leader = world.cluster.leader(PATIENCE).await?;
     world.cluster.kill(leader).await?;
     ensure!(write(&tenants[2], first.fence).await?.is_none(), "late after a failover");
@@ -264,8 +264,8 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
     Ok(())
 }
 
-/// Many holders dawdle, some longer than their lease, and write what the lock guards all the same,
-/// while leaders die. In the order of the record's versions, fences never go back.
+/// Holders sleep, some past their lease's expiry, and then write the guarded record while leaders
+/// are killed. Fences must never decrease from version to version.
 #[tokio::test]
 async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
     const HOLDERS: usize = 6;
@@ -280,7 +280,7 @@ async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
             let mut late = 0;
             for turn in 0..TURNS {
                 let lease = take(&tenant, ttl).await?;
-                // What is tested: between no time at all and twice the lease.
+                // Sleep for between zero and twice the lease's TTL.
                 let dawdle = (nth * 7 + turn * 11) % 20;
                 tokio::time::sleep(ttl / 10 * dawdle as u32).await;
                 match write(&tenant, lease.fence).await? {

@@ -1,6 +1,5 @@
-//! A cluster of the released binary becomes one of this build, node by node and under load. Nodes
-//! of both work in one cluster, in every role, and what this release adds is used only when the
-//! last node knows it.
+//! Rolling upgrades from released binaries to this build, under load. Both releases work together
+//! in every role, and new features are enabled only when all nodes support them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,10 +18,10 @@ use crate::load::Load;
 use crate::released;
 use crate::world::{COME_UP, PATIENCE, World, binary, levels, own, risen};
 
-/// How often conditions are looked at.
+/// The interval at which a wait polls its condition.
 const POLL: Duration = Duration::from_millis(25);
 
-/// Bases and short logs all the time, so that nodes are fed by both.
+/// Flags for frequent base files and short logs, so that nodes catch up from both.
 const SMALL: [&str; 8] = [
     "--checkpoint-bytes",
     "1048576",
@@ -39,7 +38,7 @@ fn spec(released: &Path) -> ClusterSpec {
     ClusterSpec { flags, ..ClusterSpec::small(released, 3) }
 }
 
-/// Waits until callers have rotated this many times more.
+/// Waits until the callers have made `count` more rotations.
 async fn go_on(recorder: &Recorder, more: u64) -> Result<()> {
     let wanted = recorder.totals().rotated + more;
     let deadline = Instant::now() + PATIENCE;
@@ -57,7 +56,7 @@ async fn replace(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<()
     cluster.wait_node_ready(node, Instant::now() + COME_UP).await
 }
 
-/// Has this node lead.
+/// Transfers leadership to `node`.
 async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
     let heir = cluster.status(node).await?.node_id;
     let deadline = Instant::now() + PATIENCE;
@@ -66,16 +65,16 @@ async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
         if leader == node {
             return Ok(());
         }
-        // Who has just come back may not be ready to take over.
+        // A node that has just restarted may not be ready to lead.
         let moved = cluster.client(leader)?.admin().transfer_leader(Some(heir), PATIENCE).await;
         ensure!(Instant::now() < deadline, "{} does not lead: {moved:?}", cluster.name(node));
     }
 }
 
-/// What a node logs when it stops serving because its state differs, in any release.
+/// The log messages, in all releases, of a node that stops serving because its state has diverged.
 const FENCED: [&str; 2] = ["this node has stopped serving", "this node serves nothing any more"];
 
-/// Whether any node has ever stopped serving because its state differed.
+/// Fails if any node has stopped serving because its state diverged.
 fn nobody_was_fenced(cluster: &mut Cluster) -> Result<()> {
     for node in 0..cluster.len() {
         let log = std::fs::read_to_string(cluster.process(node).log())?;
@@ -85,7 +84,7 @@ fn nobody_was_fenced(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Two of three are enough for a read, also while they are of two releases.
+/// Two of three nodes form a quorum for reads, even if they run different releases.
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn reads_go_on_when_a_member_is_lost_in_the_middle_of_an_upgrade() -> Result<()> {
@@ -106,7 +105,7 @@ async fn reads_go_on_when_a_member_is_lost_in_the_middle_of_an_upgrade() -> Resu
     Ok(())
 }
 
-/// No node reports a problem, while all of them run.
+/// Waits until no node reports a problem.
 async fn all_are_well(cluster: &Cluster) -> Result<()> {
     for node in 0..cluster.len() {
         no_false_report(cluster, node).await?;
@@ -129,7 +128,7 @@ async fn release_0_2_is_upgraded_under_load_and_every_node_is_well_then() -> Res
 async fn upgrade_under_load(version: &str) -> Result<()> {
     let new = binary()?;
     let mut world = World::start(spec(&released::binary(version)?)).await?;
-    // Asked before the upgrade, and again after it, by a caller that never received the answer.
+    // This request is sent before the upgrade and retried after it, as if the response was lost.
     let asked = NewRecord::new("consent", digest("alice/web")).grant("g").value("scopes");
     let asked = asked.lifetime(Duration::from_secs(600)).request_id(RequestId([7; 16]));
     let first = world.tenant()?.put_record(asked.clone(), PATIENCE).await?;
@@ -137,11 +136,12 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
     let load = Load::start(&world, 8).await?;
     for node in 0..world.cluster.len() {
         replace(&mut world.cluster, node, &new).await?;
-        // All nodes keep this refusal with its words, which must be the same in all releases.
+        // All nodes store this refusal with its message, which must be equal in all releases.
         let wrong = NewFamily::new("bob", "web").session("alices");
         let refused = world.tenant()?.create_family(wrong, PATIENCE).await.is_err();
         ensure!(refused, "bob's family was bound to alice's session");
-        // A proof's time of issue needs the new level, but callers send it before.
+        // A DPoP proof's issue time needs the new level, but callers may send it before the level
+        // rises.
         let tenant = world.tenant_on(node)?;
         let long_ago = jeton_client::UnixMs(1);
         let seen =
@@ -161,10 +161,10 @@ async fn upgrade_under_load(version: &str) -> Result<()> {
     world.cluster.stop_all(PATIENCE).await
 }
 
-/// A node finds nothing wrong while all run, whichever releases they are of.
+/// Waits until `node` reports no problems. Mixed releases must not count as a problem.
 async fn no_false_report(cluster: &Cluster, node: usize) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
-    // A leader that has just changed takes a moment to get answers from all members.
+    // A new leader needs a moment to get responses from all members.
     loop {
         let problems = cluster.status(node).await?.problems;
         if problems.is_empty() {
@@ -187,7 +187,7 @@ async fn the_latest_release_is_upgraded_node_by_node_and_nothing_is_lost() -> Re
     upgrade_with_a_rollback(released::LATEST, Level::RELEASE_0_3).await
 }
 
-/// Upgrades a release whose highest level is `old_level`, and takes one node back on the way.
+/// Upgrades from a release whose highest level is `old_level`, and rolls one node back midway.
 async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> {
     let released = released::binary(version)?;
     let new = binary()?;
@@ -206,7 +206,7 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
         go_on(&recorder, 200).await?;
         lead(cluster, second).await?;
         go_on(&recorder, 200).await?;
-        // As long as the level has not risen there is a way back.
+        // A rollback is possible until the level has risen.
         replace(cluster, second, &released).await?;
         go_on(&recorder, 200).await?;
         replace(cluster, second, &new).await?;
@@ -245,7 +245,7 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
     cluster.stop_all(PATIENCE).await
 }
 
-/// Every node makes a base file, and forgets the log behind it.
+/// Makes every node write a base file and compact its log.
 async fn rebase(cluster: &Cluster) -> Result<()> {
     for node in 0..cluster.len() {
         let made = cluster.client(node)?.admin().checkpoint(true, PATIENCE).await?;
@@ -254,7 +254,7 @@ async fn rebase(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Whether a node has this family's head.
+/// Checks that the family's token is active on `node`.
 async fn knows(world: &World, node: usize, family: &Issued) -> Result<()> {
     let read = world.tenant_on(node)?.validate(&family.token, Check::new(), PATIENCE).await?;
     ensure!(matches!(read, Validation::Active(_)), "node {node}: {read:?}");
@@ -284,7 +284,7 @@ async fn nodes_of_two_releases_feed_each_other_and_there_is_no_way_back() -> Res
     ensure!(world.cluster.status(old).await?.base_index.is_some(), "it was not fed by a base");
     knows(&world, old, &head).await?;
 
-    // And one of the old release for a node of the new one.
+    // A base file of the old release for a node of the new one.
     lead(&world.cluster, 1).await?;
     rebase(&world.cluster).await?;
     world.cluster.grow_with(&new);
@@ -302,7 +302,7 @@ async fn nodes_of_two_releases_feed_each_other_and_there_is_no_way_back() -> Res
     risen(&world.cluster).await?;
     load.go_on(200).await?;
 
-    // From here on there is no way back, also not for a node that never saw the entry.
+    // A rollback now fails, even on a node that never saw the entry that raised the level.
     rebase(&world.cluster).await?;
     world.cluster.stop(2, PATIENCE).await?;
     world.cluster.upgrade(2, &released)?;

@@ -28,7 +28,8 @@ async fn revoke(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<(Posi
     Ok(cuts)
 }
 
-/// Watches, and is disconnected every few events: another watcher continues from its place.
+/// Collects revocations up to a final position. Every few events, reconnects and resumes from the
+/// cursor.
 async fn watch_until(
     tenant: Tenant,
     from: FeedPlace,
@@ -105,7 +106,7 @@ async fn a_watcher_gets_every_revocation_once_and_in_order_over_kills_and_restar
     world.cluster.stop_all(PATIENCE).await
 }
 
-/// What an access token says that was made from a reply.
+/// Returns the claims of an access token that was issued at `position`.
 fn of(subject: &str, position: Position) -> Claims<'_> {
     let subject = Some(subject);
     let client = Some(CLIENT);
@@ -126,7 +127,7 @@ async fn a_view_denies_soon_after_the_commit() -> Result<()> {
         let claims = of(&subject, family.position);
         let of_family = Claims { family: Some(family.family), ..Claims::default() };
         ensure!(view.check(&claims).allows() && view.check(&of_family).allows());
-        // By the subject, or by a spent token that comes back.
+        // Alternate between revoking the subject and the family.
         let revoked = if round % 2 == 0 {
             tenant.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
             claims
@@ -143,7 +144,7 @@ async fn a_view_denies_soon_after_the_commit() -> Result<()> {
         }
         slowest = slowest.max(committed.elapsed());
     }
-    // A figure, and no assertion: the promise is a second, and this machine may be busy.
+    // The target is one second, but it isn't asserted, because this machine may be busy.
     println!("a view denied within {slowest:?} of the answer to the revocation");
     world.cluster.stop_all(PATIENCE).await
 }
@@ -158,7 +159,7 @@ async fn a_view_that_is_cut_off_fails_closed_and_comes_back_by_itself() -> Resul
     view.fresh(family.position, PATIENCE).await?;
     let claims = of("alice", family.position);
     ensure!(view.check(&claims).allows());
-    // Whichever node serves it: it stands still, or has no quorum.
+    // The node that serves the view is now either frozen or without a quorum.
     let leader = world.cluster.leader(PATIENCE).await?;
     for node in [leader, (leader + 1) % 3] {
         world.cluster.process(node).freeze()?;
@@ -183,7 +184,7 @@ async fn a_view_that_is_cut_off_fails_closed_and_comes_back_by_itself() -> Resul
         ensure!(Instant::now() < until, "it does not come back");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // One node alone that stands still is left for another.
+    // If only one node is frozen, the view fails over to another.
     let leader = world.cluster.leader(PATIENCE).await?;
     let follower = (leader + 1) % 3;
     world.cluster.process(follower).freeze()?;

@@ -1,4 +1,4 @@
-//! A cluster with a tenant, and calls to it.
+//! The test fixture: a cluster with one tenant, and helpers that call it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use tokio::time::Instant;
 pub const CLIENT: &str = "web";
 /// The tenant of all tests.
 pub const TENANT: &str = "acme";
-/// How often conditions are looked at.
+/// The interval at which a wait polls its condition.
 const POLL: Duration = Duration::from_millis(25);
-/// How long one call may take, over elections too.
+/// The timeout of one call, long enough to span an election.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How long nodes may take to come up, on a busy machine.
+/// The timeout for nodes to become ready, allowing for a busy machine.
 pub const COME_UP: Duration = Duration::from_secs(60);
 
-/// The binary under test.
+/// Returns the path of the binary under test.
 pub fn binary() -> Result<PathBuf> {
     let test = std::env::current_exe().context("this test's own path")?;
     let folder = test.ancestors().nth(2).context("the build folder")?;
@@ -50,12 +50,12 @@ impl World {
         Ok(world)
     }
 
-    /// The same, with nodes whose clocks can be put wrong.
+    /// Starts three nodes whose clocks the test can skew.
     pub async fn with_wrong_clocks() -> Result<Self> {
         Self::start(ClusterSpec { wrong_clocks: true, ..ClusterSpec::small(binary()?, 3) }).await
     }
 
-    /// The same for any cluster.
+    /// Starts the cluster that `spec` describes, and creates the tenant.
     pub async fn start(spec: ClusterSpec) -> Result<Self> {
         let mut cluster = Cluster::start(spec)?;
         cluster.wait_ready(COME_UP).await?;
@@ -65,17 +65,17 @@ impl World {
         Ok(Self { cluster, clients })
     }
 
-    /// The tenant, by way of any node.
+    /// Returns a tenant handle that can use any node.
     pub fn tenant(&self) -> Result<Tenant> {
         Ok(self.clients[0].tenant(TENANT)?)
     }
 
-    /// The tenant, by way of this node alone.
+    /// Returns a tenant handle that is pinned to `node`.
     pub fn tenant_on(&self, node: usize) -> Result<Tenant> {
         Ok(self.cluster.client(node)?.tenant(TENANT)?)
     }
 
-    /// This many new families of one subject.
+    /// Creates `count` families for `subject`.
     pub async fn families(&self, subject: &str, count: usize) -> Result<Vec<Issued>> {
         let tenant = self.tenant()?;
         let mut made = Vec::with_capacity(count);
@@ -90,7 +90,7 @@ impl World {
         Ok(made)
     }
 
-    /// Commands that the leader has applied since it started.
+    /// Returns the number of commands that the leader has applied since it started.
     pub async fn commands(&self, leader: usize) -> Result<u64> {
         let mut applied = None;
         loop {
@@ -103,7 +103,7 @@ impl World {
     }
 }
 
-/// The level in force, as each node has it.
+/// Returns the cluster level that each node reports.
 pub async fn levels(cluster: &Cluster) -> Result<Vec<u32>> {
     let mut levels = Vec::new();
     for node in 0..cluster.len() {
@@ -116,7 +116,7 @@ pub async fn levels(cluster: &Cluster) -> Result<Vec<u32>> {
 pub async fn risen(cluster: &Cluster) -> Result<()> {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        // A busy node may not answer in time.
+        // A busy node may time out.
         let levels = levels(cluster).await;
         if levels.as_ref().is_ok_and(|levels| levels.iter().all(|it| *it == Level::KNOWN.0)) {
             return Ok(());
@@ -128,7 +128,7 @@ pub async fn risen(cluster: &Cluster) -> Result<()> {
     }
 }
 
-/// Rotates as the families' own client.
+/// Returns the rotation context of [`CLIENT`], which owns all test families.
 pub fn own() -> RotateContext {
     RotateContext::new(CLIENT)
 }

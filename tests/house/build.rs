@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// The packages that a build of the workspace compiles, each with its features. `edges` are the
-/// kinds of dependencies that take part in the build.
+/// Returns the packages and features that a workspace build compiles, following the dependency
+/// kinds in `edges`.
 fn packages(edges: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--offline", "--prefix", "none", "--format", "{p} {f}", "--edges", edges])

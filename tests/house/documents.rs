@@ -1,4 +1,4 @@
-//! The documents name things that exist.
+//! Checks the paths, links and wording in the documentation.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ const FOLDERS: &[&str] = &[
     ".ci/",
 ];
 
-/// The lines outside code blocks.
+/// Returns the lines outside code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut in_block = false;
     text.lines().filter(move |line| {
@@ -28,13 +28,13 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Everything between single backquotes, outside code blocks.
+/// Returns the inline code spans outside code blocks.
 fn quoted(text: &str) -> Vec<String> {
     let words = prose(text).flat_map(|line| line.split('`').skip(1).step_by(2));
     words.map(str::to_owned).collect()
 }
 
-/// What a heading can be linked by: its letters in lower case, and hyphens for spaces.
+/// Returns a heading's link anchor: lower case, with hyphens for spaces.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
@@ -70,7 +70,7 @@ fn paths_in_the_documents_exist() {
     assert!(checked >= 20, "only {checked} paths found: has the notation changed?");
 }
 
-/// Each list of steps ends with something that was added by them, and the files where it stands.
+/// Each "How to add" section ends with an example identifier and the files that contain it.
 #[test]
 fn what_lists_of_steps_name_as_examples_stands_in_each_of_their_files() {
     let root = super::root();
@@ -128,7 +128,7 @@ fn links_in_the_documents_lead_somewhere() {
     assert!(checked >= 50, "only {checked} headings are linked: has the notation changed?");
 }
 
-/// Addresses below `docs/` that the messages, help and comments of a release name.
+/// The paths below `docs/` that released messages, help texts and comments refer to.
 const RELEASED_ADDRESSES: &str = include_str!("released_addresses.txt");
 
 #[test]

@@ -1,11 +1,12 @@
-//! Imports between crates go one way only, and each heavy dependency is known to one crate.
+//! Checks that imports between crates go one way, and that heavy dependencies stay in their crates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use serde_json::Value;
 
-/// Ours, and which of ours each may use at run time. A new arrow needs a recorded decision.
+/// Each workspace crate, with the workspace crates that it may depend on. A new edge needs a
+/// decision record.
 const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("jeton-types", &[]),
     ("jeton-core", &["jeton-types"]),
@@ -85,7 +86,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("jeton-fuzz", &["jeton-core", "jeton-wire", "jeton-storage", "jeton-raft", "jeton-server"]),
 ];
 
-/// Heavy dependencies, and the only packages that may know them.
+/// Heavy dependencies, with the only packages that may use them.
 const KNOWN_BY: &[(&str, &[&str])] = &[
     ("bincode", &["jeton-core"]),
     ("sled", &["jeton-storage"]),
@@ -95,7 +96,7 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     ("openraft-rt-tokio", &["jeton-raft"]),
     ("openraft-macros", &["jeton-raft"]),
     ("clap", &["jeton", "jeton-cli-base", "jeton-cli-import", "jeton-cli-lab"]),
-    // Seals of tokens and values; files under a passphrase (decision 12).
+    // Encrypts sealed tokens and values, and passphrase-protected files (decision 12).
     ("chacha20poly1305", &["jeton-seal", "jeton-storage"]),
     ("scrypt", &["jeton-storage"]),
     ("rustls", &["jeton-tls"]),
@@ -108,7 +109,7 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
     ("prost-reflect", &["jeton-server-base", "jeton-server-api"]),
 ];
 
-/// What the pure core must not even be able to reach.
+/// Dependencies that the deterministic core must not have.
 const NEVER_IN_CORE: &[&str] = &["tokio", "rand", "getrandom", "prost", "tonic", "tracing"];
 
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
@@ -181,8 +182,8 @@ fn only_the_codec_knows_bincode() {
     }
 }
 
-/// The only files of the server that pass commands to the node. The audit log stands below the
-/// admission, and proposes only its own last line.
+/// The only server files that propose commands. The audit log is in a layer below admission
+/// control, and proposes only its own last line.
 const PROPOSERS: [&str; 2] =
     ["crates/server-base/src/admission/permit.rs", "crates/server-base/src/audit.rs"];
 

@@ -2,7 +2,7 @@
 //!
 //! Each `crates/*/src/lib.rs` declares its modules from the lowest layer up, and a blank line
 //! begins the next layer. A module may use the layers before its own. It may also use the modules
-//! of its own layer, as long as that makes no circle.
+//! of its own layer, as long as that makes no cycle.
 //!
 //! A name that `lib.rs` re-exports counts as the module that it comes from. Comments, test code
 //! and the items that `lib.rs` itself defines are not checked.
@@ -10,14 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The comment above the only layer that may contain a circle, which must be in core. Whether a
+/// The comment above the only layer that may contain a cycle, which must be in core. Whether a
 /// family is active depends on its session and on revocations, and revocations visit both.
 const CIRCULAR_LAYER: &str = "// The rules that depend on each other.";
 
-/// A macro in core that names the type of each kind of rows. Only higher layers expand the types.
+/// The file with core's macro that lists each row kind's type. Only higher layers expand those
+/// types.
 const TABLE_OF_KINDS: &str = "rows/kinds.rs";
 
-/// How many names a crate may have beside `lib.rs`. `x.rs` with `x/` is one name.
+/// Returns the maximum number of top-level modules in a crate. `x.rs` and `x/` count as one.
 fn top_names_max(name: &str) -> Option<usize> {
     match name {
         "core" => Some(30),
@@ -29,7 +30,7 @@ fn top_names_max(name: &str) -> Option<usize> {
 /// The Rust files of a crate, by their paths below `src`.
 type Sources = BTreeMap<String, String>;
 
-/// For each top-level module, the other ones that it uses, each with a file that does so.
+/// Maps each top-level module to the modules that it imports, each with one importing file.
 type Imports<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
 
 #[test]
@@ -56,7 +57,7 @@ fn read_sources(folder: &Path) -> Sources {
     super::files(folder, "rs").iter().map(|path| read(path)).collect()
 }
 
-/// Everything that is wrong with the structure of a crate.
+/// Returns all violations of the structure rules in a crate.
 fn faults(name: &str, sources: &Sources) -> Vec<String> {
     let mut faults = Vec::new();
     let modules = sources.keys().filter(|file| *file != "lib.rs");
@@ -78,7 +79,7 @@ fn faults(name: &str, sources: &Sources) -> Vec<String> {
                 None => faults.push(format!("{file} imports all of lib.rs: name what it needs")),
             }
         }
-        // Any other circle contains an import that goes up, which is reported already.
+        // Any other cycle contains an import that goes up, which is reported already.
         let may_be_circular = name == "core" && layers[layer].contains(CIRCULAR_LAYER);
         used.retain(|other, _| layer_of.get(other) == Some(&layer) && !may_be_circular);
     }
@@ -87,7 +88,7 @@ fn faults(name: &str, sources: &Sources) -> Vec<String> {
     faults
 }
 
-/// The module that a line such as `pub mod a;` declares.
+/// Returns the module that a line such as `pub mod a;` declares.
 fn declared_module(line: &str) -> Option<&str> {
     match tokens(line)[..] {
         [.., "mod", name, ";"] => Some(name),
@@ -95,7 +96,7 @@ fn declared_module(line: &str) -> Option<&str> {
     }
 }
 
-/// The module of a file: `a/b.rs` and `a/b/mod.rs` are both `["a", "b"]`.
+/// Returns the module path of a file: `a/b.rs` and `a/b/mod.rs` are both `["a", "b"]`.
 fn module_path(file: &str) -> Vec<&str> {
     file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect()
 }
@@ -128,12 +129,12 @@ fn imports<'a>(name: &str, sources: &'a Sources) -> Imports<'a> {
     imports
 }
 
-/// The modules that a file declares and that have files of their own.
+/// Returns the modules that a file declares with `mod name;`.
 fn submodules<'a>(code: &[&'a str]) -> Vec<&'a str> {
     code.windows(3).filter(|w| w[0] == "mod" && w[2] == ";").map(|w| w[1]).collect()
 }
 
-/// The names that `lib.rs` imports from its modules, each with its module.
+/// Maps each name that `lib.rs` re-exports to its module.
 fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str, &'a str> {
     let mut owners = BTreeMap::new();
     for statement in library.split(|token| *token == "use").skip(1) {
@@ -149,7 +150,7 @@ fn re_exports<'a>(library: &[&'a str], modules: &[&'a str]) -> BTreeMap<&'a str,
     owners
 }
 
-/// The names that a file takes from the root of its crate, through `crate::` or enough `super::`.
+/// Returns the names that a file imports from the crate root, through `crate::` or `super::`.
 /// `depth` is the number of modules between the root and the file's items.
 fn names_from_root<'a>(code: &[&'a str], depth: usize) -> Vec<&'a str> {
     let mut names = Vec::new();
@@ -174,7 +175,7 @@ fn names_from_root<'a>(code: &[&'a str], depth: usize) -> Vec<&'a str> {
     names
 }
 
-/// The first name of a path, or of each path in a list such as `{a, b::{c, d}}`.
+/// Returns the first name of a path, or of each path in a list such as `{a, b::{c, d}}`.
 fn first_names<'a>(path: &[&'a str]) -> Vec<&'a str> {
     let mut names = Vec::new();
     let mut depth = 0;
@@ -190,7 +191,7 @@ fn first_names<'a>(path: &[&'a str]) -> Vec<&'a str> {
     names
 }
 
-/// Describes the shortest circle through a module. All modules of one circle give the same text.
+/// Describes the shortest import cycle through `start`. All modules of a cycle give the same text.
 fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
     let mut ways = std::collections::VecDeque::from([(start, Vec::new())]);
     let mut reached = BTreeSet::new();
@@ -200,7 +201,7 @@ fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
             if *other == start {
                 let first = (0..steps.len()).min_by_key(|at| &steps[*at]).unwrap_or(0);
                 steps.rotate_left(first);
-                return Some(format!("a circle: {}", steps.join(", ")));
+                return Some(format!("a cycle: {}", steps.join(", ")));
             }
             if reached.insert(other) {
                 ways.push_back((other, steps));
@@ -210,7 +211,7 @@ fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
     None
 }
 
-/// The tokens of a file, without whatever `#[cfg(test)]` marks.
+/// Returns a file's tokens, without `#[cfg(test)]` items.
 fn production_tokens(text: &str) -> Vec<&str> {
     let all = tokens(text);
     let mut rest = &all[..];
@@ -227,7 +228,7 @@ fn production_tokens(text: &str) -> Vec<&str> {
     kept
 }
 
-/// The number of tokens in the item, statement or field at the beginning of `code`.
+/// Returns the number of tokens in the item, statement or field at the beginning of `code`.
 fn item_length(code: &[&str]) -> usize {
     let mut depth = 0;
     let mut has_generics = false;
@@ -266,7 +267,7 @@ fn is_word(token: &str) -> bool {
     token.starts_with(|c: char| c.is_alphabetic() || c == '_')
 }
 
-/// The length in bytes of the comment, string or character that `text` begins with.
+/// Returns the length in bytes of the comment, string or character that `text` begins with.
 fn comment_or_literal_length(text: &str) -> Option<usize> {
     let through = |from: usize, end: &str| {
         text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
@@ -294,7 +295,8 @@ fn comment_or_literal_length(text: &str) -> Option<usize> {
     }
 }
 
-/// The faults of a crate with the layers `low`, `a` with `b`, and `high`, and with these files.
+/// Returns the violations in an example crate with `files` and three layers: `low`, `a` and `b`,
+/// and `high`.
 fn faults_of_example(name: &str, files: &[(&str, &str)]) -> Vec<String> {
     let library = format!(
         "mod low;\n\n{CIRCULAR_LAYER}\nmod a;\npub mod b;\n\nmod high;\n\npub use high::{{X as Y}};"
@@ -332,7 +334,7 @@ fn comments_texts_and_tests_import_nothing() {
 #[test]
 fn only_the_rules_of_core_may_form_a_circle() {
     let files = [("a.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")];
-    assert_eq!(faults_of_example("x", &files), ["a circle: a.rs uses b, b.rs uses a"]);
+    assert_eq!(faults_of_example("x", &files), ["a cycle: a.rs uses b, b.rs uses a"]);
     assert_eq!(faults_of_example("core", &files), [""; 0]);
 }
 

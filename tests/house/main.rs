@@ -1,5 +1,5 @@
-//! The house rules, checked: what may import what, where each heavy dependency is known, how files
-//! look, and that the documents name things that exist.
+//! Checks the project's conventions: allowed imports and dependencies, source style, and references
+//! in the documentation.
 
 #![allow(clippy::disallowed_methods)] // this test reads the source tree itself
 
@@ -16,8 +16,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent").to_path_buf()
 }
 
-/// All files below `dir` with this extension, sorted; build output is left out, and what package
-/// managers install.
+/// Returns the sorted files below `dir` with `extension`. Skips hidden folders, build output and
+/// installed packages.
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![dir.to_path_buf()];
@@ -38,7 +38,7 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// A path as the documents write it: from the root of the project.
+/// Formats a path relative to the project root.
 fn shown(path: &Path) -> String {
     path.strip_prefix(root()).unwrap_or(path).display().to_string()
 }

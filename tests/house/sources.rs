@@ -1,4 +1,4 @@
-//! How source files look.
+//! Checks the style rules for source files.
 
 const COLUMNS_MAX: usize = 100;
 
@@ -36,7 +36,7 @@ fn no_file_is_a_drawer_for_everything() {
 
 #[test]
 fn nothing_is_left_for_later_in_the_source() {
-    // Spelled in halves, so that this file does not accuse itself.
+    // The markers are split, so that this file doesn't match itself.
     let marks = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["unimple", "mented!"].concat()];
     for path in super::files(&super::root(), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");
@@ -56,7 +56,7 @@ fn nothing_is_left_for_later_in_the_source() {
 #[test]
 fn every_field_of_the_api_is_described() {
     let mut faults = Vec::new();
-    // The peers' protocol is not for others: its messages are described, not each field.
+    // The peer protocol is internal, so only its messages need comments.
     let public = ["proto/jeton/v1", "proto/jeton/admin/v1"];
     for path in public.iter().flat_map(|dir| super::files(&super::root().join(dir), "proto")) {
         let text = std::fs::read_to_string(&path).expect("proto is text");

@@ -1,5 +1,5 @@
-//! The callers of a simulated cluster: many plays at the same time, an operator who changes
-//! members, and the invariants that must hold during and after all faults.
+//! The callers of a simulated cluster. They run concurrent workloads, change the membership, and
+//! check the invariants during and after the faults.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -21,9 +21,9 @@ use crate::stage::Stage;
 use crate::world::{choose, now};
 
 pub const TENANT: &str = "acme";
-/// How long one call may take, over elections too.
+/// The timeout of one call, long enough to span an election.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// The longest pause of a caller between two calls: faults need time, too.
+/// The maximum delay between a caller's calls, which leaves time for faults.
 pub const REST: Duration = Duration::from_millis(700);
 /// How often the simulation checks which node leads.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
@@ -32,9 +32,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(300);
 pub struct Callers {
     pub stage: Rc<Stage>,
     pub cluster: Cluster,
-    /// Each knows one voter.
+    /// One client per voter, pinned to that voter.
     pub clients: Vec<Client>,
-    /// Knows all voters.
+    /// A client that can use any voter.
     pub any: Client,
 }
 
@@ -43,7 +43,7 @@ fn config(nodes: impl IntoIterator<Item = usize>) -> Config {
     Config::new(nodes).network(std::sync::Arc::new(Simulated)).reach(Reach::Configured)
 }
 
-/// A client, as soon as one of these nodes answers.
+/// Connects a client, retrying until one of `nodes` responds.
 pub async fn connect(nodes: impl IntoIterator<Item = usize> + Clone) -> Result<Client> {
     let until = now() + PATIENCE;
     loop {
@@ -71,18 +71,18 @@ impl Callers {
         Ok(self.any.tenant(TENANT)?)
     }
 
-    /// The tenant by way of one node.
+    /// Returns a tenant handle that is pinned to `node`.
     pub fn tenant_on(&self, node: usize) -> Result<Tenant> {
         Ok(self.clients[node - 1].tenant(TENANT)?)
     }
 
-    /// Nodes that belong to the cluster since it was formed.
+    /// Returns the initial voters that have not been removed.
     pub fn founders(&self) -> Vec<usize> {
         let removed = self.stage.removed.borrow();
         (1..=self.cluster.voters).filter(|node| !removed.contains(node)).collect()
     }
 
-    /// Everything, from the first call to the last verdict.
+    /// Runs all workloads and invariant checks of this seed.
     pub async fn perform(&self) -> Result<()> {
         if self.cluster.only_outages {
             return invariants::outages::holds(self).await;
@@ -117,14 +117,14 @@ impl Callers {
         invariants::replicas::holds(self).await
     }
 
-    /// Plays with one object of this kind after the other.
+    /// Runs the workload `kind` on one object after another, until enough operations are done.
     async fn play(&self, kind: usize) -> Result<()> {
         let mut tenants = vec![self.tenant()?];
         for node in 1..=self.cluster.voters {
             tenants.push(self.tenant_on(node)?);
         }
         for round in 0.. {
-            // A caller that asks a removed node waits in vain. The first tenant knows all nodes.
+            // Skip removed nodes, whose calls would time out. The handle at index 0 uses all nodes.
             let used = self.founders();
             let serving = std::iter::once(0).chain(used.iter().copied());
             let serving: Vec<Tenant> = serving.map(|node| tenants[node].clone()).collect();
@@ -141,7 +141,7 @@ impl Callers {
         Ok(())
     }
 
-    /// Remembers who leads, for faults that prefer the leader.
+    /// Tracks the current leader, so that faults can target it.
     async fn follow_leader(&self) -> Infallible {
         loop {
             let founders = self.founders();
@@ -155,7 +155,7 @@ impl Callers {
         }
     }
 
-    /// The node that leads, and the newest status of the cluster.
+    /// Returns the leader and the most recent cluster status.
     pub async fn of_leader(&self) -> Result<(usize, ClusterStatus)> {
         let until = now() + PATIENCE;
         loop {
@@ -181,7 +181,8 @@ impl Callers {
         (1..=self.cluster.voters + 1).find(|node| peer_address(*node).to_string() == peer)
     }
 
-    /// If the seed has a spare node: adds it, hands leadership over, and removes another one.
+    /// Adds the spare node, if the seed has one, transfers leadership to it, and removes another
+    /// node.
     pub async fn change_members(&self) -> Result<()> {
         if !self.cluster.changes {
             return Ok(());
@@ -196,7 +197,7 @@ impl Callers {
             match known {
                 Some(member) if member.voter => break member.node_id,
                 Some(_) => sleep(Duration::from_millis(50)).await,
-                // If it fails, the status says whether it was done.
+                // After a failure, the next status shows whether the node was added.
                 None => drop(self.any.admin().add_member(&address, true, PATIENCE / 10).await),
             }
         };

@@ -1,7 +1,6 @@
-//! Faults, one after the other and some at the same time, as the seed chooses them. They prefer the
-//! leader.
+//! Injects faults in an order that the seed determines. Faults may overlap, and prefer the leader.
 //!
-//! Safety holds whatever they are. A single clock may be wrong by any time; the others agree.
+//! Safety must hold under all of them. One clock at a time may be skewed by any amount.
 
 use std::fmt;
 use std::rc::Rc;
@@ -21,28 +20,28 @@ use crate::stage::{Order, Stage};
 use crate::work;
 use crate::world::{chance, choose, choose_apart, now, trace};
 
-/// Pauses between faults, and how long they last.
+/// The interval between faults, and the duration of a fault.
 const PAUSE_MS: std::ops::Range<u64> = 200..1_600;
 const LAST_MS: std::ops::Range<u64> = 100..4_000;
-/// Longer than any fault lasts, with the restart after it.
+/// An upper bound on a fault's duration, including the restart after it.
 const LAST_MAX: Duration = Duration::from_secs(5);
-/// Some crashed processes start again at once.
+/// The restart delay of crashed nodes that restart quickly.
 const RESTART_MS: std::ops::Range<u64> = 0..100;
-/// A full disk has this much left.
+/// The free space that remains on a full disk.
 const LEFT_BYTES: std::ops::Range<u64> = 0..600_000;
-/// How long nodes go by the last report of another one's clock, and a little more. Until then, a
-/// corrected clock counts as wrong, so no other one may be.
+/// How long nodes rely on a peer's last clock report, plus a margin. A corrected clock counts as
+/// skewed until then, so no other clock may be skewed.
 const CLOCK_REPORTED: Duration = Duration::from_millis(3_500);
-/// How wrong a clock is at most.
+/// The bounds from which a clock fault picks its maximum skew.
 const WRONG_MS: [i64; 3] = [5_000, 3_600_000, 86_400_000];
-/// With so many of 100 faults, a node also stands still, if the seed is a long one.
+/// The percentage of faults that also freeze a node, in long seeds.
 const STANDSTILL_PERCENT: u32 = 10;
 
-/// What can fail.
+/// The kinds of injected faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Crash,
-    /// Power fails between a write and its sync.
+    /// Power fails between a write and its fsync.
     StoppedDisk,
     PowerFailure,
     Partition,
@@ -52,7 +51,7 @@ enum Kind {
     Clock,
 }
 
-/// All these occur, in random order, before any occurs again.
+/// The faults of one round. All are injected, in random order, before the next round starts.
 const ROUND: [Kind; 13] = [
     Kind::Crash,
     Kind::Crash,
@@ -69,7 +68,7 @@ const ROUND: [Kind; 13] = [
     Kind::Clock,
 ];
 
-/// How many of each kind there were.
+/// The number of injected faults of each kind.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Counts {
     pub crashes: usize,
@@ -80,20 +79,20 @@ pub struct Counts {
     pub upgrades: usize,
 }
 
-/// The end of a fault.
+/// A scheduled action that continues or ends a fault.
 #[derive(Debug, Clone, PartialEq)]
 enum End {
-    /// The machine stops: its disk has stopped before.
+    /// Crashes a machine whose disk has already stopped.
     Crash(usize),
     Start(usize),
-    /// The last wrong clock is forgotten: this one is now so many milliseconds ahead.
+    /// Skews a node's clock by the given milliseconds, once the previous skew has been forgotten.
     Clock(usize, i64),
     Join,
     Mend(usize),
     GoOn(usize),
 }
 
-/// Messages that no longer arrive.
+/// A blocked network link.
 #[derive(Debug, Clone, Copy)]
 enum Cut {
     Both(usize, usize),
@@ -104,18 +103,18 @@ pub struct Faults {
     machines: Vec<Rc<Machine>>,
     stage: Rc<Stage>,
     next: Duration,
-    /// How long a majority gets to recover before faults go on.
+    /// The length of the fault-free window in which a majority can recover.
     recovery: Duration,
-    /// When it gets this time.
+    /// The time at which the next recovery window is due.
     rest: Duration,
     ends: Vec<(Duration, End)>,
     cuts: Vec<Cut>,
-    /// Faults so far.
+    /// The number of faults injected so far.
     begun: u64,
-    /// The rest of this round.
+    /// The faults that remain in this round.
     round: Vec<Kind>,
     calm: bool,
-    /// Whether nodes stand still without an order.
+    /// Whether nodes are also frozen at random, and not only on request.
     pub has_standstills: bool,
     pub counts: Counts,
 }
@@ -131,7 +130,10 @@ impl Faults {
         begin: Duration,
         timing: Timing,
     ) -> Self {
-        let (ends, cuts, round, counts) = Default::default();
+        let ends = Vec::new();
+        let cuts = Vec::new();
+        let round = Vec::new();
+        let counts = Counts::default();
         let recovery = liveness::recovery(timing);
         let rest = begin + PATIENCE - recovery - LAST_MAX;
         let next = begin;
@@ -160,7 +162,7 @@ impl Faults {
         println!("{:>7} {words}", now().as_millis());
     }
 
-    /// Ends and begins what is due.
+    /// Runs the scheduled actions that are due, and injects the next requested or random fault.
     pub fn turn(&mut self, sim: &mut Sim<'_>) -> Result<()> {
         self.look(sim)?;
         while let Some(at) = self.ends.iter().position(|(due, _)| *due <= now()) {
@@ -169,7 +171,7 @@ impl Faults {
         }
         match self.stage.ordered() {
             None if self.calm || now() < self.next => {}
-            // Each call that is open for as long as `PATIENCE` sees such a time from begin to end.
+            // Every call that lasts for `CALL_TIMEOUT` spans a complete recovery window.
             None if now() >= self.rest => {
                 if self.ends.is_empty() {
                     self.note(format_args!("a majority can recover"));
@@ -186,7 +188,7 @@ impl Faults {
                 for (_, end) in std::mem::take(&mut self.ends) {
                     self.end(sim, end);
                 }
-                // A crash that was due has left a machine to start.
+                // A scheduled crash in the loop above has scheduled a restart.
                 for (_, end) in std::mem::take(&mut self.ends) {
                     self.end(sim, end);
                 }
@@ -207,7 +209,7 @@ impl Faults {
         Ok(())
     }
 
-    /// All running nodes but the spared one lose their power until then.
+    /// Cuts the power of all running nodes except `spared`, until `ends_at`.
     fn cut_power(&mut self, sim: &mut Sim<'_>, spared: Option<usize>, until: Duration) {
         for node in 1..=self.machines.len() {
             if Some(node) != spared && !self.machine(node).is_down.get() {
@@ -217,14 +219,15 @@ impl Faults {
         }
     }
 
-    /// These nodes can't talk to the others.
+    /// Partitions `nodes` from the other nodes.
     fn cut_off(&mut self, sim: &mut Sim<'_>, nodes: &[usize]) {
         let others = (1..=self.machines.len()).filter(|other| !nodes.contains(other));
         let cuts = others.flat_map(|other| nodes.iter().map(move |node| Cut::Both(*node, other)));
         self.cut(sim, cuts.collect());
     }
 
-    /// Starts nodes again that stopped because of their disks. No other node may stop.
+    /// Schedules a restart for nodes that a disk fault has stopped. Fails if a node stopped
+    /// unexpectedly.
     fn look(&mut self, sim: &mut Sim<'_>) -> Result<()> {
         for machine in &self.machines {
             let number = machine.number;
@@ -252,7 +255,7 @@ impl Faults {
         self.round.pop().expect("it was filled")
     }
 
-    /// The leader, or any of these nodes.
+    /// Picks a running node at random, with a bias towards the leader.
     fn victim(&self, up: &[usize]) -> Option<usize> {
         let prefers = chance(60);
         let any = choose(|rng| up.choose(rng).copied());
@@ -326,7 +329,7 @@ impl Faults {
         }
     }
 
-    /// The process reads and sends nothing, and sees no time pass. Its timers still fire.
+    /// Freezes a node's network traffic and clocks until `ends_at`. Its timers still fire.
     fn stand_still(&mut self, sim: &mut Sim<'_>, node: usize, until: Duration) {
         self.note(format_args!("node {node} stands still"));
         self.machine(node).set_still(true);
@@ -338,8 +341,8 @@ impl Faults {
         (1..=self.machines.len()).chain([CALLERS]).filter(move |other| *other != node)
     }
 
-    /// Which messages don't arrive: of two nodes, of one node, of a minority, in one direction
-    /// only, or all but those of neighbours in a ring. The host of all callers may count as a node.
+    /// Picks the links to block: one pair, one node, a minority, one direction only, or all except
+    /// neighbours in a ring. The callers' host may count as a node.
     fn partition(&self, first: usize) -> Vec<Cut> {
         let mut nodes: Vec<usize> = self.machines.iter().map(|it| it.number).collect();
         nodes.extend(chance(50).then_some(CALLERS));
@@ -372,16 +375,17 @@ impl Faults {
         self.note(format_args!("{cuts:?}"));
         for cut in &cuts {
             match *cut {
-                // As with TCP, what was sent arrives later.
+                // As with TCP, the held messages arrive after the partition heals.
                 Cut::Both(a, b) => sim.hold(address(a), address(b)),
-                // What was sent is lost, and its connection with it.
+                // The messages are lost, which breaks their connections.
                 Cut::OneWay(from, to) => sim.partition_oneway(address(from), address(to)),
             }
         }
         self.cuts.extend(cuts);
     }
 
-    /// Ends all cuts. A node that stands still stays silent: no real one runs without its clocks.
+    /// Heals all partitions. A frozen node's links stay blocked, because no real node runs with
+    /// stopped clocks.
     fn join(&mut self, sim: &mut Sim<'_>) {
         for cut in std::mem::take(&mut self.cuts) {
             let (Cut::Both(a, b) | Cut::OneWay(a, b)) = cut;
@@ -395,7 +399,7 @@ impl Faults {
         }
     }
 
-    /// Kills a process, or the power of its machine.
+    /// Kills a process or cuts its machine's power, and schedules a restart.
     fn crash(&mut self, sim: &mut Sim<'_>, node: usize) {
         let loss = if chance(30) { Loss::Nothing } else { Loss::Some(choose(Rng::random)) };
         self.lose(sim, node, loss);
@@ -406,15 +410,15 @@ impl Faults {
     fn lose(&mut self, sim: &mut Sim<'_>, node: usize, loss: Loss) {
         self.note(format_args!("node {node} crashes: {loss:?}"));
         let machine = self.machine(node);
-        // First: what ends with the process must not reach the disk.
+        // Crash the disk first, so that nothing is written while the process is dropped.
         machine.disk.crash(loss);
         machine.is_down.set(true);
         sim.crash(address(node));
         self.counts.crashes += 1;
     }
 
-    fn end(&mut self, sim: &mut Sim<'_>, end: End) {
-        match end {
+    fn end(&mut self, sim: &mut Sim<'_>, action: End) {
+        match action {
             End::Crash(node) if self.machine(node).is_down.get() => {}
             End::Crash(node) => self.crash(sim, node),
             End::Start(node) => {

@@ -1,4 +1,4 @@
-//! What must hold in every simulation, beside the verdicts of the plays.
+//! The invariants that every simulation checks, in addition to the workloads' own checks.
 
 pub mod acknowledged;
 pub mod keys;

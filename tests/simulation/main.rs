@@ -13,7 +13,7 @@
 //! Each seed has a process of its own, because the system's random generator is replaced
 //! (`mad_turmoil`), and with it the order of hash maps and of `select!`.
 
-#![allow(clippy::disallowed_methods)] // tests look at their own files
+#![allow(clippy::disallowed_methods)] // tests read their own files
 
 mod callers;
 mod faults;
@@ -36,13 +36,13 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 
-/// Names the only seed to simulate, in this process.
+/// The environment variable that selects a single seed to simulate in this process.
 const SEED: &str = "JETON_SIMULATION_SEED";
-/// Names a fault to plant there.
+/// The environment variable that selects a fault to plant.
 const FAULT: &str = "JETON_SIMULATION_FAULT";
 /// Short seeds that the tests always run. Each planted fault must fail one of them.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
-/// The same for local checks and their faults.
+/// Seeds that the tests run for local checks and their planted faults.
 const LOCAL_SEEDS: [u64; 3] = [1_000_012, 1_000_026, 1_000_001];
 /// Seeds that the tests run for long outages and their faults.
 const OUTAGE_SEEDS: [u64; 1] = [2_000_000];
@@ -56,22 +56,22 @@ const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::UnsyncedPromise, 1),
     (Fault::WallTimeLease, 6),
 ];
-/// So many of the short seeds run twice.
+/// The number of short seeds that run twice, to check determinism.
 const REPEATED: usize = 2;
-/// So many seeds from the end of `seeds.txt` always run.
+/// The number of seeds at the end of `seeds.txt` that always run.
 const LATEST_FOUND: usize = 2;
 const NOT_PLANTABLE: &str = "a release build needs --features jeton-core/planted-faults for this";
 
-/// A test, as other test programs call it.
+/// A test case, listed and filtered as in Rust's standard test harness.
 struct Test {
     check: Check,
-    /// Whether it takes long. It then counts as ignored, and the long checks run it.
+    /// Whether the test is slow. Slow tests count as ignored, and run in the scheduled checks.
     is_scheduled: bool,
 }
 
-/// What a test checks.
+/// The condition that a test checks.
 enum Check {
-    /// The seed passes. If it is repeated, it does so in the same way.
+    /// The seed passes. With `repeat`, a second run must give the same report.
     Seed { seed: u64, repeat: bool },
     /// One of the seeds fails while this fault is planted.
     Planted(Fault),
@@ -90,7 +90,7 @@ fn main() -> Result<()> {
     let mut words = asked.iter();
     while let Some(word) = words.next() {
         match word.as_str() {
-            // What follows is a value.
+            // These flags take a value.
             "--format" | "--color" | "--test-threads" => drop(words.next()),
             "--skip" => skipped.extend(words.next()),
             flag if flag.starts_with('-') => {}
@@ -139,7 +139,7 @@ fn main() -> Result<()> {
 }
 
 fn tests() -> Result<Vec<Test>> {
-    // Seeds that have found something.
+    // Regression seeds, which have exposed a bug before.
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).join("simulation/seeds.txt");
     let list = std::fs::read_to_string(list)?;
     let found = list.lines().filter(|line| !line.starts_with('#'));
@@ -172,7 +172,7 @@ impl fmt::Display for Test {
 }
 
 impl Check {
-    /// Returns what happened.
+    /// Runs the check, and returns a one-line summary.
     fn run(&self) -> Result<String> {
         match *self {
             Self::Seed { seed, repeat } => {
@@ -203,7 +203,7 @@ impl Check {
     }
 }
 
-/// The line of an output that says most about why a seed failed.
+/// Extracts the cause of a failure from a seed's output.
 fn reason(output: &str) -> &str {
     let mut lines = output.lines().skip_while(|line| !line.starts_with("Error:"));
     let error = lines.next().unwrap_or("it ended");
@@ -220,7 +220,7 @@ fn planted() -> Result<Option<Fault>> {
 /// Simulates a seed in a process of its own. Returns its report, or why it fails.
 fn simulate(seed: u64, fault: Option<Fault>) -> Result<Result<String, String>> {
     let mut run = Command::new(std::env::current_exe()?);
-    // The gate judges the histories of real clusters a second time. These would be too many.
+    // The gate rechecks the saved histories of real clusters. Simulations would add too many.
     run.env(SEED, seed.to_string()).env_remove("JETON_LINEAR_HISTORIES");
     if let Some(fault) = fault {
         run.env(FAULT, format!("{fault:?}"));

@@ -1,4 +1,4 @@
-//! Connections through the simulated network. All that is written becomes part of the trace.
+//! Connections through the simulated network. Every write is added to the trace.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,10 +17,10 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::world::trace;
 
-/// Connections that wait to be accepted.
+/// The maximum number of connections that wait to be accepted.
 const WAITING_MAX: usize = 64;
 
-/// The network as clients and peers use it.
+/// The simulated network, for both clients and peers.
 #[derive(Clone, Copy)]
 pub struct Simulated;
 
@@ -40,7 +40,7 @@ impl Connector for Simulated {
     }
 }
 
-/// Accepts connections on a port of the node that runs here, until it ends.
+/// Accepts connections on a port of the current simulated host, until the node stops.
 pub async fn listen(port: u16) -> io::Result<Incoming> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let (accepted, incoming) = mpsc::channel(WAITING_MAX);

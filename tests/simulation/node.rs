@@ -1,4 +1,4 @@
-//! A server and the machine that it runs on. The machine outlives it.
+//! A simulated server and its machine, which persists across restarts.
 
 use std::cell::{Cell, RefCell};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,55 +22,55 @@ use crate::{work, world};
 
 /// The port for clients; the next one is for peers.
 const PORT: u16 = 7_401;
-/// The number of the host of all callers.
+/// The host number on which all callers run.
 pub const CALLERS: usize = 100;
-/// When all simulations begin.
+/// The Unix time at which every simulation starts.
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
 /// A machine with a disk and a clock.
 pub struct Machine {
-    /// From 1.
+    /// The node number, starting at 1.
     pub number: usize,
     pub disk: MemDisk,
     clock: Arc<WrongClock>,
-    /// What the release that is installed here can read and apply.
+    /// The highest level that the installed release supports.
     level: Cell<Level>,
-    /// The longest time that a sync takes.
+    /// The maximum fsync latency, in milliseconds.
     slow_ms: Rc<Cell<u64>>,
-    /// No server runs, and none should.
+    /// Whether the server is known to be down.
     pub is_down: Cell<bool>,
-    /// Its disk has failed, so the server may stop.
+    /// Whether a disk fault was injected, which allows the server to stop.
     pub is_excused: Cell<bool>,
     /// Why the server has stopped.
     pub why: RefCell<Option<String>>,
 }
 
-/// What all nodes of a cluster have in common.
+/// The configuration of a simulated cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct Cluster {
     pub voters: usize,
     pub timing: Timing,
     /// Without regions, each message takes a random time.
     pub regions: Option<Regions>,
-    /// Whether members change. Then one more node waits for an invitation.
+    /// Whether the membership changes. If so, a spare node waits to be added.
     pub changes: bool,
     /// Whether all members know the commands of the Redis protocol.
     pub keys: bool,
-    /// Whether callers test local checks, instead of the plays.
+    /// Whether callers test local checks instead of running the workloads.
     pub local_checks: bool,
     /// Whether callers only test long outages, on nodes that write neither sweeps nor digests.
     pub only_outages: bool,
-    /// Calls of the plays, at least. Each kind of play has one object or more.
+    /// The minimum number of workload calls. Each workload runs on at least one object.
     pub operations: usize,
 }
 
-/// The time of the simulation, and how wrong this clock is.
+/// A node's view of simulated time, with injected skew, drift and freezes.
 #[derive(Default)]
 struct WrongClock {
     ahead_ms: AtomicI64,
-    /// How much slower its uptime runs than the timers of all nodes.
+    /// How much slower the uptime clock runs than the nodes' timers, in percent.
     slow_percent: u32,
-    /// Since when the process stands still. It sees no later time until it goes on.
+    /// The time at which the process was frozen. The clock shows this time until it resumes.
     still_since: Mutex<Option<Duration>>,
 }
 
@@ -91,17 +91,17 @@ impl Clock for WrongClock {
     }
 }
 
-/// The address of a node.
+/// Returns a node's IP address.
 pub fn address(number: usize) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, 0, u8::try_from(number).expect("few nodes")))
 }
 
-/// Where clients reach a node.
+/// Returns the address of a node's client port.
 pub fn client_address(number: usize) -> SocketAddr {
     SocketAddr::new(address(number), PORT)
 }
 
-/// Where peers reach a node.
+/// Returns the address of a node's peer port.
 pub fn peer_address(number: usize) -> SocketAddr {
     SocketAddr::new(address(number), PORT + 1)
 }
@@ -120,7 +120,7 @@ impl Machine {
         })
     }
 
-    /// Puts the clock wrong by this much.
+    /// Sets the wall clock's skew.
     pub fn set_clock(&self, ahead_ms: i64) {
         self.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
@@ -144,15 +144,14 @@ impl Machine {
         self.slow_ms.set(slow_ms);
     }
 
-    /// The disk is fast, works and has room.
+    /// Clears the disk faults: slow fsyncs, failing fsyncs and the space limit.
     pub fn mend(&self) {
         self.slow_ms.set(0);
         self.disk.fail_syncs(false);
         self.disk.limit(None);
     }
 
-    /// Runs a server until it fails or crashes. Nodes beyond the first voters wait for an
-    /// invitation.
+    /// Runs a server until it fails or crashes. Nodes beyond the initial voters wait to be added.
     pub async fn serve(self: Rc<Self>, cluster: Cluster) -> turmoil::Result {
         work::with_disk(Rc::clone(&self.slow_ms));
         let ended = self.run(cluster).await;

@@ -1,4 +1,4 @@
-//! The distances between the nodes, in the seeds that have any.
+//! The network latencies between nodes in multi-region seeds.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::world::choose;
 const TRIANGLES: [[u64; 3]; 3] = [[65, 80, 140], [50, 110, 150], [90, 100, 170]];
 /// The region of each node. Five voters are 2 + 2 + 1, and the first leader is not at the centre.
 const REGIONS: [usize; 6] = [1, 0, 2, 0, 1, 2];
-/// How much longer a message may take than the shortest one on its link.
+/// The maximum random latency that is added to each message.
 const JITTER: Duration = Duration::from_millis(2);
 
-/// Three regions.
+/// The round-trip times between three regions, in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Regions([u64; 3]);
 
@@ -28,14 +28,14 @@ impl Regions {
         REGIONS[node - 1] == 0
     }
 
-    /// The round trip between two nodes.
+    /// Returns the round-trip time between two nodes.
     pub fn between(self, a: usize, b: usize) -> Duration {
         let a = REGIONS[a - 1];
         let b = REGIONS[b - 1];
         Duration::from_millis(if a == b { 0 } else { self.0[a + b - 1] })
     }
 
-    /// The round trip from the centre to the nearest other region.
+    /// Returns the round-trip time from the centre to the nearest other region.
     pub fn shortest(self) -> Duration {
         Duration::from_millis(self.0[0])
     }

@@ -21,20 +21,20 @@ use crate::stage::Stage;
 use crate::world::{chance, choose, now};
 use crate::{work, world};
 
-/// Faults begin when the cluster has formed.
+/// The delay before the first fault, which lets the cluster form.
 const QUIET: Duration = Duration::from_secs(3);
-/// Seeds below this are short: tests run them.
+/// The first long seed. Lower seeds are short enough for the ordinary tests.
 const SHORT: u64 = 100;
-/// Seeds from this on test local checks.
+/// The first seed that tests local checks.
 const LOCAL_CHECKS: u64 = 1_000_000;
-/// Seeds from this on only test outages that outlast the grace.
+/// The first seed that only tests outages longer than the grace.
 const OUTAGES: u64 = 2_000_000;
-/// A simulation that takes longer hangs.
+/// The simulated time after which a run counts as hung.
 const LONGEST: Duration = Duration::from_secs(1_800);
 /// Futures of unoptimized servers are large.
 const STACK_BYTES: usize = 256 << 20;
 
-/// What happened.
+/// The summary of a successful run.
 #[derive(Debug)]
 pub struct Report {
     seed: u64,
@@ -59,7 +59,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// Simulates a seed, on a thread whose hash maps follow from it, too.
+/// Simulates a seed on a new thread, so that the seed also determines the order of hash maps.
 pub fn run(seed: u64, planted: Option<Fault>) -> Result<Report> {
     if let Some(fault) = planted {
         fault.plant();
@@ -72,7 +72,7 @@ pub fn run(seed: u64, planted: Option<Fault>) -> Result<Report> {
 
 fn simulate(seed: u64) -> Result<Report> {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
-    // Without a clock: the system's stands still.
+    // Omit timestamps, because the system clock is stopped.
     tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
     world::begin(seed);
     work::begin();

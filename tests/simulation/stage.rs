@@ -1,29 +1,29 @@
-//! What callers and faults know of each other. Callers can ask for a calm cluster, or for a leader
-//! that nobody reaches any more.
+//! State shared between the callers and the fault injector. Callers use it to request specific
+//! faults, or the end of all faults.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A request of the callers.
+/// A request from the callers to the fault injector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// All faults end, and no new ones begin.
     Calm,
-    /// This node can't talk to the others.
+    /// Partitions this node from the others.
     CutOff(usize),
-    /// What callers send to this node arrives when the cluster is calm again.
+    /// Holds the callers' messages to this node until `HealAll`.
     Delay(usize),
-    /// This node stands still until then, with requests in its sockets.
+    /// Freezes this node until `HealAll`, leaving requests in its sockets.
     StandStill(usize),
     /// These two nodes can only talk to each other.
     CutOffBoth(usize, usize),
-    /// The disk of this node takes a second for each sync.
+    /// Makes each fsync on this node take one second.
     Stall(usize),
     /// All nodes but this one lose their power, and start again.
     PowerFailsBeside(usize),
-    /// All nodes, or all but this one, are without power until the cluster is calm again.
+    /// Cuts the power of all nodes, except the given one, until `HealAll`.
     OutageBeside(Option<usize>),
 }
 
@@ -32,14 +32,14 @@ pub struct Stage {
     order: Cell<Option<Order>>,
     /// The node that led at the last check.
     pub leader: Cell<Option<usize>>,
-    /// Nodes that were removed from the cluster, or will be. They may end.
+    /// The nodes that were or will be removed from the cluster, and may therefore stop.
     pub removed: RefCell<BTreeSet<usize>>,
-    /// Nodes that each kind of play talks to now.
+    /// The nodes that each workload is currently using.
     pub used: RefCell<BTreeMap<usize, BTreeSet<usize>>>,
-    /// Whether a clock has been wrong. After a full stop, the leader believes the earlier of two
-    /// clocks while the third voter is silent: until it reports, lifetimes may last longer.
+    /// Whether any clock has been skewed. After a full outage, the leader trusts the earlier of two
+    /// clocks until the third voter reports, so lifetimes may last longer.
     pub clock_was_wrong: Cell<bool>,
-    /// What callers did.
+    /// The number of operations that the callers have completed.
     pub operations: Cell<usize>,
     pub changes: Cell<usize>,
 }
@@ -49,7 +49,7 @@ impl Stage {
         Rc::default()
     }
 
-    /// Asks for something, and waits until it is so.
+    /// Submits a request, and waits until the fault injector has applied it.
     pub async fn order(&self, order: Order) {
         self.order.set(Some(order));
         while self.order.get().is_some() {
@@ -57,17 +57,17 @@ impl Stage {
         }
     }
 
-    /// What is asked for.
+    /// Returns the pending request.
     pub fn ordered(&self) -> Option<Order> {
         self.order.get()
     }
 
-    /// It is so.
+    /// Marks the pending request as applied.
     pub fn done(&self) {
         self.order.set(None);
     }
 
-    /// Waits until no play talks to a node that will be removed.
+    /// Marks `node` for removal, and waits until no workload uses it.
     pub async fn release(&self, node: usize) {
         self.removed.borrow_mut().insert(node);
         while self.used.borrow().values().any(|nodes| nodes.contains(&node)) {
@@ -75,7 +75,8 @@ impl Stage {
         }
     }
 
-    /// Whether the node was removed. Until then it must start again after crashes: it still votes.
+    /// Returns whether the node's removal is complete. Until then it votes, and must restart after
+    /// crashes.
     pub fn is_removed(&self, node: usize) -> bool {
         self.changes.get() == 2 && self.removed.borrow().contains(&node)
     }

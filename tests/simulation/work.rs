@@ -1,5 +1,4 @@
-//! Background work of the nodes: each piece runs a random moment after it was started, on the
-//! runtime of its node. A crash loses what has not run.
+//! Runs each background job on its node's runtime after a random delay. A crash loses pending jobs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -12,20 +11,20 @@ use tokio::runtime::{Handle, Id};
 
 use crate::world::{chance, choose};
 
-/// A disk that is as slow as this takes all that time for every sync.
+/// The fsync delay of a stalled disk. Unlike other delays, it applies in full to every fsync.
 pub const STALLED_MS: u64 = 1_000;
 
 thread_local! {
-    /// The longest time of a sync in milliseconds, by the runtime of a node.
+    /// The maximum fsync delay in milliseconds, keyed by each node's runtime.
     static SLOW_MS: RefCell<HashMap<Id, Rc<Cell<u64>>>> = RefCell::default();
 }
 
-/// Work of this thread runs in turns from now on.
+/// Routes this thread's background jobs through the simulated scheduler.
 pub fn begin() {
     background::simulate(later);
 }
 
-/// The node that runs here has a disk as slow as this.
+/// Registers the fsync delay of the current node.
 pub fn with_disk(slow_ms: Rc<Cell<u64>>) {
     SLOW_MS.with_borrow_mut(|all| all.insert(Handle::current().id(), slow_ms));
 }
@@ -36,14 +35,18 @@ fn later(name: &str, work: Work) {
     let slow_ms = SLOW_MS.with_borrow(|all| all.get(&runtime.id()).map_or(0, |slow| slow.get()));
     let at_most_ms = match name {
         "jeton-log" => slow_ms.max(3),
-        // A full disk is looked at again after a while.
+        // This job polls a full disk at intervals.
         "jeton-log-spare" => slow_ms.max(50),
         _ => 2,
     };
-    let pause_ms = match chance(60) {
-        _ if at_most_ms == STALLED_MS => STALLED_MS,
-        true => 0,
-        false => choose(|rng| rng.random_range(0..=at_most_ms)),
+    // Draw for a stalled disk, too, so that existing seeds keep their random sequence.
+    let is_immediate = chance(60);
+    let pause_ms = if at_most_ms == STALLED_MS {
+        STALLED_MS
+    } else if is_immediate {
+        0
+    } else {
+        choose(|rng| rng.random_range(0..=at_most_ms))
     };
     runtime.spawn(async move {
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;

@@ -1,5 +1,5 @@
-//! What a simulation has beside its nodes: the time, random choices, and a trace of all that
-//! happened. One thread simulates everything, and these belong to it.
+//! The simulation's global state: time, random generator and event trace. It is thread-local,
+//! because one thread runs the whole simulation.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Names a file for the trace in words, to find out where two runs part.
+/// The environment variable that names a file for a readable trace, to find where two runs diverge.
 const TRACE: &str = "JETON_SIMULATION_TRACE";
 
 thread_local! {
@@ -28,7 +28,7 @@ pub fn begin(seed: u64) {
     WORDS.set(file.map(|file| std::fs::File::create(file).expect("a file for the trace")));
 }
 
-/// Time since the simulation began, the same for all nodes.
+/// Returns the time since the simulation started, which is equal on all nodes.
 pub fn now() -> Duration {
     NOW.get()
 }
@@ -37,13 +37,13 @@ pub fn set_now(now: Duration) {
     NOW.set(now);
 }
 
-/// A random choice that is part of the seed.
+/// Runs `choice` with the seeded random generator.
 pub fn choose<T>(choice: impl FnOnce(&mut StdRng) -> T) -> T {
     CHOICES.with_borrow_mut(choice)
 }
 
-/// Makes choices that depend on the seed and `nth` only, not on what was chosen before. So they
-/// stay the same when something else changes.
+/// Runs `choices` with a generator that depends only on the seed and `nth`, so that unrelated
+/// changes don't alter its results.
 pub fn choose_apart(nth: u64, choices: impl FnOnce()) {
     let own = StdRng::seed_from_u64(SEED.get() ^ ((nth + 1) << 32));
     let others = CHOICES.replace(own);
@@ -51,7 +51,7 @@ pub fn choose_apart(nth: u64, choices: impl FnOnce()) {
     CHOICES.set(others);
 }
 
-/// True in `percent` of all cases.
+/// Returns true with a probability of `percent` percent.
 pub fn chance(percent: u32) -> bool {
     choose(|rng| rng.random_range(0..100) < percent)
 }
@@ -75,7 +75,7 @@ pub fn trace(what: &dyn Display, bytes: &[u8]) {
     });
 }
 
-/// Identifies all that was traced so far.
+/// Returns the hash of all events traced so far.
 pub fn traced() -> u64 {
     TRACED.with_borrow(Hasher::finish)
 }

@@ -24,31 +24,31 @@ use super::reports::{HolderReport, Writer};
 use super::{KIND, LOCKS, TTL, below, lock_name};
 use crate::world::{PATIENCE, TENANT};
 
-/// Makes the binary a holder. The value has the seed, and where the cluster is.
+/// The environment variable that passes the seed and the cluster's endpoints to a holder.
 const HOLDER: &str = "JETON_TEST_HOLDER";
 /// Tasks of one process, spread over the locks.
 const TASKS: usize = 8;
-/// How long a task stands in the queue.
+/// How long a task waits in a lock's queue.
 const WAIT: Duration = Duration::from_secs(20);
-/// A short hold, and how long a long one works on each of its writes.
+/// The duration of a short hold, and the delay before each write of a long hold.
 const SHORT: Duration = Duration::from_millis(3);
 const WORK: Duration = Duration::from_millis(25);
-/// Two moments that are taken together are no further apart than this.
+/// The largest gap between two clock readings that count as simultaneous.
 const TOGETHER: Duration = Duration::from_millis(1);
 
-/// The monotonic clock that all processes of this machine share, and that theirs are made of.
+/// Reads the machine's monotonic clock, on which every process's `Instant` is based.
 fn clock_ns() -> u128 {
     let now = clock_gettime(ClockId::Monotonic);
     Duration::try_from(now).map_or(0, |now| now.as_nanos())
 }
 
-/// An instant by that clock, or a little earlier.
+/// Converts `instant` to the scale of `clock_ns`. The result may be slightly early.
 fn instant_ns(instant: Instant) -> u128 {
     loop {
         let before = Instant::now();
         let clock = clock_ns();
         let after = Instant::now();
-        // If it took longer, this process stood still in between: the two clocks are read anew.
+        // A larger gap means that the process was paused between the readings, so retry.
         if after - before < TOGETHER {
             let ahead = instant.saturating_duration_since(after).as_nanos();
             return clock + ahead - after.saturating_duration_since(instant).as_nanos();
@@ -67,7 +67,7 @@ async fn child_process() -> Result<()> {
     let role = std::env::var(HOLDER).context(HOLDER)?;
     let (seed, endpoints) = role.split_once(' ').context("a seed and endpoints")?;
     let seed: u64 = seed.parse()?;
-    // The framework's own line ends here.
+    // End the line that the test framework has started.
     println!();
     let tenant = Client::connect(Config::new(endpoints.split(','))).await?.tenant(TENANT)?;
     let tasks = (0..TASKS).map(|task| {
@@ -82,14 +82,14 @@ async fn child_process() -> Result<()> {
     Ok(())
 }
 
-/// A task that wants one lock, again and again.
+/// A task that repeatedly acquires one lock.
 struct Contender {
     tenant: Tenant,
     lock: usize,
     dice: SeededEntropy,
-    /// Fence of its hold before.
+    /// The fence of the task's previous hold.
     spent: Option<Fence>,
-    /// Counts its writes, so that no two write the same.
+    /// Counts the task's writes, so that each value is unique.
     nth: u64,
 }
 
@@ -97,7 +97,7 @@ impl Contender {
     async fn run(mut self) -> Result<()> {
         loop {
             let new = NewLease::new(lock_name(self.lock)).ttl(TTL).wait(WAIT);
-            // A failure is the cluster's, which is being killed: the next turn tries again.
+            // Failures are expected while nodes are killed, so retry.
             let Ok(Acquisition::Granted(lease)) = self.tenant.acquire(new, PATIENCE).await else {
                 continue;
             };
@@ -117,14 +117,14 @@ impl Contender {
         }
     }
 
-    /// Holds it for so long, or as long as the guard says that it is held.
+    /// Holds the lock for `duration`, or until the lease is lost.
     async fn be_careful(&mut self, lease: Lease, long: Duration) -> Result<()> {
         let lock = self.lock;
         let fence = lease.fence();
         let ends = Instant::now() + long;
         let mut until_ns = 0;
         loop {
-            // Read first: what is held afterwards was held then.
+            // Read the clock first: a lease that is held afterwards was held at this time.
             let now_ns = clock_ns();
             if !lease.is_held() {
                 break;
@@ -133,7 +133,7 @@ impl Contender {
             if Instant::now() >= ends {
                 break;
             }
-            // Work between look and write: a pause of the process meets it there.
+            // Leave a window between the check and the write, in which a pause can hit the process.
             tokio::time::sleep(WORK.min(long)).await;
             self.write(fence, Writer::Careful, || lease.is_held()).await;
         }
@@ -143,21 +143,21 @@ impl Contender {
         }
         report(HolderReport::Held { lock, fence: fence.0, until_ns, ran_out });
         if ran_out {
-            // Left to the store, so that it is seen when that lets the next one have it.
+            // Don't release the lock, so that the test sees when the cluster expires it.
             drop(lease.into_name());
         } else if below(&self.dice, 3)? > 0 {
             drop(lease.release(PATIENCE).await);
         }
-        // The other third is given back when the lease is dropped.
+        // The remaining third of the leases are released on drop.
         Ok(())
     }
 
-    /// Lets its lease run out, or not quite, and writes without a look at it.
+    /// Sleeps until around the lease's expiry, then writes without checking the lease.
     async fn be_reckless(&mut self, lease: Lease) -> Result<()> {
         let lock = self.lock;
         let fence = lease.fence();
         let until_ns = instant_ns(lease.until());
-        // Nobody renews it from here on.
+        // Stop renewing the lease.
         drop(lease.into_name());
         report(HolderReport::Held { lock, fence: fence.0, until_ns, ran_out: true });
         let dawdle = TTL / 20 * (10 + below(&self.dice, 31)? as u32);
@@ -166,8 +166,8 @@ impl Contender {
         Ok(())
     }
 
-    /// Overwrites what the lock guards, if the store says that it is held with this fence. `held`
-    /// is what the writer's guard says, once there is an answer.
+    /// Overwrites the guarded record on condition that the lock is held with `fence`. After a
+    /// refusal, `held` returns whether the writer still considers its lease valid.
     async fn write(&mut self, fence: Fence, writer: Writer, held: impl Fn() -> bool) {
         self.nth += 1;
         let lock = self.lock;
@@ -176,7 +176,7 @@ impl Contender {
         let put = NewRecord::new(KIND, digest(&name)).value(value);
         let guarded = self.tenant.transact().when(When::lock_held(&name, fence));
         report(HolderReport::Sent { lock, writer });
-        // Of what has failed nobody knows whether it happened.
+        // The outcome of a failed write is unknown.
         let Ok(done) = guarded.then(Step::put_record(put)).send(PATIENCE).await else { return };
         let fence = fence.0;
         let position = done.position.0;
@@ -189,13 +189,13 @@ impl Contender {
     }
 }
 
-/// A holder's process, as the test has it.
+/// A handle to a holder process.
 pub struct Holder {
     child: Child,
 }
 
 impl Holder {
-    /// Starts one, whose lines go to `reports`.
+    /// Starts a holder that sends its reports to `reports`.
     pub fn start(
         endpoints: &str,
         seed: u64,
@@ -222,7 +222,7 @@ impl Holder {
         Ok(Self { child })
     }
 
-    /// The process does nothing for so long, and continues as if no time had passed.
+    /// Pauses the process with SIGSTOP for `duration`.
     pub async fn stand_still(&self, still: Duration) -> Result<()> {
         self.signal("-STOP").await?;
         tokio::time::sleep(still).await;

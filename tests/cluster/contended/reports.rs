@@ -1,18 +1,18 @@
 //! The reports of a lock's holders about the lock and its record, and the rules that they must obey
 //! together.
 //!
-//! Moments are of the one monotonic clock that the machine has.
+//! All times come from the machine's monotonic clock.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 
-/// Who writes the guarded record.
+/// The kind of holder that writes the guarded record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writer {
-    /// One whose guard says, just before, that the lock is held.
+    /// A holder that checks its lease just before the write.
     Careful,
-    /// A holder that checks no deadline: perhaps the lease has ended, perhaps another one has it.
+    /// A holder that doesn't check its lease, which may have expired or passed to another holder.
     Reckless,
     /// A holder that presents the fence of an earlier hold, while it holds the lock anew.
     Spent,
@@ -21,17 +21,17 @@ pub enum Writer {
 /// A line that a holder prints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HolderReport {
-    /// A grant, and when it was known.
+    /// The holder received a grant at `at_ns`.
     Granted { lock: usize, fence: u64, at_ns: u128 },
-    /// A guarded write was sent. Its answer may never come.
+    /// A guarded write was sent. Its response may be lost.
     Sent { lock: usize, writer: Writer },
-    /// The store has taken it: it made this version, at this position.
+    /// The cluster accepted a write, which created `version` at `position`.
     Wrote { lock: usize, fence: u64, writer: Writer, version: u64, position: u64 },
-    /// The store has refused it; whether the writer's own guard says after that answer that the
-    /// lock is still held.
+    /// The cluster refused a write. `held` is whether the writer still considered its lease valid
+    /// afterwards.
     Refused { lock: usize, fence: u64, writer: Writer, held: bool },
-    /// A hold is over: until when the holder's own guard said that it was held, and whether that
-    /// was its deadline, and the lease is left to the store; or the lock was given back before.
+    /// A hold ended. The holder considered its lease valid until `until_ns`. `ran_out` is true if
+    /// the lease was left to expire, and false if it was released.
     Held { lock: usize, fence: u64, until_ns: u128, ran_out: bool },
 }
 
@@ -50,7 +50,7 @@ impl Writer {
 }
 
 impl HolderReport {
-    /// As it is printed.
+    /// Formats the report as one line.
     pub fn text(self) -> String {
         match self {
             Self::Granted { lock, fence, at_ns } => format!("granted {lock} {fence} {at_ns}"),
@@ -67,7 +67,7 @@ impl HolderReport {
         }
     }
 
-    /// `None`: what the test's own framework prints.
+    /// Parses a report. Returns `None` for other lines, such as the test framework's output.
     pub fn parse(text: &str) -> Option<Self> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let lock = words.get(1)?.parse().ok()?;
@@ -99,7 +99,7 @@ impl HolderReport {
         })
     }
 
-    /// Which lock it is about.
+    /// Returns the index of the lock that the report is about.
     pub fn lock(self) -> usize {
         match self {
             Self::Granted { lock, .. }
@@ -128,24 +128,25 @@ struct End {
 /// All reports about one lock and its record.
 #[derive(Debug, Default)]
 pub struct LockHistory {
-    /// When each fence was known to be granted.
+    /// The time at which each grant was received, by fence.
     grants: BTreeMap<u64, u128>,
-    /// When each hold was over, by its fence.
+    /// The end of each hold, by fence.
     ends: BTreeMap<u64, End>,
     /// The record's history, as far as it was acknowledged.
     versions: BTreeMap<u64, Version>,
     sent: u64,
-    /// Writes of reckless holders that were refused, and of such as had a fence to spare.
+    /// The number of refused writes by reckless holders, and with spent fences.
     pub refused_reckless: u64,
     pub refused_spent: u64,
-    /// Writes of careful holders that were refused: they were paused after they had looked.
+    /// The number of refused writes by careful holders, which were paused after checking their
+    /// lease.
     pub refused_careful: u64,
-    /// Leases that ran out before they were given back.
+    /// The number of leases that expired instead of being released.
     pub ran_out: u64,
 }
 
 impl LockHistory {
-    /// Takes a line in, and judges what can be judged at once.
+    /// Records a report, and checks the rules that don't need the complete history.
     pub fn add(&mut self, line: HolderReport) -> Result<()> {
         match line {
             HolderReport::Granted { fence, at_ns, .. } => {
@@ -174,18 +175,18 @@ impl LockHistory {
         Ok(())
     }
 
-    /// The number of reported grants.
+    /// Returns the number of reported grants.
     pub fn grants(&self) -> u64 {
         self.grants.len() as u64
     }
 
-    /// How many writes were acknowledged.
+    /// Returns the number of acknowledged writes.
     pub fn writes(&self) -> u64 {
         self.versions.len() as u64
     }
 
-    /// Larger fences are later grants, and no hold had begun before its forerunner's guard said
-    /// that it was over. Returns by how much that came first where a lease ran out, at the least.
+    /// Checks that fences increase with time and that holds don't overlap. Returns the smallest gap
+    /// between an expired lease's local deadline and the next grant.
     pub fn holds(&self) -> Result<Option<u128>> {
         let mut least = None;
         for ((fence, at), (next, next_at)) in self.grants.iter().zip(self.grants.iter().skip(1)) {
@@ -205,8 +206,8 @@ impl LockHistory {
         Ok(least)
     }
 
-    /// In the order of the record's versions, positions grow and fences never go back; and no write
-    /// came under a fence when there was a larger one.
+    /// Checks that positions increase and fences never decrease from version to version, and that
+    /// no write was accepted after a larger fence was granted.
     pub fn record(&self) -> Result<()> {
         for ((version, one), (next_version, next)) in
             self.versions.iter().zip(self.versions.iter().skip(1))
@@ -224,8 +225,8 @@ impl LockHistory {
         Ok(())
     }
 
-    /// What the store shows in the end is the last write, and every version was made by one that a
-    /// holder had sent.
+    /// Checks that the stored record matches the last write, and that every version comes from a
+    /// write that a holder sent.
     pub fn last(&self, version: u64, value: &str) -> Result<()> {
         let known = self.versions.last_key_value().map_or(0, |(version, _)| *version);
         ensure!(known <= version, "version {known} was acknowledged, and {version} is the last");

@@ -1,4 +1,4 @@
-//! Calls of the API, written once in JSON, and encoded for each of its doors.
+//! API calls, written once in JSON and encoded for each protocol.
 
 use std::sync::LazyLock;
 
@@ -17,24 +17,24 @@ use super::request::{FRESH_ID, Protocol, Request, Template};
 
 /// The default of `message_bytes_max`.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// Operations in one message of a pipeline.
+/// The maximum number of operations in one pipeline message.
 pub const PIPELINE_OPERATIONS_MAX: usize = 1_024;
-/// Operations in one call of JSON.
+/// The maximum number of operations in one JSON batch.
 const BATCH_OPERATIONS_MAX: usize = 32;
-/// The deadline of each call. Nodes must answer by then, if only to say that it has passed.
+/// The deadline of each call. Nodes must respond by then, at least with a timeout error.
 pub const DEADLINE_MS: u64 = 10_000;
 
 static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(jeton_wire::DESCRIPTORS).expect("the build has made the descriptors")
 });
 
-/// The method with this name, in any service.
+/// Finds a method by name in any service.
 pub fn method(name: &str) -> Result<MethodDescriptor> {
     let found = API.services().find_map(|it| it.methods().find(|method| method.name() == name));
     found.with_context(|| format!("the API has no method {name}"))
 }
 
-/// A call of JSON with any body.
+/// Builds a JSON request with an arbitrary body.
 pub fn json_request(method: &MethodDescriptor, body: &Template) -> Request {
     let path = method.full_name().trim_start_matches("jeton.").replace('.', "/");
     let headers = format!("Content-Type: application/json\r\nJeton-Deadline-Ms: {DEADLINE_MS}\r\n");
@@ -75,14 +75,14 @@ impl Call {
         json_request(&self.method, &self.json)
     }
 
-    /// Its field in an operation of a pipeline, if it has one.
+    /// Returns the field of `Operation` that carries this call, if the call can be pipelined.
     fn operation(&self) -> Option<FieldDescriptor> {
         let input = self.method.input();
         let operation = API.get_message_by_name("jeton.v1.Operation")?;
         operation.fields().find(|field| field.kind().as_message() == Some(&input))
     }
 
-    /// One message of a pipeline that has this call `count` times, or as often as it fits.
+    /// Builds a pipeline message that repeats this call `count` times, or as often as fits.
     pub fn pipeline(&self, count: usize) -> Result<Request> {
         let field = self.operation().context("this method can't be in a pipeline")?;
         let length = self.protobuf.bytes.len();
@@ -97,7 +97,7 @@ impl Call {
         Ok(Request { protocol: Protocol::Grpc(method("Pipeline")?), template, operations: count })
     }
 
-    /// The same in one call of JSON.
+    /// Builds a JSON batch that repeats this call `count` times, or as often as fits.
     fn batch(&self, field: &FieldDescriptor, count: usize) -> Result<Request> {
         let count = count.min(MESSAGE_BYTES_MAX / (self.json.bytes.len() + 64));
         let name = field.json_name();
@@ -109,8 +109,8 @@ impl Call {
         Ok(Request { operations: count, ..json_request(&method("Pipeline")?, &body) })
     }
 
-    /// The call at each door that has it, at most `together` times in one request. A slice takes
-    /// one of the doors.
+    /// Encodes the call for each protocol that supports it, at most `batch_size` times per request.
+    /// A slice picks one protocol at random.
     pub fn at_all_doors(&self, dice: &Dice, together: usize) -> Result<Vec<Request>> {
         let mut requests = vec![self.grpc(), self.json()];
         if let Some(field) = self.operation() {
@@ -127,7 +127,7 @@ impl Call {
     }
 }
 
-/// What stands before a field of this many bytes.
+/// Encodes the key and length prefix of a length-delimited field.
 pub fn field_head(number: u32, length: usize) -> Vec<u8> {
     let mut head = Vec::new();
     encode_key(number, WireType::LengthDelimited, &mut head);
@@ -135,11 +135,11 @@ pub fn field_head(number: u32, length: usize) -> Vec<u8> {
     head
 }
 
-/// The fields of an encoded message that are messages or texts, with their numbers.
+/// Returns the number and content of each length-delimited field of an encoded message.
 pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     std::iter::from_fn(move || {
         loop {
-            // The API has no numbers of a fixed width.
+            // The API has no fixed-width fields.
             let (number, kind) = decode_key(&mut bytes).ok()?;
             let value = decode_varint(&mut bytes);
             if kind == WireType::LengthDelimited {
@@ -149,7 +149,8 @@ pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     })
 }
 
-/// The worst refusal or failure in a response. It decodes nothing else, because answers are large.
+/// Returns the worst refusal or failure in a response. Skips other fields, because responses are
+/// large.
 pub fn outcome_of(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
     let outcomes = fields(bytes).filter_map(|(number, bytes)| {
         let field = message.get_field(number)?;
@@ -169,7 +170,7 @@ pub fn outcome_of(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
     outcomes.max().unwrap_or(Outcome::Answered)
 }
 
-/// The same for a response in JSON.
+/// Returns the worst refusal or failure in a JSON response.
 pub fn outcome_of_json(response: &Value) -> Outcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let outcomes = response.as_object().into_iter().flatten().map(|(name, value)| match &**name {

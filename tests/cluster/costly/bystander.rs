@@ -52,7 +52,7 @@ pub struct Bystander {
 }
 
 impl Bystander {
-    /// Returns when it has begun to revoke.
+    /// Starts the bystander's thread, and waits until its users are logged in.
     pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
         let (stop, stopped) = watch::channel(false);
         let (begin, begun) = oneshot::channel();
@@ -76,7 +76,7 @@ impl Bystander {
         }
     }
 
-    /// Waits for the calls that have begun.
+    /// Stops the bystander, waits for its calls in flight, and returns the samples.
     pub fn stop(self) -> Result<Samples> {
         self.stop.send_replace(true);
         self.thread.join().map_err(|_| anyhow!("the bystander panicked"))?
@@ -85,7 +85,7 @@ impl Bystander {
 
 /// Users who are logged in.
 struct Users {
-    /// The tenant by way of each node, so that a slow follower is noticed, too.
+    /// One tenant handle per node, so that a slow follower is detected, too.
     nodes: Vec<Tenant>,
     logins: Mutex<Vec<(String, Issued)>>,
     patience: Duration,
@@ -138,7 +138,7 @@ impl Users {
         calls.join_all().await
     }
 
-    /// Each node gets each way to revoke in turn.
+    /// Revokes a login. Successive calls cycle through all nodes and revocation methods.
     async fn revoke(&self, number: usize, login: Option<&(String, Issued)>) -> Result<()> {
         let node = &self.nodes[number % self.nodes.len()];
         let patience = self.patience;
@@ -154,7 +154,7 @@ impl Users {
         Ok(())
     }
 
-    /// Asks another node for the revoked token.
+    /// Checks that another node refuses the revoked token.
     async fn check(&self, number: usize, revoked: &Issued) -> Result<()> {
         let node = &self.nodes[(number + 1) % self.nodes.len()];
         let answer = node.validate(&revoked.token, Check::new(), self.patience).await;

@@ -1,4 +1,4 @@
-//! Sends requests to one node in any protocol. Of each answer, it keeps only the outcome.
+//! Sends requests to one node in any protocol, and reduces each response to its outcome.
 
 use std::time::Duration;
 
@@ -20,19 +20,19 @@ use super::COSTLY;
 use super::api::{self, DEADLINE_MS};
 use super::request::{Commands, Protocol, Request};
 
-/// Larger answers in JSON are pages or values, which aren't searched for refusals.
+/// Larger JSON responses contain pages or values, and aren't searched for refusals.
 const PARSED_BYTES_MAX: usize = 32 * 1024;
 
-/// What became of a request, from the best to the worst. A request of several commands has the
-/// outcome of the worst one.
+/// The outcome of a request, ordered from best to worst. A request with several commands has the
+/// worst of their outcomes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Answered,
-    /// The node named a limit, or another reason.
+    /// The node refused the request because of a limit or for another reason.
     Refused(String),
-    /// The node answered that the deadline had passed, or that it had no leader.
+    /// The node reported that the deadline had passed, or that it had no leader.
     Late,
-    /// The node closed the connection, stayed silent, or reported a fault of its own.
+    /// The node closed the connection, didn't respond, or reported an internal error.
     Lost(String),
 }
 
@@ -41,7 +41,8 @@ impl Outcome {
         Self::Refused(format!("{} {limit}", code.trim_start_matches("CODE_")))
     }
 
-    /// Whether the tenant's pace has refused it. That depends on how fast the machine is.
+    /// Returns whether the tenant's rate limit refused the request, which depends on the machine's
+    /// speed.
     pub fn is_paced(&self) -> bool {
         let Self::Refused(why) = self else { return false };
         why.contains("too many costly") || why.starts_with("TRYAGAIN")
@@ -83,7 +84,7 @@ pub struct Connection {
     redis: Option<TcpStream>,
     http: Option<TcpStream>,
     grpc: Option<Channel>,
-    /// What was read of an answer.
+    /// The response bytes that have been read so far.
     buffer: Vec<u8>,
 }
 
@@ -106,7 +107,7 @@ impl Connection {
         outcome.unwrap_or_else(|error| Outcome::Lost(format!("{error:#}")))
     }
 
-    /// The body of the last answer of HTTP.
+    /// Returns the body of the last HTTP response.
     pub fn body(&self) -> &[u8] {
         &self.buffer
     }
@@ -117,7 +118,8 @@ impl Connection {
         Ok(socket)
     }
 
-    /// Sends commands, and reads their answers. With `leaves_after`, it reads none.
+    /// Sends commands and reads their replies. With `disconnect_after`, disconnects without
+    /// reading.
     async fn redis(
         &mut self,
         bytes: &[u8],
@@ -187,7 +189,8 @@ impl Connection {
         let mut grpc = tonic::client::Grpc::new(self.grpc.insert(channel).clone())
             .max_decoding_message_size(usize::MAX);
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse()?;
-        // A stream stays open for good, so the nodes collect idle ones that once carried much.
+        // Streams are never closed, so the nodes accumulate idle streams that once carried large
+        // messages.
         let is_open = method.is_client_streaming();
         let rest = stream::pending().take(usize::from(is_open));
         let mut request = tonic::Request::new(stream::iter([message]).chain(rest));
@@ -219,8 +222,8 @@ impl Connection {
     }
 }
 
-/// Writes a request while its answer is read. A node may answer before it has read everything, so
-/// only the answer counts.
+/// Writes a request while reading its response. A node may respond before it has read the whole
+/// request, so write errors are ignored.
 async fn exchange<T>(
     mut writer: tokio::net::tcp::WriteHalf<'_>,
     request: &[u8],
@@ -233,7 +236,7 @@ async fn exchange<T>(
     }
 }
 
-/// Reads one answer.
+/// Reads one response from a socket.
 struct Reader<'a, S> {
     socket: S,
     buffer: &'a mut Vec<u8>,
@@ -255,9 +258,9 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         }
     }
 
-    /// Skips this many answers of the Redis protocol. Returns the first error among them.
+    /// Skips `remaining` Redis replies. Returns the first error among them as the outcome.
     async fn redis(mut self, mut left: usize) -> Result<Outcome> {
-        // `at` is beyond the buffer while a long text is skipped.
+        // `offset` points past the buffer while a long bulk string is skipped.
         let mut outcome = Outcome::Answered;
         let mut at = 0;
         while left > 0 || at > self.buffer.len() {
@@ -289,7 +292,8 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         Ok(outcome)
     }
 
-    /// Removes all before `mark` from the buffer, and the mark. Returns the former in lower case.
+    /// Consumes the input up to and including `delimiter`. Returns the text before it in lower
+    /// case.
     async fn until(&mut self, mark: &[u8]) -> Result<String> {
         loop {
             if let Some(end) = find(self.buffer, mark) {
@@ -308,8 +312,8 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
         Ok(())
     }
 
-    /// Leaves the body in the buffer. Returns the status, and whether the socket can be used again.
-    /// Of a stream of events, it reads the snapshot.
+    /// Reads an HTTP response, and leaves its body in the buffer. Returns the status and whether
+    /// the socket is reusable. An event stream is read up to the end of its snapshot.
     async fn http(mut self) -> Result<(u16, bool)> {
         let head = self.until(b"\r\n\r\n").await?;
         let status = head.get(9..12).context("this is not HTTP")?.parse()?;

@@ -1,4 +1,4 @@
-//! Sizes, counts and texts from a seed. They prefer the limits.
+//! Seeded random sizes, counts and strings, biased towards the limits.
 
 use std::cell::RefCell;
 use std::sync::LazyLock;
@@ -8,11 +8,11 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-/// All texts are parts of this one. It is random, so that the nodes can hardly compress it.
+/// The pool from which all strings are sliced. It is random, so that it compresses badly.
 static LETTERS: LazyLock<String> =
     LazyLock::new(|| Alphanumeric.sample_string(&mut SmallRng::seed_from_u64(0), 512 * 1024));
 
-/// The source of all choices of a phase.
+/// The source of all random choices in a phase.
 pub struct Dice {
     rng: RefCell<SmallRng>,
     pub is_slice: bool,
@@ -23,7 +23,7 @@ impl Dice {
         Self { rng: RefCell::new(SmallRng::seed_from_u64(seed)), is_slice }
     }
 
-    /// Dice whose numbers don't depend on how often these are used afterwards.
+    /// Derives an independent generator from this one.
     pub fn split(&self) -> Self {
         Self::new(self.rng.borrow_mut().random(), self.is_slice)
     }
@@ -36,15 +36,16 @@ impl Dice {
         items.shuffle(&mut *self.rng.borrow_mut());
     }
 
-    /// The limit, or sometimes up to a quarter less.
+    /// Returns `limit`, or sometimes up to a quarter less.
     pub fn near(&self, limit: usize) -> usize {
         if self.below(3) == 0 { limit - self.below(limit / 4 + 1) } else { limit }
     }
 
-    /// The limit, one more, and ever smaller numbers down to 1. A slice has only 1 and the limit.
+    /// Returns `limit + 1`, `limit`, and decreasing sizes down to 1. A slice gets only 1 and
+    /// `limit`.
     ///
-    /// A node refuses what exceeds its budget, so the most expensive request is the largest one
-    /// that it accepts. Wherever that is, one of these numbers is at least a third of it.
+    /// A node refuses requests over its budget, so the most expensive request is the largest that
+    /// it accepts. One of these sizes is at least a third of that request's size.
     pub fn ladder(&self, limit: usize) -> Vec<usize> {
         if self.is_slice {
             return vec![1, limit];
@@ -59,17 +60,17 @@ impl Dice {
         numbers
     }
 
-    /// How many things to store before a phase. A slice has no time for all of them.
+    /// Scales `count` down in a slice, which has no time to store that much data.
     pub fn stock(&self, count: usize) -> usize {
         if self.is_slice { count.div_ceil(50) } else { count }
     }
 
-    /// Letters and digits, at most 512 KiB.
+    /// Returns a random alphanumeric string of at most 512 KiB.
     pub fn text(&self, bytes: usize) -> &'static str {
         &LETTERS[self.below(LETTERS.len() - bytes + 1)..][..bytes]
     }
 
-    /// This many bytes in base64, as JSON has them.
+    /// Returns `bytes` random bytes, base64-encoded for JSON.
     pub fn base64(&self, bytes: usize) -> String {
         [self.text(bytes / 3 * 4), ["", "AA==", "AAA="][bytes % 3]].concat()
     }

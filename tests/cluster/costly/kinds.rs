@@ -13,7 +13,7 @@ use super::phase::{Flood, Setup};
 
 #[derive(Clone, Copy)]
 pub struct Kind {
-    /// Its file and its function: `keys/copy`.
+    /// The module and function name, such as `keys/copy`.
     pub name: &'static str,
     pub build: for<'a> fn(&'a Setup<'a>) -> LocalBoxFuture<'a, Result<Flood>>,
 }
@@ -43,7 +43,7 @@ const ALL: &[Kind] = kinds! {
     web: bodies forms tokens logout signals status_lists;
 };
 
-/// The kinds whose names begin with one of these, which are separated by commas.
+/// Returns the kinds whose names start with one of the comma-separated `prefixes`.
 pub fn named(beginnings: &str) -> Result<Vec<Kind>> {
     for beginning in beginnings.split(',') {
         let names: Vec<_> = ALL.iter().map(|kind| kind.name).collect();

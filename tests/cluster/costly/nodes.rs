@@ -1,4 +1,4 @@
-//! Three nodes under a memory cap, and what can be seen of them from outside.
+//! Runs three nodes under a memory cap, and monitors them.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
@@ -21,12 +21,12 @@ const POLL: Duration = Duration::from_millis(20);
 
 pub struct Nodes {
     pub cluster: Cluster,
-    /// Has the script that starts a node, and the keys of its OAuth clients.
+    /// Holds the nodes' launch script and the keys of their OAuth clients.
     _files: Scratch,
 }
 
 impl Nodes {
-    /// Returns when the nodes have both tenants, and the newest rules of their release in force.
+    /// Starts the nodes, creates both tenants, and waits until the cluster is at its highest level.
     pub async fn start(options: &Options) -> Result<Self> {
         let files = Scratch::new()?;
         let cap = options.memory_bytes;
@@ -79,8 +79,7 @@ impl Nodes {
         }
     }
 
-    /// Waits until all nodes have applied everything that was committed. Returns its position, and
-    /// the term.
+    /// Waits until all nodes have applied every committed write. Returns the position and the term.
     pub async fn settle(&self, within: Duration) -> Result<(Position, u64)> {
         let tenant = self.cluster.client(0)?.tenant(BYSTANDER)?;
         let position = tenant.revoke_where(Cut::of_subject("nobody"), within).await?;
@@ -115,7 +114,7 @@ impl Nodes {
         self.cluster.wait_ready(within).await
     }
 
-    /// The nodes that have ended, each with the line of its log that says why.
+    /// Describes each node that has exited, with the log line that gives the cause.
     pub fn ended(&mut self) -> Vec<String> {
         let mut ended = Vec::new();
         for node in 0..NODES {
@@ -141,7 +140,7 @@ impl Nodes {
         }
     }
 
-    /// Ends the nodes, and keeps their logs. Their data is too large to keep.
+    /// Kills the nodes, keeps their logs, and deletes their data, which is too large to keep.
     pub fn keep_logs(mut self) -> Result<String> {
         self.cluster.keep()?;
         let dir = self.cluster.dir().display().to_string();

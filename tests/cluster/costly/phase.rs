@@ -17,11 +17,11 @@ use super::kinds::Kind;
 use super::report::Report;
 use super::request::{Commands, Request};
 
-/// The pause of a connection after a refusal. Without it, the generator would take the processors
-/// from the nodes whenever they refuse faster than it can send.
+/// A connection's backoff after a refusal. Without it, the load generator would starve the nodes of
+/// CPU whenever they refuse quickly.
 const AFTER_REFUSAL: Duration = Duration::from_millis(5);
 
-/// What the connections of a kind repeat.
+/// The requests that a kind's connections repeat.
 pub struct Flood {
     pub requests: Vec<Request>,
     /// The phase ends after this many operations. This bounds the disk space of kinds whose
@@ -35,16 +35,16 @@ impl From<Vec<Request>> for Flood {
     }
 }
 
-/// What all phases on the same nodes share.
+/// The state shared by all phases that run on the same nodes.
 pub struct Target<'a> {
     pub options: &'a Options,
     pub addresses: Vec<String>,
     pub report: &'a RefCell<Report>,
-    /// The names of what was stored for all later phases.
+    /// The names of the fixtures that are stored once for all phases.
     pub stocks: RefCell<BTreeSet<&'static str>>,
 }
 
-/// One kind in one phase. Its keys and all that belongs to its subject are deleted afterwards.
+/// The context of one kind in one phase. Its keys and its subject's data are deleted afterwards.
 pub struct Setup<'a> {
     target: &'a Target<'a>,
     kind: Kind,
@@ -55,7 +55,7 @@ pub struct Setup<'a> {
 }
 
 impl<'a> Setup<'a> {
-    /// `place` is the kind's place in a mix.
+    /// Creates the context for the kind at `index` in a mix.
     pub fn new(target: &'a Target<'a>, kind: Kind, place: usize, dice: Dice) -> Self {
         let subject = dice.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
         Self { target, kind, database: place, subject, uses_subject: Cell::new(false), dice }
@@ -66,7 +66,7 @@ impl<'a> Setup<'a> {
         &self.subject
     }
 
-    /// Whether these nodes don't have a stock yet. The caller then stores it.
+    /// Marks a fixture as stored. Returns true the first time, and the caller must then store it.
     pub fn lacks(&self, stock: &'static str) -> bool {
         self.target.stocks.borrow_mut().insert(stock)
     }
@@ -76,8 +76,8 @@ impl<'a> Setup<'a> {
         Connection::new(&addresses[number % addresses.len()], self.database, options.patience)
     }
 
-    /// Sends requests one after the other, and leaves out the rest if that takes too long. Returns
-    /// the connection with the last answer.
+    /// Sends requests sequentially, and skips the rest after the timeout. Returns the connection,
+    /// which holds the last response.
     pub async fn store(&self, requests: impl IntoIterator<Item = Request>) -> Result<Connection> {
         let mut connection = self.connection(self.database);
         let end = Instant::now() + self.target.options.patience;
@@ -87,7 +87,7 @@ impl<'a> Setup<'a> {
                     break Outcome::Late;
                 }
                 match connection.send(&request).await {
-                    // The tenant still pays for the requests before.
+                    // The tenant is still rate-limited because of earlier requests.
                     outcome if outcome.is_paced() => sleep(AFTER_REFUSAL).await,
                     outcome => break outcome,
                 }
@@ -122,7 +122,7 @@ impl<'a> Setup<'a> {
         Ok(serde_json::from_slice(connection.body())?)
     }
 
-    /// Each of these calls at each door, at most `together` times in one request.
+    /// Encodes each call for each protocol, at most `batch_size` times per request.
     pub fn calls<'m>(
         &self,
         together: usize,
@@ -137,7 +137,7 @@ impl<'a> Setup<'a> {
 
     /// Sends the requests on this many connections, in an order that the seed chooses.
     async fn flood(&self, mut flood: Flood, connections: usize) {
-        // In a slice, the least request goes first, so that it waits for no other.
+        // In a slice, the smallest request goes first, so that it isn't queued behind others.
         if !self.dice.is_slice {
             self.dice.shuffle(&mut flood.requests);
         }
@@ -160,7 +160,7 @@ impl<'a> Setup<'a> {
                 let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
                 operations.set(operations.get() + request.operations);
                 let begun = Instant::now();
-                // A long pipeline may get answer after answer for minutes.
+                // Responses to a long pipeline can trickle in for minutes.
                 let sending = timeout_at(end + options.patience * 2, connection.send(request));
                 let outcome = sending.await.unwrap_or(Outcome::Late);
                 self.target.report.borrow_mut().note(self.kind.name, &outcome, begun.elapsed());
@@ -174,7 +174,7 @@ impl<'a> Setup<'a> {
         join_all(callers).await;
     }
 
-    /// Deletes what the kind has stored, except for stocks.
+    /// Deletes the kind's data, except for shared fixtures.
     pub async fn clean(&self) -> Result<()> {
         if self.kind.has_keys() {
             self.run(Commands::line("FLUSHDB")).await?;

@@ -1,4 +1,4 @@
-//! What a run has seen, and whether that breaks a promise.
+//! Collects a run's measurements and checks them against the guarantees.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display, Formatter};
@@ -10,22 +10,22 @@ use tokio::time::Instant;
 use super::bystander::{Sample, Samples};
 use super::connection::Outcome;
 
-/// The promise: 99 % of the other tenant's revocations take less.
+/// The limit for the p99 latency of the bystander's revocations.
 const P99_MAX: Duration = Duration::from_millis(250);
 /// Reasons are cut to this many characters.
 const REASON_CHARS_MAX: usize = 110;
 
-/// A phase, or the cleaning after it.
+/// The measurements of a phase, or of the cleanup after it.
 pub struct Period {
     pub name: String,
     pub begun: Instant,
     pub took: Duration,
     /// Processor time of all nodes.
     pub cpu: Duration,
-    /// For each node.
+    /// The peak memory of each node.
     pub peak_bytes: Vec<u64>,
     pub disk_bytes: Vec<u64>,
-    /// The term of Raft at its end, if the nodes answered.
+    /// The Raft term at the end of the period, if the nodes responded.
     pub term: Option<u64>,
 }
 
@@ -41,22 +41,22 @@ impl Display for Period {
     }
 }
 
-/// The requests of one kind.
+/// The outcome counts for one kind of request.
 #[derive(Default)]
 struct Tally {
     sent: usize,
     answered: usize,
     late: usize,
-    /// Refusals that a faster machine may not have had.
+    /// The number of refusals by the rate limit, which depends on the machine's speed.
     paced: usize,
     refused: BTreeMap<String, usize>,
     lost: BTreeMap<String, usize>,
-    /// Requests that should have stored what the kind needs.
+    /// The refused setup requests, counted by reason.
     unstored: BTreeMap<String, usize>,
     slowest: Duration,
 }
 
-/// Calls of the bystander.
+/// The latencies and failures of the bystander's calls.
 #[derive(Default, Clone)]
 struct Latencies {
     sorted: Vec<Duration>,
@@ -87,7 +87,7 @@ impl Display for Latencies {
 #[derive(Default)]
 pub struct Report {
     pub periods: Vec<Period>,
-    /// How often nodes agreed on their digests, started again after SIGKILL, and agreed again.
+    /// The number of clusters whose digests matched before and after a SIGKILL and restart.
     pub restarts: usize,
     own_cpu: Duration,
     took: Duration,
@@ -143,7 +143,7 @@ impl Report {
         Self { took, own_cpu, ..self }
     }
 
-    /// What must not happen on any machine, however slow it is.
+    /// Returns the violations that a slow machine can't explain.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.faults.clone();
         for (kind, tally) in &self.kinds {
@@ -154,7 +154,8 @@ impl Report {
         faults
     }
 
-    /// A slow machine may cause these, because Redis commands have the nodes' own deadline.
+    /// Returns the failed lock calls. A slow machine can cause them, because the nodes set the
+    /// deadline of Redis commands.
     pub fn failed_locks(&self) -> Vec<String> {
         self.failed_calls(1, "locks")
     }
@@ -167,7 +168,7 @@ impl Report {
         failed.collect()
     }
 
-    /// Names the kinds that are to blame, if revocations were too slow overall.
+    /// If the overall p99 of revocations is too high, returns a message that names the slow phases.
     pub fn slow_revocations(&self) -> Option<String> {
         let p99 = self.overall[0].percentile(99);
         let slow = self.bystander.iter().filter(|(_, [calls, _])| calls.percentile(99) >= P99_MAX);
@@ -177,7 +178,8 @@ impl Report {
         })
     }
 
-    /// Kinds that test nothing, because the nodes refuse their setup or even their least request.
+    /// Returns the kinds that test nothing, because the nodes refuse their setup or even their
+    /// smallest request.
     pub fn ineffective_kinds(&self) -> Vec<String> {
         let is_ineffective = |tally: &Tally| {
             tally.answered + tally.late + tally.paced == 0 || !tally.unstored.is_empty()
@@ -186,7 +188,7 @@ impl Report {
         kinds.map(|(kind, _)| format!("{kind}: the nodes refuse what they should accept")).collect()
     }
 
-    /// The highest values of each node in these periods.
+    /// Returns each node's maximum value in the periods called `name`, or in all periods.
     fn highest(&self, name: Option<&str>, values: fn(&Period) -> &[u64]) -> Vec<u64> {
         let mut highest = Vec::new();
         for period in self.periods.iter().filter(|it| name.is_none_or(|name| it.name == name)) {
@@ -232,7 +234,7 @@ impl Display for Report {
     }
 }
 
-/// Counts reasons that differ only in their numbers together.
+/// Counts a reason, merging reasons that differ only in their numbers.
 fn count(reasons: &mut BTreeMap<String, usize>, why: &str) {
     let words = why.split_whitespace().map(|word| {
         if word.starts_with(|letter: char| letter.is_ascii_digit()) { "N" } else { word }

@@ -1,4 +1,4 @@
-//! Requests that are encoded once and sent many times, so that the nodes get the processors.
+//! Requests that are encoded once and sent many times, which leaves the CPU to the nodes.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -7,18 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost_reflect::MethodDescriptor;
 
-/// Stands for another text each time that a request is sent, as ids must.
+/// A placeholder for ids, which is replaced by a unique string each time a request is sent.
 pub const FRESH: &str = "FRESHFRESHFRESHA";
-/// The same for a field of 16 bytes, in base64.
+/// The placeholder for a 16-byte field, in base64.
 pub const FRESH_ID: &str = "FRESHFRESHFRESHAAAAAAA==";
-/// What base64 decodes [`FRESH`] to.
+/// The base64-decoded bytes of [`UNIQUE_TEXT`].
 const FRESH_DECODED: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\xc0";
 
 /// The limits of a transaction of the Redis protocol.
 const TRANSACTION_COMMANDS_MAX: usize = 10_000;
 const TRANSACTION_BYTES_MAX: usize = 496 * 1024;
 
-/// An encoded request, with the places of [`FRESH`] in it.
+/// An encoded request, with the offsets of its placeholders.
 #[derive(Clone, Default)]
 pub struct Template {
     pub bytes: Bytes,
@@ -26,7 +26,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Bytes that are sent as they are.
+    /// Creates a template without placeholders.
     pub fn fixed(bytes: impl Into<Bytes>) -> Self {
         Self { bytes: bytes.into(), holes: Vec::new() }
     }
@@ -48,7 +48,7 @@ impl Template {
         Self { bytes: bytes.into(), holes }
     }
 
-    /// The bytes to send, with a new value in each hole.
+    /// Returns the bytes to send, with a unique value for each placeholder.
     pub fn fill(&self) -> Bytes {
         static FILLED: AtomicU64 = AtomicU64::new(0);
         if self.holes.is_empty() {
@@ -56,7 +56,8 @@ impl Template {
         }
         let mut bytes = self.bytes.to_vec();
         for hole in &self.holes {
-            // An odd factor scatters the values over the nodes' indexes, and repeats none.
+            // Multiplying by an odd constant scatters the values across the nodes' indexes without
+            // collisions.
             let value = FILLED.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4b) % (1 << 48);
             write!(&mut bytes[*hole..], "{value:012x}").expect("a hole has 12 bytes");
         }
@@ -64,15 +65,15 @@ impl Template {
     }
 }
 
-/// How a request is sent, and when its answer is complete.
+/// Determines how a request is sent and how its response is read.
 #[derive(Clone)]
 pub enum Protocol {
-    /// Commands, each of which has an answer.
+    /// Redis commands, each of which gets a reply.
     Redis,
-    /// Commands whose client reads no answer, and leaves after this time.
+    /// Redis commands whose client reads no replies, and disconnects after this delay.
     RedisUnread(Duration),
     Grpc(MethodDescriptor),
-    /// HTTP/1.1. With a method, the answer is that method's response in JSON.
+    /// HTTP/1.1. If a method is given, the body is parsed as its JSON response.
     Http(Option<MethodDescriptor>),
 }
 
@@ -80,12 +81,12 @@ pub enum Protocol {
 pub struct Request {
     pub protocol: Protocol,
     pub template: Template,
-    /// Its commands or operations.
+    /// The number of commands or operations in the request.
     pub operations: usize,
 }
 
 impl Request {
-    /// A call of HTTP. `line` is the method and the path, and each header ends with CRLF.
+    /// Builds an HTTP request. `line` is the method and the path, and each header ends with CRLF.
     pub fn http(line: &str, headers: &str, body: &Template) -> Self {
         let length = body.bytes.len();
         let head = format!(
@@ -101,12 +102,12 @@ impl Request {
 pub struct Commands {
     bytes: Vec<u8>,
     count: usize,
-    /// Their bytes as a transaction counts them: 8 more for each word.
+    /// The size that counts towards the transaction limit, including 8 bytes per argument.
     size: usize,
 }
 
 impl Commands {
-    /// One command.
+    /// Encodes one command from its arguments.
     pub fn of<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Self {
         let mut bytes = Vec::new();
         let mut count = 0;
@@ -119,12 +120,12 @@ impl Commands {
         Self { bytes: [format!("*{count}\r\n").into_bytes(), bytes].concat(), count: 1, size }
     }
 
-    /// One command with words that are separated by blanks.
+    /// Encodes one command from space-separated arguments.
     pub fn line(line: impl AsRef<str>) -> Self {
         Self::of(line.as_ref().split(' '))
     }
 
-    /// Commands that differ only in a number of five digits, which replaces each `#####`.
+    /// Repeats the commands `count` times, replacing each `#####` with a five-digit counter.
     pub fn numbered(&self, count: usize) -> Self {
         let places: Vec<_> = memchr::memmem::find_iter(&self.bytes, "#####").collect();
         let mut all = self.times(count);
@@ -153,7 +154,7 @@ impl Commands {
         self
     }
 
-    /// How often they fit into a transaction, beside one short command.
+    /// Returns how many times the commands fit into a transaction, beside one short command.
     pub fn times_max(&self) -> usize {
         ((TRANSACTION_COMMANDS_MAX - 1) / self.count).min((TRANSACTION_BYTES_MAX - 32) / self.size)
     }

@@ -1,7 +1,7 @@
 //! A whole run: phases in an order that the seed chooses, and the checks afterwards.
 //!
-//! If a phase ends a node or leaves one stuck, the run continues with new nodes. So one run finds
-//! all kinds that do.
+//! If a phase crashes or hangs a node, the run continues with new nodes, so that one run finds
+//! every harmful kind.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -19,9 +19,9 @@ use super::nodes::{NODES, Nodes};
 use super::phase::{self, Setup, Target};
 use super::report::{Period, Report};
 
-/// The kinds in a mix. After as many phases with one kind each, they run together.
+/// The number of kinds in a mix. Each runs in its own phase first, then they all run together.
 const MIXED: usize = 4;
-/// The name of the time in which what a phase has stored is deleted.
+/// The name of the period in which a phase's data is deleted.
 const CLEANING: &str = "(cleaning up)";
 
 /// The phases of a run.
@@ -34,7 +34,7 @@ struct Schedule<'a> {
 }
 
 impl Schedule<'_> {
-    /// Whether another phase follows. It is then the first of `round`.
+    /// Returns whether another phase follows, and refills `round` if necessary.
     fn goes_on(&mut self) -> bool {
         let is_once = self.options.duration.is_zero();
         if self.round.is_empty() && !(is_once && self.rounds > 0) {
@@ -104,8 +104,8 @@ async fn phase(
     observe(nodes, target, CLEANING, clean).await.context("while cleaning up")
 }
 
-/// Does some work, and waits until the nodes have finished it, so that none of its effects count
-/// for the next kind. Fails if a node ends or is stuck.
+/// Runs and measures `work`, then waits until the nodes have caught up, so that it doesn't affect
+/// the next kind. Fails if a node exits or hangs.
 async fn observe(
     nodes: &mut Nodes,
     target: &Target<'_>,
@@ -152,9 +152,9 @@ async fn observe(
     }
 }
 
-/// The nodes must agree, start again after SIGKILL, and still agree.
+/// Checks that the nodes' digests match before and after a SIGKILL and restart.
 async fn check(nodes: &mut Nodes, is_well: bool, patience: Duration) -> Result<()> {
-    // Nodes that have already failed the run don't hold it up for long.
+    // Use a shorter timeout if the run has already failed.
     let within = if is_well { patience * 6 } else { patience };
     if is_well {
         nodes.compare_digests(within).await?;

@@ -1,5 +1,5 @@
-//! One real node with access control, which can be started again with another directory, clock or
-//! program.
+//! A real node with access control that can be restarted with another data directory, clock or
+//! binary.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -28,9 +28,9 @@ pub struct Node {
     pub data: PathBuf,
     pub endpoint: String,
     pub peer: String,
-    /// How far its clock is ahead at the next start.
+    /// The clock offset that the node gets at its next start.
     pub ahead: Duration,
-    /// The key of the identity that may do everything.
+    /// The API key of the root identity.
     pub key: ApiKey,
     home: Scratch,
 }
@@ -67,7 +67,8 @@ impl Node {
         self.home.path().join(name)
     }
 
-    /// Starts without access control for a moment, as an operator without a key has to.
+    /// Installs a new root key by briefly running without access control, as an operator without a
+    /// key must.
     pub async fn start_with_a_new_key(&mut self) -> Result<()> {
         self.key = ApiKey::random(&OsEntropy)?;
         std::fs::write(self.file("key"), self.key.reveal())?;
@@ -100,7 +101,7 @@ impl Node {
         self.kill().await?;
         let clock = self.file("clock");
         std::fs::write(&clock, self.ahead.as_millis().to_string())?;
-        // Released programs know no prefixes.
+        // Released binaries don't support prefixes.
         let sessions = if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
         let flags = [
             ["--data-dir", text(&self.data)],
@@ -158,7 +159,7 @@ impl Node {
         self.client.as_ref().expect("the node was started")
     }
 
-    /// The time by the node's clock, after this much more.
+    /// Returns the node's current time plus `delay`.
     pub fn time_in(&self, more: Duration) -> UnixMs {
         UnixMs(SystemClock.wall().0 + (self.ahead + more).as_millis() as u64)
     }
@@ -170,7 +171,7 @@ impl Node {
             .await
     }
 
-    /// Runs a command that makes a new directory, which the node then starts with.
+    /// Runs a command that creates a new data directory, which the node uses at its next start.
     pub async fn replace_directory(&mut self, words: &[&str], from: &Path) -> Result<Value> {
         self.kill().await?;
         self.data = self.file("new");
@@ -179,7 +180,7 @@ impl Node {
         self.run(&[words, &new, &addresses].concat()).await
     }
 
-    /// Runs the node's own program, and reads what it prints.
+    /// Runs the node's binary and parses its JSON output.
     async fn run(&self, words: &[&str]) -> Result<Value> {
         let output = Command::new(&self.binary).args(words).args(["-o", "json"]).output().await?;
         ensure!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -200,7 +201,7 @@ impl Node {
         until("the level rises", has_risen).await
     }
 
-    /// Sends a request with JSON or a form, and returns the status of its answer.
+    /// Sends an HTTP request with a JSON or form body, and returns the status code.
     pub async fn http(&self, request: &str, bearer: &str, body: &str) -> Result<u16> {
         let mut stream = TcpStream::connect(&self.endpoint).await?;
         let form = if body.starts_with('{') { "json" } else { "x-www-form-urlencoded" };

@@ -19,7 +19,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Creates the record of a thing; `None` if the thing is no record.
+    /// Creates the record for `access_kind`. Returns `None` if that kind is not stored in a record.
     pub async fn create(tenant: &Tenant, user: &User, thing: Thing) -> Result<Option<Self>> {
         let name = user.name.as_str();
         let lasting = |kind| (kind, NewRecord::new(kind, digest(name)).value("sealed"));

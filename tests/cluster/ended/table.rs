@@ -1,13 +1,13 @@
-//! The table: what grants access, the ways to end it, and the events that can follow.
+//! The test matrix: the kinds of access, the methods that end them, and the events that can follow.
 //!
-//! Which way ends what is read from the manual, so that the two can't differ.
+//! Which method ends which kind is read from the manual, so that test and manual can't diverge.
 
 const MANUAL: &str = include_str!("../../../docs/reference/ended.md");
 
 /// Defines an enum, the list of its values, and the name that each has in the manual.
 macro_rules! listed {
-    ($(#[$says:meta])* $list:ident { $($value:ident $name:literal,)* }) => {
-        $(#[$says])*
+    ($(#[$doc:meta])* $list:ident { $($value:ident $name:literal,)* }) => {
+        $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum $list { $($value),* }
 
@@ -22,7 +22,7 @@ macro_rules! listed {
 }
 
 listed! {
-    /// Everything that grants access.
+    /// A token, session or credential that grants access.
     Thing {
         RefreshToken "refresh token",
         OpaqueToken "refresh token",
@@ -46,7 +46,7 @@ listed! {
 }
 
 listed! {
-    /// Every way to end something.
+    /// A method of ending access.
     Way {
         RevokeToken "revoke the token",
         RevokeFamily "revoke the family",
@@ -77,33 +77,33 @@ listed! {
     }
 }
 
-/// Everything that can follow an end.
+/// An event that happens after access has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// Nothing but the late writes, which follow most other events, too.
+    /// Only late writes happen. They also follow most other events.
     LateWrite,
     /// The node is killed.
     Restart,
-    /// Of a backup from before the end.
+    /// A backup from before the access ended is restored.
     Restore,
-    /// The same with `--end-credentials`.
+    /// A backup from before the access ended is restored with `--end-credentials`.
     RestoreWithoutCredentials,
-    /// Of a backup from after the end, with `--keep`.
+    /// A backup from after the access ended is restored with `--keep`.
     RestoreAndKeep,
-    /// Of a backup from before the end, with `--replace`.
+    /// The tenant is restored with `--replace`, from a backup from before the access ended.
     RestoreTenant,
     Recover,
-    /// Of the user whose things have ended.
+    /// The user whose access has ended is erased.
     Erasure,
-    /// Of subject, client, family and tenant.
+    /// The subject, client, family and tenant are resumed.
     Resume,
-    /// The clock jumps after the end, and is set back.
+    /// The clock jumps after the access ended, and is then set back.
     ClockSetBack,
-    /// The clock jumps before the end, and is set back after it.
+    /// The clock jumps before the access ends, and is set back afterwards.
     ClockWasWrong,
-    /// Of an export from before the end.
+    /// An export from before the access ended is imported.
     Import,
-    /// The latest release has served the end.
+    /// A released binary ends the access, and the node is then upgraded.
     Upgrade,
     /// The store forgets replies, and logins that have ended.
     DaysPass,
@@ -112,7 +112,7 @@ pub enum Event {
 }
 
 impl Way {
-    /// Whether the manual says that it ends this thing.
+    /// Returns whether this method ends `access_kind`, according to the manual.
     pub fn ends(self, thing: Thing) -> bool {
         let row = |name: &str| {
             let line = MANUAL.lines().find(|line| line.starts_with(&format!("| {name} |")));
@@ -125,14 +125,15 @@ impl Way {
         }
     }
 
-    /// Whether it also ends the user's tokens in another store, which this one has not seen yet.
+    /// Returns whether this method also ends the user's tokens that have not been imported yet.
     pub fn ends_unknown_tokens(self) -> bool {
         use Way::{Cap, EndSession, Expire, ReplayCode, Reuse, RevokeFamily, RevokeGrant};
         let needs_family = [RevokeFamily, Reuse, Cap, ReplayCode, EndSession, RevokeGrant, Expire];
         self.ends(Thing::OpaqueToken) && !needs_family.contains(&self)
     }
 
-    /// Whether it is meant to hit all users of the tenant. The bystander then logs in after it.
+    /// Returns whether this method affects all users of the tenant. If so, the bystander logs in
+    /// afterwards.
     pub fn hits_everybody(self) -> bool {
         matches!(self, Self::LogOutAllUsers | Self::RevokeTenant | Self::Flush)
     }
@@ -143,15 +144,15 @@ impl Thing {
         matches!(self, Self::ApiKey | Self::ClientSecret | Self::Stream)
     }
 
-    /// Whether it is none of a user's logins, which all have an end.
+    /// Returns whether this kind of access is permanent, unlike a user's logins.
     fn lasts(self) -> bool {
         self.is_credential() || matches!(self, Self::LastingRecord | Self::NewLogin)
     }
 
-    /// Whether a late write brings it back, as the manual admits.
+    /// Returns whether the manual documents that a late write revives this kind of access.
     pub fn returns_by_a_late_write(self, way: Way, event: Event) -> bool {
         match self {
-            // Released programs leave no mark when they erase a key.
+            // Released binaries leave no tombstone when they erase a key.
             Self::RedisSession if way == Way::Erase => event == Event::Upgrade,
             Self::RedisSession => matches!(way, Way::DeleteKey | Way::Flush | Way::Expire),
             Self::AuthJsSession | Self::ExpressSession | Self::BetterAuthSession => {
@@ -163,7 +164,7 @@ impl Thing {
 }
 
 impl Event {
-    /// Whether it is meant to end this thing for all users.
+    /// Returns whether this event is meant to end `access_kind` for all users.
     pub fn ends(self, thing: Thing) -> bool {
         match self {
             Self::Restore => !thing.lasts(),
@@ -173,9 +174,9 @@ impl Event {
         }
     }
 
-    /// Whether it brings back what a way has ended, as the manual admits.
+    /// Returns whether the manual documents that this event revives access that `method` has ended.
     pub fn returns(self, thing: Thing, way: Way) -> bool {
-        // A credential gets its end when it is made, so the backup knows it.
+        // A credential's expiry is set at its creation, so the backup contains it.
         let has_expired = thing.is_credential() && way == Way::Expire;
         match self {
             Self::Restore | Self::RestoreWithoutCredentials => !self.ends(thing) && !has_expired,
@@ -185,7 +186,7 @@ impl Event {
         }
     }
 
-    /// Whether a request can last from before it until after it.
+    /// Returns whether a request can stay in flight across this event.
     pub fn has_late_writes(self) -> bool {
         !matches!(self, Self::DaysPass | Self::YearsPass)
     }
@@ -195,9 +196,9 @@ impl Event {
 #[path = "../../../crates/core/src/rows/kinds.rs"]
 mod kinds;
 
-/// Makes an enum of the store's own table of rows.
+/// Defines an enum from the state machine's table of row kinds.
 macro_rules! row_kinds {
-    ($($(#[$says:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
+    ($($(#[$doc:meta])* $number:literal $name:ident $called:ident $key:tt $value:tt
         clock $clock:tt person $person:tt backup $backup:tt due $due:tt)*) => {
         #[allow(non_camel_case_types)]
         #[derive(Clone, Copy)]
@@ -208,18 +209,18 @@ macro_rules! row_kinds {
 }
 kinds::every_kind!(row_kinds);
 
-/// What a kind of rows has to do with access.
+/// How a row kind affects access.
 enum Role {
-    /// The row is, or leads to, these things.
+    /// The row stores or refers to these kinds of access.
     Grants(&'static [Thing]),
-    /// The row keeps ended what these ways have ended.
+    /// The row records that one of these methods has ended access.
     KeepsEnded(&'static [Way]),
     /// Settings, indexes, counters and locks.
     Neither,
 }
 
-/// A new kind of rows doesn't compile until it is here. If it grants or ends access, give it a
-/// [`Thing`] or a [`Way`].
+/// Classifies a row kind. The match is exhaustive on purpose: if a new kind grants or ends access,
+/// give it an [`AccessKind`] or an [`EndMethod`].
 fn role(kind: RowKind) -> Role {
     use RowKind as Row;
     use {Thing::*, Way::*};

@@ -1,4 +1,4 @@
-//! A user who has one of everything that grants access, and how each of these is tried.
+//! A user who has every kind of access, and the checks of whether each kind still works.
 //!
 //! The user's name is also that of their client, device, session, grant and `jti`.
 
@@ -41,7 +41,7 @@ pub struct User {
     pub secret: OauthSecret,
 }
 
-/// An answer; `None` if it is a refusal.
+/// Maps a refusal to `None`, and passes other errors on.
 pub fn unless_refused<T>(answer: Result<T, Error>) -> Result<Option<T>> {
     match answer {
         Err(Error::Refused(_)) => Ok(None),
@@ -145,15 +145,15 @@ impl User {
     }
 
     pub fn redis_key(&self) -> String {
-        // A name with the subject as one of its parts would be closed for only ten seconds.
+        // If the subject were a segment of the key, writes would be blocked for only ten seconds.
         format!("sess:of-{}", self.name)
     }
 
     fn record(&self, thing: Thing) -> Result<&Record> {
-        self.records.iter().find(|record| record.thing == thing).context("it is no record")
+        self.records.iter().find(|record| record.thing == thing).context("it is not a record")
     }
 
-    /// Whether a thing grants access now.
+    /// Returns whether `access_kind` currently grants access.
     pub async fn tries(&self, node: &Node, thing: Thing) -> Result<bool> {
         let store = self.store(node)?;
         let name = Some(&*self.name);
@@ -209,8 +209,8 @@ impl User {
         })
     }
 
-    /// Finishes a request that began while a thing was valid. Returns whether that has given it
-    /// access.
+    /// Finishes a request that began while `access_kind` was valid. Returns whether the request
+    /// gained access.
     pub async fn writes_late(&self, node: &Node, thing: Thing) -> Result<bool> {
         let store = self.store(node)?;
         let own = RotateContext::new(&*self.name);
@@ -232,7 +232,7 @@ impl User {
             }
             // The app must not see an error, so only the next read shows the result.
             Thing::RedisSession => self.save_in_redis(node).await.map(|_| false)?,
-            // Nothing saves these again.
+            // No request writes these kinds back.
             Thing::AccessToken
             | Thing::ApiKey
             | Thing::ClientSecret

@@ -1,4 +1,4 @@
-//! Walks the table for one event, and reports every cell that is wrong.
+//! Checks the test matrix for one event, and reports every mismatch.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,19 +18,20 @@ use super::user::{DAY, LIFETIME, User, is_active, opaque_token, unless_refused};
 use crate::alone::{WORDS, text};
 use crate::world::PATIENCE;
 
-/// How far a wrong clock is ahead.
+/// The size of an injected clock jump.
 const JUMP: Duration = Duration::from_secs(2 * 3_600);
 
-/// The tenant of one way, in which it ends what the victim has.
+/// A tenant with two users, in which one method ends the victim's access.
 struct Pair {
     way: Way,
     victim: User,
     bystander: User,
-    /// A moment before the end.
+    /// A time just before the victim's access was ended.
     ending: Instant,
 }
 
-/// Ends everything in every way on a node of the `first` program, and lets an event follow.
+/// Ends access by every method on a node that runs `initial_binary`, triggers `event`, and checks
+/// the result.
 pub async fn walk(event: Event, first: PathBuf) -> Result<()> {
     let mut node = Node::new(first).await?;
     let wrong = wrong_cells(&mut node, event).await.with_context(|| node.log_tail())?;
@@ -38,8 +39,9 @@ pub async fn walk(event: Event, first: PathBuf) -> Result<()> {
     Ok(())
 }
 
-/// Walks the table with local checks. A member is silent, so every way must wait until that
-/// member's local answers have run out. Only Redis is never answered locally.
+/// Checks the matrix with local checks enabled. One member is unreachable, so every method must
+/// wait until that member can no longer serve local checks. Redis is exempt, because it is never
+/// served locally.
 pub async fn walk_with_local_checks(binary: PathBuf) -> Result<()> {
     let node = Node::new(binary).await?;
     node.client().admin().enable_local_checks(&["token".into()], &[], PATIENCE).await?;
@@ -61,7 +63,7 @@ pub async fn walk_with_local_checks(binary: PathBuf) -> Result<()> {
 }
 
 async fn wrong_cells(node: &mut Node, event: Event) -> Result<Vec<String>> {
-    // With a day, access tokens outlive their logins and the rows of those.
+    // With a lifetime of one day, access tokens outlive their logins and the logins' rows.
     let lifetime = if event == Event::DaysPass { DAY } else { LIFETIME };
     // Releases before 0.4.0 can't log all users out.
     let ways =
@@ -103,7 +105,7 @@ impl Pair {
         self.replace_bystander(node).await
     }
 
-    /// Logs in another bystander if the end has hit the first one, too.
+    /// Logs in a new bystander if the method has logged out the first one, too.
     async fn replace_bystander(&mut self, node: &Node) -> Result<()> {
         if self.way.hits_everybody() {
             let tenant = &self.victim.tenant;
@@ -136,7 +138,7 @@ impl Pair {
         }
         for thing in ended.into_iter().filter(|_| event.has_late_writes()) {
             let works = self.victim.writes_late(node, thing).await?;
-            // Released programs close the name of a Redis session only for a short time.
+            // Released binaries block writes to an ended Redis session only briefly.
             let is_open = (event, thing) == (Event::Upgrade, Thing::RedisSession)
                 && self.ending.elapsed() >= Duration::from_millis(KEY_ENDED_REUSED.0);
             let may_return =
@@ -151,7 +153,7 @@ impl Pair {
         Ok(wrong)
     }
 
-    /// Suspends and resumes all that the victim belongs to.
+    /// Suspends and resumes the victim's family, subject, client and tenant.
     async fn resume(&self, node: &Node) -> Result<()> {
         let store = self.victim.store(node)?;
         let name = &self.victim.name;
@@ -176,7 +178,7 @@ impl Pair {
         let now = node.time_in(Duration::ZERO).0;
         let before = now - 600_000;
         let after = now + 60_000;
-        // The bystander of a way that hits everybody has logged in after it.
+        // If the method affects all users, the bystander has logged in afterwards.
         let issued_at = if way.hits_everybody() { after } else { before };
         self.bystander.import(node, &bystanders, issued_at).await?;
         if way == Way::RevokeToken {
@@ -267,11 +269,11 @@ async fn jump(node: &mut Node, by: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Lets time pass, and waits until the sweep has left fewer than so many rows of a kind.
+/// Advances the clock, and waits until the sweep has left fewer than `rows` rows of `kind`.
 async fn forget(node: &mut Node, time: Duration, kind: &str, rows: u64) -> Result<()> {
     jump(node, time).await?;
-    // The sweep rests for a while after a jump. A step is no jump if it stays below a minute,
-    // together with its restart. A slow restart makes the rest begin again.
+    // The sweep is suspended for a while after a clock jump. A step doesn't count as a jump if it
+    // stays below a minute, including its restart. A slow restart suspends the sweep again.
     let step = Duration::from_secs(45);
     for _ in 0..3 * DOUBTED.0 / step.as_millis() as u64 {
         jump(node, step).await?;
@@ -287,12 +289,12 @@ async fn forget(node: &mut Node, time: Duration, kind: &str, rows: u64) -> Resul
     until("the sweep has removed the rows", is_swept).await
 }
 
-/// Whether a list has an object with this member.
+/// Returns whether the JSON array contains an object whose `member` equals `value`.
 fn lists(list: &Value, member: &str, value: &str) -> bool {
     list.as_array().is_some_and(|list| list.iter().any(|item| item[member] == value))
 }
 
-/// A restore must name all that it makes valid again.
+/// Checks that a restore's report lists everything that becomes valid again.
 fn names_what_returns(report: &Value, pairs: &[Pair]) -> Result<()> {
     let credentials = report["credentials"].as_array().context("a list of credentials")?;
     for Pair { way, victim, .. } in pairs {

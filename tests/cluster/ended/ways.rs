@@ -1,4 +1,4 @@
-//! Carries out each way to end what a user has.
+//! Implements each method of ending a user's access.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::table::{Thing, Way};
 use super::user::{User, opaque_token};
 use crate::world::PATIENCE;
 
-/// The lifetime of what shall expire.
+/// The lifetime of logins, records and credentials that must expire during the test.
 const SHORT: Duration = Duration::from_secs(1);
 
 impl User {
@@ -128,7 +128,8 @@ impl User {
         Ok(())
     }
 
-    /// Some things can't get an end later. This replaces them by new ones, and lets those expire.
+    /// Replaces the logins and credentials whose expiry is fixed at creation with short-lived ones,
+    /// and waits until they expire.
     pub async fn expire_from_the_start(&mut self, node: &Node) -> Result<()> {
         let store = self.store(node)?;
         let admin = node.client().admin();
@@ -158,7 +159,7 @@ impl User {
         Ok(())
     }
 
-    /// The user's identity and OAuth client as they are stored, but without keys and secrets.
+    /// Returns the user's stored identity and OAuth client, without keys and secrets.
     async fn without_credentials(&self, node: &Node) -> Result<(Identity, OauthClient)> {
         let admin = node.client().admin();
         let mut identities = admin.identities(PATIENCE).await?.into_iter();

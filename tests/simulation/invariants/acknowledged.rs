@@ -1,5 +1,5 @@
-//! A write that a follower has acknowledged is visible and durable at once, however little the
-//! leader has heard. And a leader with one follower is no majority of five.
+//! A write that a follower has acknowledged is immediately visible and durable, even if the leader
+//! doesn't know that yet. Also, a leader and one follower are not a quorum of five.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tokio::time::sleep;
 use crate::callers::{Callers, PATIENCE};
 use crate::stage::Order;
 
-/// Time for the nodes to report to their leader, and for distant ones to ask for promises.
+/// The delay that lets followers report to the leader, and distant followers request commit
+/// promises.
 const SETTLE: Duration = Duration::from_secs(2);
 const KIND: &str = "acknowledged";
 
@@ -25,7 +26,7 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     Ok(())
 }
 
-/// Only the writer's disk is fast, and the leader never hears that it has synced.
+/// Checks visibility when only the writer's disk is fast, and the leader never learns of its fsync.
 async fn is_visible(callers: &Callers) -> Result<()> {
     let (_, followers) = calm(callers).await?;
     let [writer, reader, ..] = followers[..] else { return Ok(()) };
@@ -37,7 +38,7 @@ async fn is_visible(callers: &Callers) -> Result<()> {
     Ok(())
 }
 
-/// Only the leader's disk is fast, and the others must go on without it.
+/// Checks durability when only the leader's disk is fast, and the others must continue without it.
 async fn is_durable(callers: &Callers) -> Result<()> {
     let (leader, followers) = calm(callers).await?;
     let writer = callers.tenant_on(*followers.first().context("no founder follows")?)?;
@@ -45,7 +46,8 @@ async fn is_durable(callers: &Callers) -> Result<()> {
         callers.stage.order(Order::Stall(node)).await;
     }
     if let Err(error) = put(&writer, "durable").await {
-        // Syncs that take longer than an election may leave no leader. Then nothing was promised.
+        // An fsync that outlasts the election timeout may leave no leader. The write is then not
+        // acknowledged.
         return if callers.cluster.timing == Timing::Local { Ok(()) } else { Err(error) };
     }
     callers.stage.order(Order::CutOff(leader)).await;
@@ -66,7 +68,7 @@ async fn minority_reads_nothing_old(callers: &Callers) -> Result<()> {
     Ok(())
 }
 
-/// Ends all faults. Returns the leader, and the founders that follow it.
+/// Ends all faults. Returns the leader and the other initial voters.
 async fn calm(callers: &Callers) -> Result<(usize, Vec<usize>)> {
     callers.stage.order(Order::Calm).await;
     for node in callers.founders() {

@@ -1,5 +1,5 @@
-//! Keys of the Redis protocol: one order of commands explains all answers, and keys expire in time.
-//! Each type of key keeps numbers, which commands, transactions and scripts change.
+//! Redis commands are linearizable, and keys expire on time. Each key type stores a number, which
+//! commands, transactions and scripts change.
 
 mod channels;
 
@@ -24,9 +24,9 @@ use crate::network::Simulated;
 use crate::node::client_address;
 use crate::world::{choose, now};
 
-/// Commands of each caller on one key. Each caller uses another node.
+/// The number of commands that each caller sends per key. Each caller uses a different node.
 const COMMANDS: usize = 16;
-/// Nodes answer within 5 s, if only that they can't.
+/// The timeout for a reply. Nodes reply within 5 s, at least with an error.
 const ANSWER: Duration = Duration::from_secs(8);
 
 /// Commands on a key that contains a number.
@@ -35,9 +35,9 @@ const ANSWER: Duration = Duration::from_secs(8);
 enum Key {
     /// `SET`, with `PX` if the key expires.
     Set { value: i64, expires: bool },
-    /// `GET`, and the value.
+    /// `GET`, with the returned value.
     Get { answer: Option<i64> },
-    /// `INCR`, and the new value.
+    /// `INCR`, with the returned value.
     Incr { answer: Option<i64> },
 }
 
@@ -60,7 +60,7 @@ const PAD: &str = "for at = 1, 200 do redis.call(ARGV[1], KEYS[1], at, at) end r
 /// Writes a number, unless it has changed since it was read.
 const SWAP: &str = "MULTI|SET K V KEEPTTL|EXEC";
 
-/// The value, and whether it expires.
+/// The modelled state of a key: its value and whether it expires.
 type Kept = Option<(i64, bool)>;
 
 impl Operation for Key {
@@ -96,14 +96,14 @@ impl fmt::Display for Key {
     }
 }
 
-/// What became of a command.
+/// The outcome of a command.
 enum Outcome {
     Answered(Option<String>),
     NotExecuted,
     Unknown,
 }
 
-/// A client of one node. It connects when it must.
+/// A Redis connection to one node, which is opened on demand.
 struct Connection {
     node: usize,
     open: Option<BufReader<Box<dyn Stream>>>,
@@ -114,7 +114,7 @@ impl Connection {
         Self { node, open: None }
     }
 
-    /// Sends commands, written as in `FORMS`.
+    /// Sends commands in the notation of `COMMAND_TEMPLATES`.
     async fn run(&mut self, commands: &str, key: &str, value: i64) -> Result<Outcome> {
         if self.open.is_none() {
             let address = client_address(self.node);
@@ -137,7 +137,7 @@ impl Connection {
         Ok(outcome)
     }
 
-    /// Sends commands until they are answered.
+    /// Retries the commands until they get a reply.
     async fn insist(&mut self, commands: &str, key: &str, value: i64) -> Result<Option<String>> {
         let until = now() + PATIENCE;
         loop {
@@ -150,7 +150,7 @@ impl Connection {
     }
 }
 
-/// Sends commands together, and judges the last answer.
+/// Sends commands as a pipeline, and classifies the last reply.
 async fn exchange(
     open: &mut BufReader<Box<dyn Stream>>,
     commands: &str,
@@ -184,13 +184,13 @@ async fn exchange(
             if line.starts_with('$') && line.trim_end() != "$-1" {
                 open.read_line(&mut line).await?;
             }
-            // Answers in a list follow it.
+            // An array header is followed by its elements.
             let list = line.strip_prefix('*').and_then(|count| count.trim_end().parse().ok());
             awaited = awaited - 1 + list.unwrap_or(0);
         }
         std::io::Result::Ok(line)
     };
-    // A connection that breaks may end anywhere.
+    // A broken connection can truncate the reply at any byte.
     let lines = match timeout(ANSWER, exchange).await {
         Ok(Ok(lines)) if lines.ends_with('\n') => lines,
         _ => return Ok(Outcome::Unknown),
@@ -238,7 +238,8 @@ pub async fn holds(callers: &Callers) -> Result<()> {
     Ok(())
 }
 
-/// One caller at each node uses the key of this round. Returns how many commands that were.
+/// Runs one caller per node on this round's key, and checks the history. Returns the number of
+/// commands.
 async fn play(callers: &Callers, round: usize) -> Result<usize> {
     let key = &format!("key-{round}");
     let [set, increment, get] = FORMS[round % FORMS.len()];

@@ -1,5 +1,5 @@
-//! A late copy of an answered refresh logs nobody out and gets no token. Real reuse still revokes.
-//! A logout that has waited past its deadline at a node that stood still ends nothing.
+//! A delayed duplicate of a completed refresh gets no token and revokes nothing, but real reuse
+//! still revokes. A logout whose deadline passed at a frozen node has no effect.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ use crate::node::client_address;
 use crate::stage::Order;
 
 const GRACE: Duration = Duration::from_secs(2);
-/// More than a family's ring holds.
+/// More rotations than a family's ring buffer remembers.
 const ROTATIONS_BETWEEN: usize = 5;
-/// The id of the copy, and of its retry.
+/// The request id that the delayed request and its retry share.
 const REQUEST: RequestId = RequestId([7; 16]);
 
 pub async fn holds(callers: &Callers) -> Result<()> {
     let (leader, status) = callers.of_leader().await?;
-    // The leader comes first, unless it has joined later: only founders have a client.
+    // Put the leader first, unless it joined later: only the initial voters have a client.
     let mut founders = callers.founders();
     founders.sort_by_key(|node| *node != leader);
     let [serving, node, ..] = founders[..] else { bail!("no node follows") };
@@ -34,11 +34,11 @@ pub async fn holds(callers: &Callers) -> Result<()> {
         // The node can't notice this delay, so the family must remember the request.
         refresh(callers, &tenant, node, Order::Delay(node), false).await?;
     }
-    // A read answers the retry and leaves no trace, so the node must notice the delay.
+    // The retry is served by a read, which stores nothing, so the node must detect the delay.
     refresh(callers, &tenant, node, Order::StandStill(node), true).await
 }
 
-/// Sends a refresh to `node`, where `delay` keeps it, and repeats it through `tenant`.
+/// Sends a refresh to `node`, where `delay` holds it up, and retries it through `tenant`.
 async fn refresh(
     callers: &Callers,
     tenant: &Tenant,
@@ -100,7 +100,7 @@ async fn rotate(tenant: &Tenant, token: &RefreshToken, by: RotateContext) -> Res
     }
 }
 
-/// The refresh as a caller without a client library sends it.
+/// Builds a raw HTTP refresh request, as a caller without a client library would.
 fn copy(token: &RefreshToken) -> String {
     let body = json!({
         "tenant": TENANT,
@@ -108,7 +108,7 @@ fn copy(token: &RefreshToken) -> String {
         "token": { "text": token.expose().expose() },
         "client": "web",
     });
-    // Its deadline outlasts the delay, so only the end of its grace shows that it is late.
+    // The request's deadline outlasts the delay, so only the expired grace marks it as late.
     post("TokenService/Rotate", GRACE * 10, &body)
 }
 

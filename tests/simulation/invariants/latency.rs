@@ -1,6 +1,6 @@
-//! In a calm cluster across regions, the leader goes to the centre and stays there. Each read and
-//! write then takes one round trip. If the leader falls silent, a write waits well below the 5 s
-//! that clients give it.
+//! In a fault-free multi-region cluster, leadership moves to the centre and stays there. Each read
+//! and write then takes one round trip. If the leader becomes unreachable, a write completes well
+//! within the clients' 5 s timeout.
 
 use std::time::Duration;
 
@@ -13,14 +13,16 @@ use crate::regions::Regions;
 use crate::stage::Order;
 use crate::world::now;
 
-/// The leader moves after half a minute. One that has moved just before waits for as long again.
+/// The timeout for leadership to reach the centre. A move takes 30 s, or twice that after a recent
+/// move.
 const AT_CENTRE_WITHIN: Duration = Duration::from_secs(75);
-/// For syncs, batches and jitter, each of which the simulation rounds up to its ticks. It is less
-/// than any round trip.
+/// The allowance for fsync, batching and jitter, which the simulation rounds up to whole ticks. It
+/// is less than any round trip.
 const SLACK: Duration = Duration::from_millis(35);
-/// Three missed heartbeats, an election, and the new leader's first entry.
+/// The maximum failover time: three missed heartbeats, an election, and the new leader's first
+/// entry.
 const FAILOVER_MAX: Duration = Duration::from_millis(3_500);
-/// The median of this many calls counts.
+/// The number of calls whose median latency is checked.
 const CALLS: usize = 5;
 
 pub async fn holds(callers: &Callers) -> Result<()> {

@@ -1,4 +1,4 @@
-//! With a majority that can communicate, writes succeed within three election times.
+//! With a connected majority, writes succeed within three election timeouts.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::callers::Callers;
 use crate::stage::Order;
 use crate::world::now;
 
-/// After a cut in one direction, pings find out that a connection is broken.
+/// The time that pings need to detect a connection broken by a one-way partition.
 const FOUND_BROKEN: Duration = Duration::from_secs(2);
 
-/// The longest time after which a silent leader is replaced.
+/// Returns the maximum time until an unreachable leader is replaced.
 fn election(timing: Timing) -> Duration {
     match timing {
         Timing::Local => Duration::from_millis(800),
@@ -22,7 +22,7 @@ fn election(timing: Timing) -> Duration {
     }
 }
 
-/// The longest time without a successful write after all faults have ended.
+/// Returns the maximum time from the end of all faults to the first successful write.
 pub fn recovery(timing: Timing) -> Duration {
     election(timing) * 3 + FOUND_BROKEN
 }
@@ -49,7 +49,7 @@ async fn write(tenants: &[Tenant], at_most: Duration) -> Result<Duration> {
     Ok(written?)
 }
 
-/// The tenant by way of each of these nodes.
+/// Returns one pinned tenant handle per node.
 fn tenants(callers: &Callers, nodes: &[usize]) -> Result<Vec<Tenant>> {
     nodes.iter().map(|node| callers.tenant_on(*node)).collect()
 }

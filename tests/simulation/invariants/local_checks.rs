@@ -1,7 +1,7 @@
-//! With local checks, no check that begins after an end has returned says "active".
+//! With local checks, a check that starts after a revocation has returned never reports "active".
 //!
-//! First logins end under random faults, while an operator changes the setting and the members.
-//! Then they end at the worst moment: just after a member has lost contact.
+//! First, logins are revoked under random faults, while an operator changes the setting and the
+//! membership. Then they are revoked in the worst case: just after a member has lost contact.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -19,29 +19,29 @@ use crate::node::peer_address;
 use crate::stage::Order;
 use crate::world::{chance, choose, now};
 
-/// Until when logins end under random faults, at least.
+/// The minimum duration of the phase with random faults.
 const FAULTS_UNTIL: Duration = Duration::from_secs(10);
-/// Users at the same time.
+/// The number of concurrent users.
 const USERS: usize = 4;
-/// So long that a node which stands still answers when it goes on.
+/// The timeout of a check, long enough for a frozen node to resume and respond.
 const CHECKED_WITHIN: Duration = Duration::from_secs(3);
-/// Enough for a local answer.
+/// A timeout that is long enough for a locally served response.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(400);
 
-/// What happens to a follower just before logins end.
+/// The fault that hits a follower just before logins are revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Moment {
     CutOff,
     Frozen,
-    /// It is cut off, and misses that local checks are turned off.
+    /// The follower is partitioned, and misses that local checks are disabled.
     TurnedOff,
-    /// It is cut off, and misses its own removal.
+    /// The follower is partitioned, and misses its own removal.
     Removed,
 }
 
 struct Users<'c> {
     callers: &'c Callers,
-    /// Each knows one node, which may have been removed.
+    /// One pinned client per node, including removed nodes.
     nodes: Vec<Client>,
     logins: Cell<u64>,
 }
@@ -80,7 +80,8 @@ impl Users<'_> {
         Ok(())
     }
 
-    /// Never ends. The promise holds whether or not a change succeeds.
+    /// Changes the setting in an endless loop. The invariant must hold whether or not a change
+    /// succeeds.
     async fn change_setting(&self) {
         let admin = self.callers.any.admin();
         loop {
@@ -101,7 +102,7 @@ impl Users<'_> {
         CheckedLogin::new(&self.callers.any, TENANT, number, way).await
     }
 
-    /// The clients of two members, but not of this one.
+    /// Returns the clients of two random members other than `excluded`.
     fn enders(&self, but: Option<usize>) -> Vec<Client> {
         let mut nodes = self.callers.founders();
         nodes.retain(|node| Some(*node) != but);
@@ -130,13 +131,13 @@ impl Users<'_> {
         let mut followers = self.callers.founders();
         followers.retain(|node| *node != leader);
         let node = *choose(|rng| followers.choose(rng)).context("no node follows")?;
-        // It has caught up, and its client has a connection again.
+        // Wait until the follower has caught up and its client has reconnected.
         self.callers.tenant_on(node)?.position(PATIENCE).await?;
         pause(300..500).await;
 
         let is_frozen = moment == Moment::Frozen;
         stage.order(if is_frozen { Order::StandStill(node) } else { Order::CutOff(node) }).await;
-        // These calls may fail, and the first one does: it gives up before it has waited.
+        // These calls may fail. The first always times out while it waits for the follower.
         let admin = self.nodes[leader - 1].admin();
         let soon = ANSWERED_WITHIN;
         if moment == Moment::TurnedOff {
@@ -145,7 +146,7 @@ impl Users<'_> {
             let address = peer_address(node).to_string();
             let member = status.members.iter().find(|member| member.peer_address == address);
             stage.release(node).await;
-            _ = admin.remove_member(member.context("it is no member")?.node_id, soon).await;
+            _ = admin.remove_member(member.context("it is not a member")?.node_id, soon).await;
         }
         let enders = self.enders(Some(node));
         let within = if is_frozen { CHECKED_WITHIN } else { soon };

@@ -9,7 +9,7 @@ use jeton_core::ids::Position;
 use crate::callers::Callers;
 use crate::world::now;
 
-/// Nodes compute a digest each second, and some must catch up first.
+/// The timeout for a common digest. Nodes compute one each second, and some must catch up first.
 const WITHIN: Duration = Duration::from_secs(60);
 
 pub async fn holds(callers: &Callers) -> Result<()> {

@@ -1,7 +1,8 @@
 //! When two elections overlap, the loser's vote can depose the winner. Across regions, the cluster
 //! then has a leader again before any timer expires.
 //!
-//! By chance this happens once in thousands of seeds. So the callers play the loser.
+//! This happens by chance only once in thousands of seeds, so the test sends the loser's vote
+//! request itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +24,11 @@ use crate::network::Simulated;
 use crate::node::peer_address;
 use crate::world::now;
 
-/// By then, all followers have granted their new leader a lease.
+/// The time that all followers need to grant their new leader a lease.
 const LEASED: Duration = Duration::from_millis(300);
 
-/// `gone` is a node that is cut off. Its vote can't win.
+/// Deposes a new leader, and checks that it is replaced quickly. The rival is the partitioned node
+/// `isolated`, which can't win.
 pub async fn holds(callers: &Callers, gone: usize) -> Result<()> {
     let rival = status(callers, gone).await?.node_id;
     let (follower, before) = leader_after(callers, gone, 0).await?;
@@ -52,7 +54,8 @@ async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
     Ok(callers.clients[node - 1].admin().status(PATIENCE).await?)
 }
 
-/// The first node beside `gone` that leads in a later term, and its status.
+/// Waits until a node other than `isolated` leads in a term after `term`. Returns that node and its
+/// status.
 async fn leader_after(callers: &Callers, gone: usize, term: u64) -> Result<(usize, ClusterStatus)> {
     let until = now() + PATIENCE;
     loop {

@@ -1,4 +1,4 @@
-//! What ends by time ends then: neither early nor late by more than clocks may differ.
+//! Graces and lifetimes expire on time, within the tolerated clock skew.
 
 use std::time::Duration;
 
@@ -13,16 +13,17 @@ use crate::callers::{Callers, PATIENCE};
 use crate::stage::Stage;
 use crate::world::now;
 
-/// How long a spent token is excused, and how long records and keys last.
+/// The grace of spent tokens, and the lifetime of records and keys.
 pub const LASTS: Duration = Duration::from_secs(4);
-/// How far the cluster's clock may be off, compared with the simulation's.
+/// The tolerated difference between the cluster's clock and simulated time.
 const DOUBT: Duration = Duration::from_secs(2);
 
 pub async fn holds(callers: &Callers) -> Result<()> {
     try_join(grace(callers), lifetime(callers)).await.map(drop)
 }
 
-/// A token that was spent long ago is a stolen one, however often its family was rotated since.
+/// Checks that presenting a token after its grace counts as reuse, even if the family has rotated
+/// since.
 async fn grace(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
     let own = || RotateContext::new("web");
@@ -37,7 +38,7 @@ async fn grace(callers: &Callers) -> Result<()> {
         spent.get_or_insert_with(now);
         sleep(LASTS).await;
     }
-    // The newest rotation was just now.
+    // Rotate once more, so that the latest rotation is still within its grace.
     tenant.rotate(&token, own(), PATIENCE).await?;
     let answer = tenant.rotate(&first.token, own(), PATIENCE).await?;
     let stolen = matches!(answer, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
@@ -61,7 +62,7 @@ async fn lifetime(callers: &Callers) -> Result<()> {
     .await
 }
 
-/// What was written between `begun` and now is found until [`LASTS`] have passed.
+/// Checks that an item written between `started_at` and now expires after [`LIFETIME`].
 pub async fn ends_in_time(
     stage: &Stage,
     begun: Duration,

@@ -10,10 +10,10 @@ use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::{Commands, Request};
 
-/// Keys that a connection may watch.
+/// The maximum number of keys that a connection may watch.
 const WATCHED_MAX: usize = 1_000;
-/// Commands in a pipeline, and large keys in a database. Nothing limits either, but each command
-/// of a pipeline is executed, and these keys take 128 MB.
+/// The number of commands in a pipeline, and of large keys in a database. Neither has a limit, but
+/// every pipelined command is executed, and this many keys take 128 MB.
 const MANY: usize = 500;
 
 fn line(line: impl AsRef<str>) -> Commands {
@@ -53,8 +53,8 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Transactions of each length and one pipeline, for each of these commands. A slice takes one of
-/// the commands.
+/// Builds transactions of various lengths and one pipeline for each command. A slice picks one
+/// command.
 ///
 /// Names with `%%` differ from request to request. Nodes limit what a transaction reads, so it can
 /// write more keys if they don't exist yet.
@@ -72,12 +72,12 @@ fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
     requests
 }
 
-/// All of these, or one of them in a slice.
+/// Returns all items, or one random item in a slice.
 pub fn some<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
     if setup.dice.is_slice { &all[setup.dice.below(all.len())..][..1] } else { all }
 }
 
-/// Commands that end with a word repeated up to `most` times. `#####` in it is a number.
+/// Builds commands whose last argument repeats up to `count_max` times. A number replaces `#####`.
 fn wide(setup: &Setup<'_>, commands: &[(&str, &str)], most: usize) -> Vec<Request> {
     let mut requests = Vec::new();
     for (command, word) in some(setup, commands) {
@@ -107,7 +107,7 @@ pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
     Ok(renames.chain(repeated(setup, &expiries)).collect::<Vec<_>>().into())
 }
 
-/// One more byte copies a whole value.
+/// Appending one byte copies the whole value.
 pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let shorten = line("COPY k00000 text REPLACE").request();
@@ -116,7 +116,7 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
     Ok([repeated(setup, &commands), vec![shorten]].concat().into())
 }
 
-/// `SETRANGE` makes the largest value out of nothing.
+/// `SETRANGE` creates a value of the maximum size from a short command.
 pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
     let last = setup.dice.near(KEY_VALUE_BYTES_MAX - 1);
     Ok(repeated(setup, &[line(format!("SETRANGE %%##### {last} x"))]).into())
@@ -132,7 +132,8 @@ pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
     Ok([repeated(setup, &stores.map(line)), wide].concat().into())
 }
 
-/// Patterns of up to this length that fail as late as possible at each place of a text of `a`.
+/// Returns patterns of up to `bytes` bytes that fail as late as possible at every offset in a run
+/// of `a`.
 fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
     let shapes = [("*", "a", "b"), ("*", "?", "b"), ("*[", "b", "]"), ("", "*a", "b")];
     let mut patterns = Vec::new();
@@ -143,7 +144,7 @@ fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
     patterns
 }
 
-/// Matching takes the length of the pattern times that of the member.
+/// The cost of matching is the pattern's length times the member's length.
 pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
     let member = "a".repeat(setup.dice.near(KEY_VALUE_BYTES_MAX - 32));
     let commands = ["SADD set @", "HSET hash @ v", "ZADD sorted 1 @"];
@@ -202,7 +203,7 @@ pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
     Ok(repeated(setup, &commands.map(line)).into())
 }
 
-/// Changes of large collections. The last ones work through all members.
+/// Updates of large collections. The last commands scan all members.
 pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
     let commands = [
@@ -254,7 +255,7 @@ pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.collect::<Vec<_>>().into())
 }
 
-/// Replies of writes are remembered for retries, with the values in them.
+/// Replies to writes are cached for retries, including their values.
 pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX));
@@ -286,7 +287,7 @@ pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
     })
 }
 
-/// The most commands and the most words, each on a key of its own.
+/// The maximum number of commands and arguments, each with a different key.
 pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
     let set = line("SET k##### v EX 600");
     let mut requests = repeated(setup, std::slice::from_ref(&set));
@@ -300,7 +301,7 @@ pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// Clients ask for large answers, and read none.
+/// Clients request large replies and never read them.
 pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let after = Duration::from_millis(setup.dice.stock(2_000) as u64);

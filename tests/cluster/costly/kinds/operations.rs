@@ -18,12 +18,12 @@ const CROWD: &str = "crowd";
 /// Lifetime of records, in milliseconds.
 const HOUR: u64 = 3_600_000;
 
-/// The id of 16 bytes with this number.
+/// Encodes `number` as a 16-byte id in base64.
 fn id(number: usize) -> String {
     STANDARD.encode((number as u128 + 1).to_be_bytes())
 }
 
-/// The members of both objects.
+/// Merges the fields of two JSON objects.
 fn with(mut fields: Value, more: Value) -> Value {
     for (name, value) in more.as_object().into_iter().flatten() {
         fields[name] = value.clone();
@@ -37,7 +37,7 @@ fn attributes(setup: &Setup<'_>) -> Map<String, Value> {
     (0..ATTRIBUTES_MAX).map(attribute).collect()
 }
 
-/// What families and sessions have in common.
+/// Returns the request fields that families and sessions share.
 fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
     let device = setup.dice.text(ID_BYTES_MAX);
     let payload = setup.dice.base64(payload_bytes);
@@ -54,7 +54,8 @@ fn session(setup: &Setup<'_>, name: &str, payload_bytes: usize) -> Value {
     with(login(setup, setup.subject(), payload_bytes), json!({"session": name}))
 }
 
-/// A record of the phase's subject, with all index keys. Its kind has the name of the subject.
+/// Returns a record of the phase's subject with the maximum number of index keys. Its kind is named
+/// after the subject.
 fn record(setup: &Setup<'_>, key: &str, bytes: usize) -> Value {
     let index: Vec<_> = (0..INDEX_KEYS_MAX).map(id).collect();
     json!({"kind": setup.subject(), "key": key, "value": setup.dice.base64(bytes),
@@ -69,7 +70,7 @@ async fn store_records(setup: &Setup<'_>, count: usize) -> Result<()> {
     setup.store(calls.map(|call| Ok(call?.grpc())).collect::<Result<Vec<_>>>()?).await.map(drop)
 }
 
-/// Stores [`CROWD`], once for all phases.
+/// Stores the families of [`LARGE_SUBJECT`], once for all phases.
 async fn store_crowd(setup: &Setup<'_>) -> Result<()> {
     if setup.lacks(CROWD) {
         for client in ["web", "app"] {
@@ -160,8 +161,8 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(128, calls)?, operations_max: 50_000 })
 }
 
-/// The first cap of a subject reads all of its families. If the creation is refused, or its
-/// transaction stops after the eviction, the next one has to do all of that again.
+/// The first capped creation reads all of the subject's families. If it is refused, or its
+/// transaction aborts after the eviction, the next one repeats that work.
 pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
     store_crowd(setup).await?;
     let capped = |scope: &str, policy: &str| {
@@ -226,7 +227,7 @@ pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
     let indexed = json!({"kind": setup.subject(), "indexKey": id(0)});
     let page = with(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
     let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
-    // Its replies are remembered, so only single calls are sent.
+    // Replies to `LookUpRecord` are cached for retries, so it is not batched.
     requests.push(Call::new("LookUpRecord", with(indexed, json!({"guesser": id(0)})))?.grpc());
     Ok(Flood { requests, operations_max: 4_000 })
 }
@@ -263,12 +264,12 @@ pub async fn predicates(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(PREDICATES_MAX, calls)?, operations_max: 20_000 })
 }
 
-/// The longest text that differs in each request.
+/// Returns an id of the maximum length that is unique to each request.
 fn fresh_name(setup: &Setup<'_>) -> String {
     [FRESH, setup.dice.text(ID_BYTES_MAX - FRESH.len())].concat()
 }
 
-/// Revocations go first, so those of one tenant compete with those of the other.
+/// Revocations have priority, so they compete with the bystander's revocations.
 pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
     let name = fresh_name(setup);
     let reason = setup.dice.text(REASON_BYTES_MAX);
@@ -281,7 +282,8 @@ pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 30_000 })
 }
 
-/// Sessions with the most clients end, and so do all large logins of a subject but one.
+/// Ends sessions that have the maximum number of clients, and all but one of a subject's large
+/// logins.
 pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 2 * ENDED_MAX).await?;
     let mut calls = Vec::new();
@@ -298,7 +300,7 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 5_000 })
 }
 
-/// Each token of a check names the last of the longest chain of the largest families.
+/// Each checked token refers to the last family in a maximum-length chain of large families.
 pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let mut last = json!("");
@@ -341,7 +343,7 @@ pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
-/// Watchers ask for all of the tenant's revocations, again and again.
+/// Watchers repeatedly request all of the tenant's revocations.
 pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
     if setup.lacks("revocations") {
         let denial = json!({"jti": fresh_name(setup), "client": fresh_name(setup)});

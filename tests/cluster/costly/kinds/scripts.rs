@@ -1,4 +1,4 @@
-//! Lua scripts. Each gets a number `n` that says how much work it does.
+//! Expensive Lua scripts. The argument `n` controls how much work each script does.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ fn eval(script: &str, key: &str, n: usize) -> Commands {
     Commands::of(["EVAL", &script, "1", key, &n.to_string()])
 }
 
-/// Each script with each `n` up to its highest: alone, and one of them in long transactions.
+/// Builds requests for each script with values of `n` up to its maximum. One of the values is also
+/// repeated in long transactions.
 fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
     let dice = &setup.dice;
     let mut requests = Vec::new();
@@ -30,7 +31,7 @@ fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
     requests.into()
 }
 
-/// Instructions, also where the script catches the error that should end it.
+/// CPU-bound loops, including one that catches the error that should abort it.
 pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("for i = 1, n do end", 2_000_000_000),
@@ -42,7 +43,7 @@ pub async fn loops(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// Memory, and single instructions that copy or compare megabytes.
+/// Large allocations, and single instructions that copy or compare megabytes.
 pub async fn memory(setup: &Setup<'_>) -> Result<Flood> {
     let scripts = [
         ("return #('x'):rep(n)", 2_000_000_000),
@@ -72,7 +73,7 @@ pub async fn patterns(setup: &Setup<'_>) -> Result<Flood> {
     Ok(flood(setup, &scripts))
 }
 
-/// One text in Lua is passed to the node many times.
+/// Scripts that pass one large Lua string to the node many times.
 pub async fn arguments(setup: &Setup<'_>) -> Result<Flood> {
     let table =
         |bytes| format!("local s, t = ('x'):rep({bytes}), {{}} for i = 1, n do t[i] = s end");
@@ -149,7 +150,7 @@ pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// Clients send scripts that never end, and leave.
+/// Clients send infinite loops and disconnect.
 pub async fn abandoned(setup: &Setup<'_>) -> Result<Flood> {
     let after = Duration::from_millis(setup.dice.stock(500) as u64);
     let endless = || eval("while true do end", setup.dice.text(8), 0);

@@ -1,4 +1,4 @@
-//! What only HTTP has: bodies of JSON, OAuth's endpoints, Shared Signals and status lists.
+//! HTTP-only requests: JSON bodies, OAuth endpoints, Shared Signals and status lists.
 
 use std::path::Path;
 
@@ -19,15 +19,15 @@ use crate::costly::api::{self, Call, DEADLINE_MS, MESSAGE_BYTES_MAX, PIPELINE_OP
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::{FRESH, Request, Template};
 
-/// Of the OAuth client `web`, on nodes that exist only during the run.
+/// The secret of the OAuth client `web`, which exists only during the run.
 const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
 const ISSUER: &str = "https://id.example";
-/// Bytes of a form.
+/// The maximum size of a form body.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of the longest RSA modulus that nodes accept.
 const RSA_BYTES: usize = 1_024;
 const JSON: &str = "Content-Type: application/json\r\n";
-/// Asks for a signed answer of an introspection.
+/// The header that requests a signed introspection response.
 const SIGNED: &str = "Accept: application/token-introspection+jwt\r\n";
 
 /// The key that signs access tokens and client assertions.
@@ -39,7 +39,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The flags that give nodes the costly tenant's OAuth clients. Writes their keys to `dir`.
+/// Returns the node flags that configure the costly tenant's OAuth clients. Writes their keys to
+/// `dir`.
 pub fn flags(dir: &Path) -> Result<Vec<String>> {
     let x = URL_SAFE_NO_PAD.encode(signing_key()?.public_key());
     // A wrong signature costs as much to check as a right one, so this needs no private key.
@@ -88,7 +89,7 @@ fn form(endpoint: &str, headers: &str, form: String) -> Request {
     post(&format!("oauth2/{endpoint}"), &headers, form)
 }
 
-/// The largest bodies of JSON: blanks, escapes, lists, maps and nesting.
+/// Maximum-size JSON bodies of whitespace, escapes, lists, maps and nesting.
 pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
     let token = r#""tokens":[{"subject":"s","client":"c"}"#;
     let shapes = [
@@ -112,7 +113,7 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// The largest forms, for tokens of the largest family and record. Some answers are signed.
+/// Maximum-size forms for tokens of the largest family and record. Some responses are signed.
 pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let subject = setup.subject();
@@ -140,7 +141,7 @@ pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
     Ok(requests.into())
 }
 
-/// A JWT with many claims. Its signature is right if the algorithm is `EdDSA`.
+/// Builds a JWT with large claims. Its signature is valid only if the algorithm is `EdDSA`.
 fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Result<String> {
     let now = clock_gettime(ClockId::Realtime).tv_sec;
     let (issuer, kind) = if subject == "signer" { (subject, "JWT") } else { (ISSUER, "at+jwt") };
@@ -181,8 +182,8 @@ pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
     Ok(Flood { requests: vec![request], operations_max: 5_000 })
 }
 
-/// The most streams, whose receivers poll for the largest events and acknowledge none. A node signs
-/// each event of each answer.
+/// The maximum number of streams, whose receivers poll for large events and never acknowledge them.
+/// The node signs every event in every response.
 pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let dice = &setup.dice;

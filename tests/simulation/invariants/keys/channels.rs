@@ -17,9 +17,9 @@ use crate::world::choose;
 pub(super) const ANNOUNCE: &str = "local number = redis.call('INCR', KEYS[1])
     redis.call('PUBLISH', KEYS[1], number)
     return number";
-/// Messages of each caller.
+/// The number of messages that each caller publishes.
 const MESSAGES: usize = 5;
-/// Lines of a message. The last one has its text.
+/// The number of RESP lines in a message. The last line is the payload.
 const LINES: usize = 7;
 
 /// One caller publishes at each node, and one subscribes. Returns the number of messages.
@@ -56,7 +56,7 @@ async fn receive(subscriber: Connection, last: usize) -> Result<()> {
         let mut line = String::new();
         for _ in 0..LINES {
             line.clear();
-            // A node that has lost its power closes no connection.
+            // A node that loses power doesn't close its connections, so the read needs a timeout.
             let _ = timeout(PATIENCE, open.read_line(&mut line)).await;
             if !line.ends_with('\n') {
                 return Ok(());
