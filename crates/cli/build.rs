@@ -24,7 +24,7 @@ fn commit() -> Option<String> {
 }
 
 fn git(dir: &Path, args: &[&str]) -> Option<String> {
-    let done = Command::new("git").current_dir(dir).args(args).output().ok()?;
-    let said = String::from_utf8(done.stdout).ok()?;
-    done.status.success().then(|| said.trim().to_owned())
+    let output = Command::new("git").current_dir(dir).args(args).output().ok()?;
+    let stdout = String::from_utf8(output.stdout).ok()?;
+    output.status.success().then(|| stdout.trim().to_owned())
 }

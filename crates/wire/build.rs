@@ -10,7 +10,7 @@ use prost::Message as _;
 
 /// Returns the messages that contain digests, MACs, seals or payloads. `redact.rs` implements
 /// `Debug` for them.
-fn hidden() -> impl Iterator<Item = String> {
+fn redacted_messages() -> impl Iterator<Item = String> {
     let (_, table) = include_str!("src/redact.rs")
         .split_once("\nprints_only! {\n")
         .expect("redact.rs has the table");
@@ -19,11 +19,12 @@ fn hidden() -> impl Iterator<Item = String> {
 }
 
 /// Admin messages with a redacted `Debug` implementation.
-const HIDDEN: [&str; 2] = ["jeton.admin.v1.SetIssuerRequest", "jeton.admin.v1.SetStreamRequest"];
+const REDACTED_ADMIN_MESSAGES: [&str; 2] =
+    ["jeton.admin.v1.SetIssuerRequest", "jeton.admin.v1.SetStreamRequest"];
 
 /// Large fields that are boxed to keep all responses small, because rotation responses are moved
 /// often.
-const BOXED: &[&str] = &[
+const BOXED_FIELDS: &[&str] = &[
     ".jeton.v1.ValidateResponse.outcome.active",
     ".jeton.v1.GetFamilyResponse.outcome.family",
     ".jeton.v1.GetSessionResponse.outcome.session",
@@ -31,16 +32,16 @@ const BOXED: &[&str] = &[
 ];
 
 /// Messages with a `oneof` of many variants, which take as much memory as the largest variant.
-const LARGE: [&str; 2] = ["jeton.v1.Operation", "jeton.v1.TransactOperation"];
+const LARGE_MESSAGES: [&str; 2] = ["jeton.v1.Operation", "jeton.v1.TransactOperation"];
 
 /// A message's name and the fields in which `src/parts.rs` counts repeated elements.
-type Parts = (String, Vec<(i32, bool, Option<String>)>);
+type MessageLayout = (String, Vec<(i32, bool, Option<String>)>);
 
 /// Returns the messages that contain a repeated field at any depth.
-fn parts(descriptors: &[prost_types::FileDescriptorProto]) -> Vec<Parts> {
+fn repeated_field_layouts(descriptors: &[prost_types::FileDescriptorProto]) -> Vec<MessageLayout> {
     const REPEATED: i32 = 3;
     const TEXT_MESSAGE_OR_BYTES: [i32; 3] = [9, 11, 12];
-    let mut open: Vec<_> = descriptors
+    let mut pending: Vec<_> = descriptors
         .iter()
         .flat_map(|file| {
             let package = file.package().to_owned();
@@ -49,49 +50,53 @@ fn parts(descriptors: &[prost_types::FileDescriptorProto]) -> Vec<Parts> {
                 .map(move |message| (format!("{package}.{}", message.name()), message))
         })
         .collect();
-    let mut all = Vec::new();
-    while let Some((name, message)) = open.pop() {
-        open.extend(message.nested_type.iter().map(|it| (format!("{name}.{}", it.name()), it)));
+    let mut layouts = Vec::new();
+    while let Some((name, message)) = pending.pop() {
+        pending.extend(
+            message.nested_type.iter().map(|nested| (format!("{name}.{}", nested.name()), nested)),
+        );
         let fields = message.field.iter().map(|field| {
             let kind = field.r#type.unwrap_or_default();
-            let many = field.label == Some(REPEATED) && TEXT_MESSAGE_OR_BYTES.contains(&kind);
-            let inside =
+            let is_repeated =
+                field.label == Some(REPEATED) && TEXT_MESSAGE_OR_BYTES.contains(&kind);
+            let nested =
                 field.type_name.as_ref().map(|name| name.trim_start_matches('.').to_owned());
-            (field.number(), many, inside)
+            (field.number(), is_repeated, nested)
         });
-        all.push((name, fields.collect::<Vec<_>>()));
+        layouts.push((name, fields.collect::<Vec<_>>()));
     }
     loop {
-        let names: BTreeSet<String> = all.iter().map(|(name, _)| name.clone()).collect();
-        for (_, fields) in &mut all {
-            for (_, _, inside) in fields.iter_mut() {
-                *inside = inside.take().filter(|name| names.contains(name));
+        let names: BTreeSet<String> = layouts.iter().map(|(name, _)| name.clone()).collect();
+        for (_, fields) in &mut layouts {
+            for (_, _, nested) in fields.iter_mut() {
+                *nested = nested.take().filter(|name| names.contains(name));
             }
-            fields.retain(|(_, many, inside)| *many || inside.is_some());
+            fields.retain(|(_, is_repeated, nested)| *is_repeated || nested.is_some());
         }
-        all.retain(|(_, fields)| !fields.is_empty());
-        if all.len() == names.len() {
-            all.sort();
-            return all;
+        layouts.retain(|(_, fields)| !fields.is_empty());
+        if layouts.len() == names.len() {
+            layouts.sort();
+            return layouts;
         }
     }
 }
 
 /// Generates the Rust source of the `MESSAGES` table.
-fn table(all: &[Parts]) -> String {
-    let place = |inside: &String| all.iter().position(|(name, _)| name == inside);
-    let rows = all.iter().map(|(name, fields)| {
-        let fields = fields.iter().map(|(number, many, inside)| {
-            let is_large = inside.as_ref().is_some_and(|name| LARGE.contains(&name.as_str()));
-            let counts = if !many {
+fn generate_table(layouts: &[MessageLayout]) -> String {
+    let message_index = |nested: &String| layouts.iter().position(|(name, _)| name == nested);
+    let rows = layouts.iter().map(|(name, fields)| {
+        let fields = fields.iter().map(|(number, is_repeated, nested)| {
+            let is_large =
+                nested.as_ref().is_some_and(|name| LARGE_MESSAGES.contains(&name.as_str()));
+            let weight = if !is_repeated {
                 0
             } else if is_large {
                 8
             } else {
                 1
             };
-            let inside = inside.as_ref().and_then(place);
-            format!("Field {{ number: {number}, weight: {counts}, nested: {inside:?} }}")
+            let nested = nested.as_ref().and_then(message_index);
+            format!("Field {{ number: {number}, weight: {weight}, nested: {nested:?} }}")
         });
         format!("(\"{name}\", &[{}]),\n", fields.collect::<Vec<_>>().join(", "))
     });
@@ -101,8 +106,12 @@ fn table(all: &[Parts]) -> String {
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `proto` is a symbolic link, which puts the files into the package. Git on Windows may check
     // it out as a plain file.
-    let here = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
-    let root = here.join(if here.join("proto").is_dir() { "proto" } else { "../../proto" });
+    let manifest_dir = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?);
+    let root = manifest_dir.join(if manifest_dir.join("proto").is_dir() {
+        "proto"
+    } else {
+        "../../proto"
+    });
     println!("cargo:rerun-if-changed={}", root.display());
     let files = [
         "jeton/v1/types.proto",
@@ -128,17 +137,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     #[allow(clippy::disallowed_methods)] // build scripts use the real file system
     {
         std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-        std::fs::write(out.join("parts.rs"), table(&parts(&descriptors.file)))?;
+        std::fs::write(
+            out.join("parts.rs"),
+            generate_table(&repeated_field_layouts(&descriptors.file)),
+        )?;
     }
     let mut config = prost_build::Config::new();
     config
         .enable_type_names()
         .bytes(["."])
         .btree_map(["."])
-        .skip_debug(hidden().chain(HIDDEN.map(str::to_owned)))
-        .service_generator(Box::new(services::Services::new(&descriptors.file)));
-    for large in BOXED {
-        config.boxed(large);
+        .skip_debug(redacted_messages().chain(REDACTED_ADMIN_MESSAGES.map(str::to_owned)))
+        .service_generator(Box::new(services::GrpcGenerator::new(&descriptors.file)));
+    for field in BOXED_FIELDS {
+        config.boxed(field);
     }
     config.compile_fds(descriptors)?;
     Ok(())

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jeton_core::redis::owner::{PlaceContent, read_place};
+use jeton_core::redis::owner::{PathContent, read_path};
 use jeton_core::token::NativeToken;
 use jeton_server::config::Layers;
 use jeton_server::{fuzzing, text};
@@ -29,11 +29,11 @@ pub fn token(input: &[u8]) -> bool {
 pub fn request(input: &[u8]) -> bool {
     let message = codec::decode_message::<v1::PipelineRequest>(Bytes::copy_from_slice(input));
     let operations = message.map(|message| message.operations).unwrap_or_default();
-    let asked = operations.into_iter().filter_map(|it| operation::decode(it.request).ok());
+    let requests = operations.into_iter().filter_map(|entry| operation::decode(entry.request).ok());
     let mut commands = Vec::new();
     let mut reads = 0;
-    for asked in asked {
-        match asked {
+    for checked in requests {
+        match checked {
             CheckedRequest::Write(write) => commands.push(Arc::new(write.command)),
             CheckedRequest::Read(_) => reads += 1,
         }
@@ -57,10 +57,10 @@ pub fn settings(input: &[u8]) -> bool {
 /// Extracts the user from a Redis value. The input is a field path, a space, and the value in any
 /// format.
 pub fn session(input: &[u8]) -> bool {
-    let Some(blank) = input.iter().position(|byte| *byte == b' ') else { return false };
-    let place = String::from_utf8_lossy(&input[..blank]);
-    let content = read_place(&input[blank + 1..], &place.split('.').collect::<Vec<_>>());
-    matches!(content, PlaceContent::Subject(_))
+    let Some(separator) = input.iter().position(|byte| *byte == b' ') else { return false };
+    let path = String::from_utf8_lossy(&input[..separator]);
+    let content = read_path(&input[separator + 1..], &path.split('.').collect::<Vec<_>>());
+    matches!(content, PathContent::Subject(_))
 }
 
 pub fn import(input: &[u8]) -> bool {

@@ -6,53 +6,53 @@ use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Writes the CRC-32 of `file[part]` at `offset`.
-fn seal(file: &mut [u8], part: Range<usize>, at: usize) {
+fn write_crc(file: &mut [u8], part: Range<usize>, offset: usize) {
     let crc = crc32fast::hash(&file[part]);
-    file[at..at + 4].copy_from_slice(&crc.to_le_bytes());
+    file[offset..offset + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
-fn bytes(file: &[u8], at: usize) -> [u8; 4] {
-    [file[at], file[at + 1], file[at + 2], file[at + 3]]
+fn read_four_bytes(file: &[u8], offset: usize) -> [u8; 4] {
+    [file[offset], file[offset + 1], file[offset + 2], file[offset + 3]]
 }
 
 /// Fixes a log segment: marks it as the first segment, and chains each record to the previous
 /// record.
-pub fn of_segment(file: &mut [u8]) {
+pub fn fix_segment(file: &mut [u8]) {
     file[16..24].copy_from_slice(&1_u64.to_le_bytes());
     let len = file.len() as u64;
     file[24..32].copy_from_slice(&len.to_le_bytes());
-    seal(file, 0..60, 60);
-    let mut at = 64;
+    write_crc(file, 0..60, 60);
+    let mut offset = 64;
     let mut previous = None;
-    while at + 32 <= file.len() && file[at + 4] != 0 {
-        let payload = u32::from_le_bytes(bytes(file, at)) as usize;
-        let end = at + 32 + payload.next_multiple_of(8);
+    while offset + 32 <= file.len() && file[offset + 4] != 0 {
+        let payload = u32::from_le_bytes(read_four_bytes(file, offset)) as usize;
+        let end = offset + 32 + payload.next_multiple_of(8);
         if end > file.len() {
             return;
         }
         if let Some(previous) = previous {
-            file.copy_within(previous, at + 16);
+            file.copy_within(previous, offset + 16);
         }
-        seal(file, at + 32..end, at + 24);
-        seal(file, at..at + 28, at + 28);
-        previous = Some(at + 28..at + 32);
-        at = end;
+        write_crc(file, offset + 32..end, offset + 24);
+        write_crc(file, offset..offset + 28, offset + 28);
+        previous = Some(offset + 28..offset + 32);
+        offset = end;
     }
 }
 
 /// Fixes the checksums of a row file. Returns the log index in its marker.
-pub fn of_rows(file: &mut [u8]) -> u64 {
+pub fn fix_row_file(file: &mut [u8]) -> u64 {
     if file.len() < 14 {
         return 0;
     }
     let crc = crc32fast::hash(&file[..10]);
     file[10..14].copy_from_slice(&crc.to_be_bytes());
-    let mut at = 14;
+    let mut offset = 14;
     let mut index = 0;
-    while at + 13 <= file.len() {
-        let kind = file[at];
-        let payload = at + 13;
-        let end = payload + u32::from_be_bytes(bytes(file, at + 1)) as usize;
+    while offset + 13 <= file.len() {
+        let kind = file[offset];
+        let payload = offset + 13;
+        let end = payload + u32::from_be_bytes(read_four_bytes(file, offset + 1)) as usize;
         if end > file.len() {
             break;
         }
@@ -66,16 +66,16 @@ pub fn of_rows(file: &mut [u8]) -> u64 {
             }
             // The footer: the number of rows, and the hash of all preceding bytes.
             (3, 24) => {
-                let hash = xxh3_128(&file[..at]);
+                let hash = xxh3_128(&file[..offset]);
                 file[payload + 8..end].copy_from_slice(&hash.to_be_bytes());
             }
             _ => {}
         }
         let mut crc = crc32fast::Hasher::new();
-        crc.update(&file[at..at + 9]);
+        crc.update(&file[offset..offset + 9]);
         crc.update(&file[payload..end]);
-        file[at + 9..payload].copy_from_slice(&crc.finalize().to_be_bytes());
-        at = end;
+        file[offset + 9..payload].copy_from_slice(&crc.finalize().to_be_bytes());
+        offset = end;
     }
     index
 }

@@ -20,7 +20,7 @@ const DIR: &str = "/node";
 const SEGMENT_BYTES: usize = 4 << 10;
 
 /// Creates an in-memory disk with one file.
-pub fn disk_with(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn DiskFile>) {
+pub fn disk_with_file(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn DiskFile>) {
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     disk.create_dir_all(Path::new(DIR)).expect("a new directory");
     let file = disk.create_new(&Path::new(DIR).join(name)).expect("a new file");
@@ -32,8 +32,8 @@ pub fn disk_with(name: &str, content: &[u8]) -> (Arc<dyn Disk>, Arc<dyn DiskFile
 pub fn log(input: &[u8]) -> bool {
     let mut segment = input.to_vec();
     segment.resize(input.len().max(1).next_multiple_of(SEGMENT_BYTES), 0);
-    checksums::of_segment(&mut segment);
-    let (disk, _) = disk_with("log-0000000000000001", &segment);
+    checksums::fix_segment(&mut segment);
+    let (disk, _) = disk_with_file("log-0000000000000001", &segment);
     let options =
         LogOptions { segment_bytes: SEGMENT_BYTES as u64, inline: true, ..LogOptions::default() };
     let Ok((log, _)) = RaftLog::open(disk, Path::new(DIR), options) else { return false };
@@ -51,24 +51,24 @@ pub fn log(input: &[u8]) -> bool {
 /// Opens the input as a base or redo file. Returns whether any rows were read.
 pub fn state(input: &[u8]) -> bool {
     let mut file = input.to_vec();
-    let index = checksums::of_rows(&mut file);
+    let index = checksums::fix_row_file(&mut file);
     let kind = if input.starts_with(b"jetonred") { "redo" } else { "base" };
-    let (disk, _) = disk_with(&format!("{kind}-{index:020}"), &file);
+    let (disk, _) = disk_with_file(&format!("{kind}-{index:020}"), &file);
     let Ok((state, _)) = State::open(disk, Path::new(DIR), StateOptions::default()) else {
         return false;
     };
-    let found = state.view().scan(&[], &[0xff], usize::MAX).expect("they were checked");
-    found.iter().for_each(|(key, value)| drop(inspect::check(key, value)));
-    !found.is_empty()
+    let rows = state.view().scan(&[], &[0xff], usize::MAX).expect("they were checked");
+    rows.iter().for_each(|(key, value)| drop(inspect::check(key, value)));
+    !rows.is_empty()
 }
 
 /// Restores the input as a backup. Its digest isn't verified, since an attacker could make it
 /// match.
 pub fn backup(input: &[u8]) -> bool {
     let mut bytes = input.to_vec();
-    checksums::of_rows(&mut bytes);
-    let (_, file) = disk_with("backup", &bytes);
-    let Ok(mut reader) = BackupReader::over(file, Path::new("backup")) else { return false };
+    checksums::fix_row_file(&mut bytes);
+    let (_, file) = disk_with_file("backup", &bytes);
+    let Ok(mut reader) = BackupReader::from_file(file, Path::new("backup")) else { return false };
     let Ok(header) = Header::decode(&reader.marker().opaque) else { return false };
     let mut survey = Survey::default();
     let mut tables = MemTables::new();
@@ -86,7 +86,7 @@ pub fn backup(input: &[u8]) -> bool {
         now: UnixMs(2_000_000_000_000),
         proofs_until: UnixMs(2_000_000_000_000),
         keep: BTreeSet::new(),
-        ends_credentials: true,
+        revokes_credentials: true,
     };
     backup::restore(&mut tables, &header, &survey, &plan).is_ok()
 }

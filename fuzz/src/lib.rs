@@ -20,10 +20,10 @@ mod seeds;
 mod state_machine;
 
 /// The memory allowed for any input: fixed-size buffers, and a copy of the state.
-const BYTES_FREE: u64 = 8 << 20;
+const MEMORY_BASE_BYTES: u64 = 8 << 20;
 /// The additional memory allowed per input byte. An empty element takes only one or two bytes in a
 /// message.
-const BYTES_PER_BYTE: u64 = 64;
+const MEMORY_PER_INPUT_BYTE: u64 = 64;
 
 /// A fuzz target: a decoder with its seed corpus.
 pub struct Target {
@@ -55,14 +55,14 @@ pub const TARGETS: &[Target] = &[
 impl Target {
     /// Returns the target with this name, if any.
     #[must_use]
-    pub fn named(name: &str) -> Option<&'static Self> {
+    pub fn by_name(name: &str) -> Option<&'static Self> {
         TARGETS.iter().find(|target| target.name == name)
     }
 
     /// Initializes the process-wide lazy tables, and returns the seed corpus. Call this before
     /// [`Self::run`].
     #[must_use]
-    pub fn begin(&self) -> Vec<Vec<u8>> {
+    pub fn init_seeds(&self) -> Vec<Vec<u8>> {
         (self.decode)(&[]);
         (self.seeds)()
     }
@@ -73,10 +73,10 @@ impl Target {
     /// Panics if decoding exceeds the memory limit, or if the decoder panics.
     pub fn run(&self, input: &[u8]) -> bool {
         let mut accepted = false;
-        let taken = allocation_counter::measure(|| accepted = (self.decode)(input)).bytes_max;
-        let most = BYTES_FREE + BYTES_PER_BYTE * input.len() as u64;
+        let peak = allocation_counter::measure(|| accepted = (self.decode)(input)).bytes_max;
+        let limit = MEMORY_BASE_BYTES + MEMORY_PER_INPUT_BYTE * input.len() as u64;
         let len = input.len();
-        assert!(taken <= most, "{len} bytes take {taken} bytes of memory: at most {most}");
+        assert!(peak <= limit, "{len} bytes take {peak} bytes of memory: at most {limit}");
         accepted
     }
 }

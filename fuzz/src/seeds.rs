@@ -13,48 +13,52 @@ use jeton_core::text::hex;
 use jeton_server::{Config, fuzzing};
 use jeton_storage::state::write_backup;
 
-use crate::files::disk_with;
+use crate::files::disk_with_file;
 
 fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates").join(name)
 }
 
-fn text(name: &str) -> String {
+fn read_text(name: &str) -> String {
     std::fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// Reads a golden file of the state machine as hex-decoded names and values. A name that is not
 /// hexadecimal becomes empty.
 pub fn golden(name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let text = text(&format!("core/tests/golden/{name}"));
+    let text = read_text(&format!("core/tests/golden/{name}"));
     let lines = text.lines().filter_map(|line| line.rsplit_once(' '));
     let bytes = |text: &str| hex::decode(text);
-    lines.map(|(name, it)| (bytes(name).unwrap_or_default(), bytes(it).expect("hex"))).collect()
+    lines
+        .map(|(name, value)| (bytes(name).unwrap_or_default(), bytes(value).expect("hex")))
+        .collect()
 }
 
 /// Extracts the files of a tar archive whose paths contain `pattern`.
-fn kept(archive: &str, names: &str) -> Vec<Vec<u8>> {
+fn extract_files(archive: &str, pattern: &str) -> Vec<Vec<u8>> {
     let tar = |options: &[&str]| {
         let output = Command::new("tar").args(options).arg("-f").arg(path(archive)).output();
         output.expect("tar runs").stdout
     };
-    let all = String::from_utf8(tar(&["-tz"])).expect("names are text");
-    let files = all.lines().filter(|name| name.contains(names));
+    let listing = String::from_utf8(tar(&["-tz"])).expect("names are text");
+    let files = listing.lines().filter(|name| name.contains(pattern));
     files.map(|name| tar(&["-xzO", name])).collect()
 }
 
 pub fn tokens() -> Vec<Vec<u8>> {
-    let golden = text("core/tests/golden/token-1.txt");
+    let golden = read_text("core/tests/golden/token-1.txt");
     let tokens = golden.split_whitespace().filter(|word| word.starts_with("jrt_"));
     tokens.map(|token| token.as_bytes().to_vec()).collect()
 }
 
 pub fn sessions() -> Vec<Vec<u8>> {
     let seed = |line: &str| {
-        let [_, place, _, value] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
-        Some([place.as_bytes(), b" ", &hex::decode(value)?].concat())
+        let [_, field_path, _, value] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some([field_path.as_bytes(), b" ", &hex::decode(value)?].concat())
     };
-    text("core/tests/sessions/values.txt").lines().filter_map(seed).collect()
+    read_text("core/tests/sessions/values.txt").lines().filter_map(seed).collect()
 }
 
 pub fn entries() -> Vec<Vec<u8>> {
@@ -72,10 +76,12 @@ pub fn json() -> Vec<Vec<u8>> {
     let services = ["Token", "Revocation", "Session", "Lock", "Record", "Transaction"];
     let mut seeds = Vec::new();
     for service in services {
-        let pages = text(&format!("server/examples/reference/operations/{service}Service.toml"));
+        let pages =
+            read_text(&format!("server/examples/reference/operations/{service}Service.toml"));
         for page in pages.split("\n[").skip(1) {
             let Some((name, rest)) = page.split_once(']') else { continue };
-            let request = rest.split("request = '''").nth(1).and_then(|it| it.split("'''").next());
+            let request =
+                rest.split("request = '''").nth(1).and_then(|tail| tail.split("'''").next());
             let Some(request) = request else { continue };
             // "<fence of …>" is a placeholder for a value from an earlier response.
             let mut parts = request.split("\"<");
@@ -122,12 +128,16 @@ pub fn imports() -> Vec<Vec<u8>> {
 }
 
 pub fn peers() -> Vec<Vec<u8>> {
-    entries().into_iter().take(3).flat_map(|it| jeton_raft::fuzzing::peer_messages(&it)).collect()
+    entries()
+        .into_iter()
+        .take(3)
+        .flat_map(|entry| jeton_raft::fuzzing::peer_messages(&entry))
+        .collect()
 }
 
 pub fn segments() -> Vec<Vec<u8>> {
-    let golden: String = text("storage/tests/log/format-1.hex").split_whitespace().collect();
-    let mut segments = kept("cli/tests/kept/data-9aea81b.tar.gz", "data/log/log-");
+    let golden: String = read_text("storage/tests/log/format-1.hex").split_whitespace().collect();
+    let mut segments = extract_files("cli/tests/kept/data-9aea81b.tar.gz", "data/log/log-");
     segments.push(hex::decode(&golden).expect("hex"));
     for segment in &mut segments {
         segment.truncate(segment.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
@@ -137,18 +147,19 @@ pub fn segments() -> Vec<Vec<u8>> {
 
 fn bases() -> Vec<Vec<u8>> {
     let commits = ["029ef9d", "3c318f5", "8f23ef3"];
-    let base = |commit| kept(&format!("storage/tests/kept/state-{commit}.tar.gz"), "state/base-");
+    let base =
+        |commit| extract_files(&format!("storage/tests/kept/state-{commit}.tar.gz"), "state/base-");
     commits.into_iter().flat_map(base).collect()
 }
 
 pub fn states() -> Vec<Vec<u8>> {
-    let redo = kept("storage/tests/kept/state-3c318f5.tar.gz", "state/redo-");
+    let redo = extract_files("storage/tests/kept/state-3c318f5.tar.gz", "state/redo-");
     bases().into_iter().chain(redo).collect()
 }
 
 pub fn backups() -> Vec<Vec<u8>> {
     let backup = |base: Vec<u8>| {
-        let (disk, _) = disk_with("base", &base);
+        let (disk, _) = disk_with_file("base", &base);
         let header = |_: &_, rows| {
             let cluster = ClusterId([7; 16]);
             let made_at = UnixMs(1_800_000_000_000);

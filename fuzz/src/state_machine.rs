@@ -22,10 +22,10 @@ use crate::seeds::golden;
 const STAMP: UnixMs = UnixMs(1_800_000_000_000);
 
 /// Requests replies, encodes them and discards them.
-struct Ignored;
+struct DiscardingReplies;
 
-impl Replies for Ignored {
-    fn wanted(&self) -> bool {
+impl Replies for DiscardingReplies {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -36,25 +36,28 @@ impl Replies for Ignored {
 
 /// A state with nearly every kind of row, at the latest level.
 static STATE: LazyLock<(Meta, MemTables)> = LazyLock::new(|| {
-    let mut kept = golden("rows-1.txt");
-    let (_, meta) = kept.pop().expect("the file ends with the counters");
+    let mut golden_rows = golden("rows-1.txt");
+    let (_, meta) = golden_rows.pop().expect("the file ends with the counters");
     let mut tables = MemTables::new();
-    kept.into_iter().for_each(|(key, value)| tables.put(key, value));
+    golden_rows.into_iter().for_each(|(key, value)| tables.put(key, value));
     let mut machine = Machine::restore(&codec::decode(&meta, meta.len()).expect("counters"));
     let raise = Operation::RaiseLevel(Level::KNOWN);
-    let raise = entry_of(vec![Arc::new(Command { tenant: None, request: None, operation: raise })]);
-    machine.apply(&mut tables, LogIndex(1_000), &raise, &mut Ignored).expect("it is applied");
+    let raise =
+        new_entry(vec![Arc::new(Command { tenant: None, request: None, operation: raise })]);
+    machine
+        .apply(&mut tables, LogIndex(1_000), &raise, &mut DiscardingReplies)
+        .expect("it is applied");
     (machine.meta().clone(), tables)
 });
 
-fn entry_of(commands: Vec<Arc<Command>>) -> Entry {
+fn new_entry(commands: Vec<Arc<Command>>) -> Entry {
     Entry { stamp: STAMP, lease_advance: DurationMs(1), commands }
 }
 
 /// Applies commands that a node has admitted. Every node must read the same entry.
 pub fn propose(mut commands: Vec<Arc<Command>>) {
     commands.truncate(BATCH_COMMANDS_MAX);
-    let entry = entry_of(commands);
+    let entry = new_entry(commands);
     match codec::decode_entry(&codec::encode_entry(&entry)) {
         Ok(read) => assert!(read == entry, "another entry is read: {entry:?}"),
         // Real batches are never this large.
@@ -69,10 +72,10 @@ fn apply(entry: &Entry) {
     let (meta, tables) = &*STATE;
     let mut machine = Machine::restore(meta);
     let mut tables = tables.clone();
-    match machine.apply(&mut tables, LogIndex(1_001), entry, &mut Ignored) {
+    match machine.apply(&mut tables, LogIndex(1_001), entry, &mut DiscardingReplies) {
         Ok(()) => {}
         // This release stops where a later one has raised the level.
-        Err(ApplyError::Beyond(_)) => return,
+        Err(ApplyError::UnsupportedLevel(_)) => return,
         Err(error) => panic!("every node stops: {error}"),
     }
     let digests = tables.rows().map(|(key, value)| row_digest(key, value));
@@ -101,8 +104,8 @@ pub fn row(input: &[u8]) -> bool {
     let (key, value) = rest.split_at(rest.len().min(usize::from(*len)));
     let value = Bytes::copy_from_slice(value);
     let readable = inspect::check(key, &value).is_ok();
-    let shown: serde_json::Value = serde_json::from_str(&inspect::json(key, &value)).expect("JSON");
-    assert_eq!(readable, shown.get("damaged").is_none(), "{shown}");
+    let json: serde_json::Value = serde_json::from_str(&inspect::json(key, &value)).expect("JSON");
+    assert_eq!(readable, json.get("damaged").is_none(), "{json}");
     let _ = (inspect::payload(key, &value), inspect::tenant_of(key), backup::strip(key, &value));
     let _ = Survey::default().add(key, &value);
     readable

@@ -10,55 +10,56 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 /// The number of mutated inputs per target.
-const INPUTS: usize = 3_000;
+const MUTATIONS_PER_TARGET: usize = 3_000;
 
 /// Boundary values for lengths and counters.
-const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, i32::MAX as u64, u32::MAX as u64, u64::MAX];
+const BOUNDARY_VALUES: [u64; 8] =
+    [0, 1, 0x7f, 0xff, 0xffff, i32::MAX as u64, u32::MAX as u64, u64::MAX];
 
 /// Applies one random mutation to `input`.
-fn change(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
-    let at = rng.random_range(0..=input.len());
-    let end = (at + rng.random_range(1..=16)).min(input.len());
+fn mutate(input: &mut Vec<u8>, others: &[Vec<u8>], rng: &mut StdRng) {
+    let offset = rng.random_range(0..=input.len());
+    let end = (offset + rng.random_range(1..=16)).min(input.len());
     match rng.random_range(0..6) {
-        0 if at < end => input[at] ^= 1 << rng.random_range(0..8),
-        1 if at < end => input[at] = rng.random(),
-        2 => drop(input.drain(at..end)),
+        0 if offset < end => input[offset] ^= 1 << rng.random_range(0..8),
+        1 if offset < end => input[offset] = rng.random(),
+        2 => drop(input.drain(offset..end)),
         3 => {
-            let repeated = input[at..end].to_vec();
-            input.splice(at..at, repeated);
+            let repeated = input[offset..end].to_vec();
+            input.splice(offset..offset, repeated);
         }
         4 => {
-            let edge = EDGES.choose(rng).expect("there are some");
+            let edge = BOUNDARY_VALUES.choose(rng).expect("there are some");
             let mut bytes = edge.to_le_bytes();
             if rng.random() {
                 bytes.reverse();
             }
-            let len = (input.len() - at).min(1 << rng.random_range(0..4));
-            input[at..at + len].copy_from_slice(&bytes[..len]);
+            let len = (input.len() - offset).min(1 << rng.random_range(0..4));
+            input[offset..offset + len].copy_from_slice(&bytes[..len]);
         }
         _ => {
             let other = others.choose(rng).expect("there are some");
             let from = rng.random_range(0..=other.len());
             let to = (from + rng.random_range(1..=64)).min(other.len());
-            input.splice(at..end, other[from..to].iter().copied());
+            input.splice(offset..end, other[from..to].iter().copied());
         }
     }
 }
 
 fn try_changed_inputs(name: &str) {
-    let target = Target::named(name).expect("there is such a target");
-    let seeds = target.begin();
+    let target = Target::by_name(name).expect("there is such a target");
+    let seeds = target.init_seeds();
     let run = |input: &[u8]| {
-        let ran = catch_unwind(AssertUnwindSafe(|| target.run(input)));
-        ran.unwrap_or_else(|_| panic!("{name} failed with the input {}", hex::encode(input)))
+        let result = catch_unwind(AssertUnwindSafe(|| target.run(input)));
+        result.unwrap_or_else(|_| panic!("{name} failed with the input {}", hex::encode(input)))
     };
     let accepted = seeds.iter().filter(|seed| run(seed)).count();
     assert!(2 * accepted >= seeds.len(), "of {} good inputs, {accepted} are good", seeds.len());
     let mut rng = StdRng::seed_from_u64(7);
-    for _ in 0..INPUTS {
+    for _ in 0..MUTATIONS_PER_TARGET {
         let mut input = seeds.choose(&mut rng).expect("there are some").clone();
         for _ in 0..rng.random_range(1..=4) {
-            change(&mut input, &seeds, &mut rng);
+            mutate(&mut input, &seeds, &mut rng);
         }
         run(&input);
     }
@@ -82,9 +83,9 @@ macro_rules! targets {
 targets!(token request json form proxy settings import session peer entry row log state backup);
 
 #[test]
-fn an_entry_of_a_million_empty_commands_is_refused_before_they_take_memory() {
-    let target = Target::named("entry").expect("there is such a target");
-    let _ = target.begin();
+fn entry_with_a_million_empty_commands_is_refused_before_allocation() {
+    let target = Target::by_name("entry").expect("there is such a target");
+    let _ = target.init_seeds();
     // The encoding version, then three fields: stamp, lease advance and command count.
     let mut entry = vec![3, 3, 0, 0, 252];
     entry.extend(1_000_000_u32.to_le_bytes());

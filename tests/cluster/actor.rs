@@ -27,7 +27,7 @@ impl Actor {
         role: &str,
         (name, value): (&str, &str),
         parse: fn(&str) -> Option<T>,
-        lines_to: mpsc::UnboundedSender<T>,
+        line_sender: mpsc::UnboundedSender<T>,
     ) -> Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
             .args([role, "--exact", "--ignored", "--nocapture", "--test-threads=1"])
@@ -36,13 +36,13 @@ impl Actor {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let out = child.stdout.take().context("its standard output")?;
+        let stdout = child.stdout.take().context("its standard output")?;
         tokio::spawn(async move {
-            let mut lines = BufReader::new(out).lines();
+            let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Some(line) = parse(&line) {
                     // The test may have ended.
-                    let _ = lines_to.send(line);
+                    let _ = line_sender.send(line);
                 }
             }
         });

@@ -13,39 +13,42 @@ use jeton_client::{
 };
 use tokio::time::Instant;
 
-use crate::alone::{WORDS, back_up, free_port, jeton, json, node, restore, text, until_ready};
 use crate::load::Load;
-use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World, own};
+use crate::restored_node::{
+    KEEP_CONFIRMATION, back_up, connect_when_ready, free_port, jeton, json, path_str, restore,
+    start_node,
+};
+use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld, rotate_context};
 
 /// The tenant that is restored with `--keep`.
-const KEPT: &str = "kept";
-const POLL: Duration = Duration::from_millis(25);
+const KEPT_TENANT: &str = "kept";
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 async fn validate(tenant: &Tenant, issued: &Issued) -> Result<Validation> {
-    Ok(tenant.validate(&issued.token, Check::new(), PATIENCE).await?)
+    Ok(tenant.validate(&issued.token, Check::new(), CALL_TIMEOUT).await?)
 }
 
 async fn rotate(tenant: &Tenant, issued: &Issued) -> Result<Issued> {
-    match tenant.rotate(&issued.token, own(), PATIENCE).await? {
+    match tenant.rotate(&issued.token, rotate_context(), CALL_TIMEOUT).await? {
         Rotation::Rotated(next) => Ok(next),
         other => bail!("{other:?}"),
     }
 }
 
 async fn put_code(tenant: &Tenant, code: &str) -> Result<()> {
-    let new = NewRecord::new("code", digest(code)).create_only().lifetime(COME_UP * 10);
-    tenant.put_record(new.value("grant").precondition("client", CLIENT), PATIENCE).await?;
+    let new = NewRecord::new("code", digest(code)).create_only().lifetime(STARTUP_TIMEOUT * 10);
+    tenant.put_record(new.value("grant").precondition("client", CLIENT), CALL_TIMEOUT).await?;
     Ok(())
 }
 
 async fn consume(tenant: &Tenant, code: &str) -> Result<Consumed> {
     let consumption = Consumption::new("code", digest(code)).precondition("client", CLIENT);
-    Ok(tenant.consume(consumption, PATIENCE).await?)
+    Ok(tenant.consume(consumption, CALL_TIMEOUT).await?)
 }
 
-async fn fence(tenant: &Tenant, lock: &str) -> Result<Fence> {
-    let new = NewLease::new(lock).ttl(COME_UP).wait(Duration::ZERO);
-    match tenant.acquire(new, PATIENCE).await? {
+async fn acquire_fence(tenant: &Tenant, lock: &str) -> Result<Fence> {
+    let new = NewLease::new(lock).ttl(STARTUP_TIMEOUT).wait(Duration::ZERO);
+    match tenant.acquire(new, CALL_TIMEOUT).await? {
         Acquisition::Granted(lease) => Ok(lease.fence()),
         other => bail!("{lock} is held: {other:?}"),
     }
@@ -58,65 +61,66 @@ fn in_an_hour() -> Result<UnixMs> {
 }
 
 #[tokio::test]
-async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn restore_does_not_revive_tokens_that_ended_after_the_backup() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let no_limit = jeton_client::admin::SettingsChange::new().rotations_per_s(0);
-    world.clients[0].admin().create_tenant(KEPT, no_limit, PATIENCE).await?;
+    world.clients[0].admin().create_tenant(KEPT_TENANT, no_limit, CALL_TIMEOUT).await?;
     let tenant = world.tenant()?;
-    let kept = world.clients[0].tenant(KEPT)?;
-    let families = world.families("alice", 4).await?;
-    let other = kept.create_family(NewFamily::new("carol", CLIENT), PATIENCE).await?;
+    let kept = world.clients[0].tenant(KEPT_TENANT)?;
+    let families = world.create_families("alice", 4).await?;
+    let other = kept.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     for code in ["used before", "used after", "never used"] {
         put_code(&tenant, code).await?;
     }
     let consent = NewRecord::new("consent", digest("alice")).value("yes");
-    tenant.put_record(consent, PATIENCE).await?;
+    tenant.put_record(consent, CALL_TIMEOUT).await?;
     ensure!(matches!(consume(&tenant, "used before").await?, Consumed::First { .. }));
-    let fenced = fence(&tenant, "job").await?;
-    let soon = in_an_hour()?;
+    let old_fence = acquire_fence(&tenant, "job").await?;
+    let expires_at = in_an_hour()?;
 
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("monday.backup");
     let load = Load::start(&world, 8).await?;
-    load.go_on(200).await?;
-    let follower = (world.cluster.leader(PATIENCE).await? + 1) % 3;
-    let made = back_up(&world.cluster.endpoints()[follower], &backup).await?;
-    load.go_on(100).await?;
-    println!("{made}");
+    load.wait_for_rotations(200).await?;
+    let follower = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
+    let created = back_up(&world.cluster.endpoints()[follower], &backup).await?;
+    load.wait_for_rotations(100).await?;
+    println!("{created}");
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&backup)?.permissions());
     ensure!(mode & 0o077 == 0, "others can read it: {mode:o}");
     // An existing backup is not overwritten.
     let endpoints = world.cluster.endpoints();
-    let again = ["backup", "create", "--to", text(&backup), "--endpoint", &endpoints[0]];
+    let again = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
     let again = jeton(&again);
     ensure!(again.await?.status.code() == Some(2), "a backup was overwritten");
-    let looked = json(&["backup", "verify", text(&backup)]).await?;
-    ensure!(looked["result"] == "WHOLE" && looked["digest"] == made["digest"], "{looked}");
-    ensure!(looked["tenants"] == serde_json::json!([TENANT, KEPT]), "{looked}");
-    ensure!(looked["kinds"].get("reply").is_none(), "answers are no part of it: {looked}");
+    let verified = json(&["backup", "verify", path_str(&backup)]).await?;
+    ensure!(verified["result"] == "WHOLE" && verified["digest"] == created["digest"], "{verified}");
+    ensure!(verified["tenants"] == serde_json::json!([TENANT, KEPT_TENANT]), "{verified}");
+    ensure!(verified["kinds"].get("reply").is_none(), "answers are no part of it: {verified}");
 
     // These writes are acknowledged, but are not in the backup.
     let rotated = rotate(&tenant, &families[0]).await?;
-    tenant.revoke_where(jeton_client::Cut::of_subject("alice"), PATIENCE).await?;
+    tenant.revoke_where(jeton_client::Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     ensure!(matches!(consume(&tenant, "used after").await?, Consumed::First { .. }));
-    let seen = tenant.seen_once("dpop", CLIENT, "jti", soon, PATIENCE).await?;
+    let seen = tenant.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
     ensure!(seen == Seen::Fresh, "{seen:?}");
-    let late = kept.create_family(NewFamily::new("carol", CLIENT), PATIENCE).await?;
+    let late = kept.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
     println!("{} rotations", load.stop().await?);
 
-    let keep = format!("{KEPT}={WORDS}");
-    let mut alone = restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
-    let restored = alone.client.tenant(TENANT)?;
+    let keep = format!("{KEPT_TENANT}={KEEP_CONFIRMATION}");
+    let mut restored_node =
+        restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
+    let restored = restored_node.client.tenant(TENANT)?;
     for issued in families.iter().chain([&rotated]) {
         let refused = validate(&restored, issued).await?;
-        let dead = matches!(
+        let is_ended = matches!(
             refused,
             Validation::Refused(
                 Refusal::Revoked(_) | Refusal::NotFound | Refusal::Integrity { .. }
             )
         );
-        ensure!(dead, "{refused:?}");
-        let refused = restored.rotate(&issued.token, own(), PATIENCE).await?;
+        ensure!(is_ended, "{refused:?}");
+        let refused = restored.rotate(&issued.token, rotate_context(), CALL_TIMEOUT).await?;
         ensure!(matches!(refused, Rotation::Refused(_)), "{refused:?}");
     }
     // A code that was consumed before the backup is still marked as used. The other codes are gone.
@@ -128,25 +132,25 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
     }
     let level = jeton_client::Consistency::Linearizable;
     // Records that are not single-use survive the restore.
-    restored.get_record("consent", digest("alice"), level, PATIENCE).await?;
-    let seen = restored.seen_once("dpop", CLIENT, "jti", soon, PATIENCE).await?;
+    restored.get_record("consent", digest("alice"), level, CALL_TIMEOUT).await?;
+    let seen = restored.seen_once("dpop", CLIENT, "jti", expires_at, CALL_TIMEOUT).await?;
     ensure!(seen == Seen::Replay, "{seen:?}");
-    let higher = fence(&restored, "job").await?;
-    ensure!(higher > fenced, "{higher:?} is not above {fenced:?}");
+    let higher = acquire_fence(&restored, "job").await?;
+    ensure!(higher > old_fence, "{higher:?} is not above {old_fence:?}");
 
     // The operator chose to keep this tenant's logins.
-    let kept = alone.client.tenant(KEPT)?;
+    let kept = restored_node.client.tenant(KEPT_TENANT)?;
     ensure!(matches!(validate(&kept, &other).await?, Validation::Active(_)));
     rotate(&kept, &other).await?;
     let unknown = validate(&kept, &late).await?;
     ensure!(matches!(unknown, Validation::Refused(_)), "it was made later: {unknown:?}");
 
     // New families are active, and survive a restart.
-    let new = restored.create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
+    let new = restored.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
     let new = rotate(&restored, &new).await?;
-    alone.process.stop(PATIENCE).await?;
-    alone.process.restart()?;
-    let client = until_ready(&alone.endpoint).await?;
+    restored_node.process.stop(CALL_TIMEOUT).await?;
+    restored_node.process.restart()?;
+    let client = connect_when_ready(&restored_node.endpoint).await?;
     let restored = client.tenant(TENANT)?;
     ensure!(matches!(validate(&restored, &new).await?, Validation::Active(_)));
 
@@ -155,28 +159,28 @@ async fn nothing_that_ended_behind_the_backup_comes_alive() -> Result<()> {
     let peer = free_port()?;
     let home = folder.path().join("second");
     std::fs::create_dir_all(&home)?;
-    let mut second = node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
-    let until = Instant::now() + COME_UP;
-    while let Err(error) = client.admin().add_member(&peer, true, PATIENCE).await {
-        ensure!(Instant::now() < until, "{error}");
-        tokio::time::sleep(POLL).await;
+    let mut second = start_node(&home.join("data"), &endpoint, &peer, &home.join("log"))?;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    while let Err(error) = client.admin().add_member(&peer, true, CALL_TIMEOUT).await {
+        ensure!(Instant::now() < deadline, "{error}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let joined = until_ready(&endpoint).await?.tenant(TENANT)?;
+    let joined = connect_when_ready(&endpoint).await?.tenant(TENANT)?;
     ensure!(matches!(validate(&joined, &new).await?, Validation::Active(_)));
     let old = world.cluster.peer_address(0);
-    let error = client.admin().add_member(&old, false, PATIENCE).await;
+    let error = client.admin().add_member(&old, false, CALL_TIMEOUT).await;
     let error = error.err().context("a node of the old cluster was taken")?.to_string();
     ensure!(error.contains("cluster"), "{error}");
 
-    second.stop(PATIENCE).await?;
-    alone.process.stop(PATIENCE).await?;
-    world.cluster.stop_all(PATIENCE).await
+    second.stop(CALL_TIMEOUT).await?;
+    restored_node.process.stop(CALL_TIMEOUT).await?;
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()> {
-    let mut world = World::new(&[]).await?;
-    world.families("alice", 50).await?;
+async fn corrupt_backup_and_unfinished_restore_are_refused() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
+    world.create_families("alice", 50).await?;
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
     back_up(&world.cluster.endpoints()[0], &backup).await?;
@@ -184,17 +188,18 @@ async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()>
     let damaged = folder.path().join("damaged");
     let data = folder.path().join("data");
     let step = bytes.len() / 5;
-    for at in (0..bytes.len()).step_by(step.max(1)) {
+    for offset in (0..bytes.len()).step_by(step.max(1)) {
         let mut flipped = bytes.clone();
-        flipped[at] ^= 1;
-        for content in [&flipped[..], &bytes[..at]] {
+        flipped[offset] ^= 1;
+        for content in [&flipped[..], &bytes[..offset]] {
             std::fs::write(&damaged, content)?;
-            let verified = jeton(&["backup", "verify", text(&damaged)]).await?;
-            let words = String::from_utf8_lossy(&verified.stderr).into_owned();
-            ensure!(verified.status.code() == Some(1), "byte {at}: {words}");
-            ensure!(words.contains("byte"), "{words}");
+            let verified = jeton(&["backup", "verify", path_str(&damaged)]).await?;
+            let stderr = String::from_utf8_lossy(&verified.stderr).into_owned();
+            ensure!(verified.status.code() == Some(1), "byte {offset}: {stderr}");
+            ensure!(stderr.contains("byte"), "{stderr}");
             let restored =
-                jeton(&["backup", "restore", text(&damaged), "--data-dir", text(&data)]).await?;
+                jeton(&["backup", "restore", path_str(&damaged), "--data-dir", path_str(&data)])
+                    .await?;
             ensure!(restored.status.code() == Some(1), "it was restored");
             ensure!(!data.exists(), "something was written");
         }
@@ -202,33 +207,40 @@ async fn damage_is_found_and_half_a_restore_is_nobodys_directory() -> Result<()>
     // Simulate a crash in the middle of a restore.
     std::fs::create_dir_all(&data)?;
     std::fs::write(data.join("RESTORE"), b"unfinished")?;
-    let words = |output: Output| String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = |output: Output| String::from_utf8_lossy(&output.stderr).into_owned();
     let endpoint = free_port()?;
     let peer = free_port()?;
-    let server =
-        ["server", "--data-dir", text(&data), "--client-listen", &endpoint, "--peer-listen", &peer];
+    let server = [
+        "server",
+        "--data-dir",
+        path_str(&data),
+        "--client-listen",
+        &endpoint,
+        "--peer-listen",
+        &peer,
+    ];
     let started = jeton(&server).await?;
     ensure!(!started.status.success(), "it started");
-    let message = words(started);
+    let message = stderr(started);
     ensure!(message.contains("unfinished restore"), "{message}");
-    let again = ["backup", "restore", text(&backup), "--data-dir", text(&data)];
-    ensure!(words(jeton(&again).await?).contains("unfinished restore"));
+    let again = ["backup", "restore", path_str(&backup), "--data-dir", path_str(&data)];
+    ensure!(stderr(jeton(&again).await?).contains("unfinished restore"));
     std::fs::remove_dir_all(&data)?;
     json(&again).await?;
     // The directory belongs to a node now.
-    ensure!(words(jeton(&again).await?).contains("belongs to a node"));
-    world.cluster.stop_all(PATIENCE).await
+    ensure!(stderr(jeton(&again).await?).contains("belongs to a node"));
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 /// Returns the flags that select a passphrase file.
-fn under(path: &Path) -> [&str; 2] {
-    ["--passphrase-file", text(path)]
+fn passphrase_flags(path: &Path) -> [&str; 2] {
+    ["--passphrase-file", path_str(path)]
 }
 
 #[tokio::test]
-async fn an_encrypted_backup_is_restored_under_its_passphrase_and_no_other() -> Result<()> {
-    let mut world = World::new(&[]).await?;
-    let alice = world.families("alice-of-the-backup", 20).await?.remove(0);
+async fn encrypted_backup_is_restored_only_with_its_passphrase() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
+    let alice = world.create_families("alice-of-the-backup", 20).await?.remove(0);
     let folder = tempfile::tempdir()?;
     let write = |name: &str, content: &str| {
         let path = folder.path().join(name);
@@ -240,57 +252,60 @@ async fn an_encrypted_backup_is_restored_under_its_passphrase_and_no_other() -> 
     let backup = folder.path().join("b");
     let clear = folder.path().join("clear");
     let endpoints = world.cluster.endpoints();
-    let create = ["backup", "create", "--to", text(&backup), "--endpoint", &endpoints[0]];
-    let empty = jeton(&[&create[..], &under(&none)].concat()).await?;
+    let create = ["backup", "create", "--to", path_str(&backup), "--endpoint", &endpoints[0]];
+    let empty = jeton(&[&create[..], &passphrase_flags(&none)].concat()).await?;
     ensure!(empty.status.code() == Some(2), "an empty passphrase was taken");
-    let made = json(&[&create[..], &under(&right)].concat()).await?;
-    ensure!(made["encrypted"] == true && made["result"] == "CREATED", "{made}");
+    let created = json(&[&create[..], &passphrase_flags(&right)].concat()).await?;
+    ensure!(created["encrypted"] == true && created["result"] == "CREATED", "{created}");
     back_up(&endpoints[0], &clear).await?;
 
     // Rows are compressed, so searching for a subject proves nothing. Search for the magic bytes
     // instead.
     let bytes = std::fs::read(&backup)?;
     let plain = std::fs::read(&clear)?;
-    ensure!(bytes.len() as u64 == made["bytes"].as_u64().unwrap_or(0), "{made}");
+    ensure!(bytes.len() as u64 == created["bytes"].as_u64().unwrap_or(0), "{created}");
     ensure!(bytes.starts_with(b"jetonenc") && plain.starts_with(b"jetonbak"));
     ensure!(!bytes.windows(8).any(|part| part == &plain[..8]), "a part of it is in clear");
-    let left: Vec<_> = std::fs::read_dir(folder.path())?.collect::<Result<_, _>>()?;
-    ensure!(left.len() == 5, "nothing else was written: {left:?}");
+    let files: Vec<_> = std::fs::read_dir(folder.path())?.collect::<Result<_, _>>()?;
+    ensure!(files.len() == 5, "nothing else was written: {files:?}");
 
-    let verify = |path| ["backup", "verify", text(path)];
-    let whole = json(&[&verify(&backup)[..], &under(&right)].concat()).await?;
-    ensure!(whole["digest"] == made["digest"] && whole["rows"] == made["rows"], "{whole}");
+    let verify = |path| ["backup", "verify", path_str(path)];
+    let verified = json(&[&verify(&backup)[..], &passphrase_flags(&right)].concat()).await?;
+    ensure!(
+        verified["digest"] == created["digest"] && verified["rows"] == created["rows"],
+        "{verified}"
+    );
     let damaged = folder.path().join("damaged");
     let mut flipped = bytes.clone();
     flipped[bytes.len() / 2] ^= 1;
     std::fs::write(&damaged, &flipped)?;
-    let cut = folder.path().join("cut");
-    std::fs::write(&cut, &bytes[..bytes.len() - 100])?;
+    let truncated = folder.path().join("cut");
+    std::fs::write(&truncated, &bytes[..bytes.len() - 100])?;
     let data = folder.path().join("data");
     for (file, passphrase, code, message) in [
         (&backup, None, 2, "--passphrase-file"),
         (&backup, Some(&wrong), 1, "the passphrase is wrong"),
         (&clear, Some(&right), 1, "is not encrypted"),
         (&damaged, Some(&right), 1, "are damaged, cut off or altered"),
-        (&cut, Some(&right), 1, "are damaged, cut off or altered"),
+        (&truncated, Some(&right), 1, "are damaged, cut off or altered"),
     ] {
-        let passphrase = passphrase.map(|path| under(path));
+        let passphrase = passphrase.map(|path| passphrase_flags(path));
         let passphrase = passphrase.as_ref().map_or(&[][..], |flags| &flags[..]);
-        let restore = ["backup", "restore", text(file), "--data-dir", text(&data)];
+        let restore = ["backup", "restore", path_str(file), "--data-dir", path_str(&data)];
         for command in [&verify(file)[..], &restore] {
             let output = jeton(&[command, passphrase].concat()).await?;
-            let words = String::from_utf8_lossy(&output.stderr);
-            ensure!(output.status.code() == Some(code), "{command:?}: {words}");
-            ensure!(words.contains(message), "{command:?}: {words}");
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.code() == Some(code), "{command:?}: {stderr}");
+            ensure!(stderr.contains(message), "{command:?}: {stderr}");
             ensure!(!data.exists(), "something was written");
         }
     }
 
-    let keep = format!("{TENANT}={WORDS}");
-    let more = [&["--keep", &keep][..], &under(&right)].concat();
-    let mut alone = restore(&backup, &folder.path().join("new"), &more).await?;
-    let restored = alone.client.tenant(TENANT)?;
+    let keep = format!("{TENANT}={KEEP_CONFIRMATION}");
+    let extra_flags = [&["--keep", &keep][..], &passphrase_flags(&right)].concat();
+    let mut restored_node = restore(&backup, &folder.path().join("new"), &extra_flags).await?;
+    let restored = restored_node.client.tenant(TENANT)?;
     ensure!(matches!(validate(&restored, &alice).await?, Validation::Active(_)));
-    alone.process.stop(PATIENCE).await?;
-    world.cluster.stop_all(PATIENCE).await
+    restored_node.process.stop(CALL_TIMEOUT).await?;
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }

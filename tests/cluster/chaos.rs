@@ -14,12 +14,12 @@ use crate::world::binary;
 const FAULTS: [&str; 3] = ["kill", "partition", "power"];
 
 #[tokio::test]
-async fn every_promise_is_kept_over_kills_partitions_and_power_cuts() -> Result<()> {
+async fn guarantees_hold_under_kills_partitions_and_power_cuts() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let faults = FAULTS.join(",");
-    let words = format!("chaos --seconds 1 --callers 8 --seed 7 --faults {faults} -o json");
+    let args = format!("chaos --seconds 1 --callers 8 --seed 7 --faults {faults} -o json");
     let mut command = Command::new(binary()?);
-    command.args(words.split(' ')).env("TMPDIR", folder.path()).kill_on_drop(true);
+    command.args(args.split(' ')).env("TMPDIR", folder.path()).kill_on_drop(true);
     let output = command.output().await?;
     let messages = String::from_utf8_lossy(&output.stderr);
     println!("{messages}{}", String::from_utf8_lossy(&output.stdout));

@@ -12,7 +12,7 @@
 mod api;
 mod bystander;
 mod connection;
-mod dice;
+mod input_rng;
 mod kinds;
 mod nodes;
 mod phase;
@@ -46,56 +46,56 @@ struct Options {
     duration: Duration,
     /// How long a phase repeats its requests. Zero selects a slice: a short run that stores little
     /// data, and sends the largest and smallest requests once.
-    phase: Duration,
+    phase_duration: Duration,
     connections: usize,
     revocations_per_s: u32,
     /// The timeout for a node's response.
-    patience: Duration,
+    response_timeout: Duration,
 }
 
 impl Options {
     fn is_slice(&self) -> bool {
-        self.phase.is_zero()
+        self.phase_duration.is_zero()
     }
 }
 
-fn text(name: &str) -> String {
+fn env_text(name: &str) -> String {
     std::env::var(format!("JETON_COSTLY_{name}")).unwrap_or_default()
 }
 
-fn number(name: &str, default: u64) -> Result<u64> {
-    match &*text(name) {
+fn env_number(name: &str, default: u64) -> Result<u64> {
+    match &*env_text(name) {
         "" => Ok(default),
-        given => given.parse().with_context(|| format!("{name} is {given}: give a whole number")),
+        value => value.parse().with_context(|| format!("{name} is {value}: give a whole number")),
     }
 }
 
 fn options() -> Result<Options> {
     Ok(Options {
-        seed: number("SEED", 1)?,
-        binary: match &*text("BINARY") {
+        seed: env_number("SEED", 1)?,
+        binary: match &*env_text("BINARY") {
             "" => binary()?,
             path => path.into(),
         },
-        flags: text("FLAGS").split_whitespace().map(Into::into).collect(),
-        memory_bytes: number("MEGABYTES", 1_000)? * 1_000_000,
-        kinds: kinds::named(&text("KINDS"))?,
-        duration: Duration::from_secs(number("SECONDS", 20 * 60)?),
-        phase: Duration::from_secs(number("PHASE_SECONDS", 4)?.max(1)),
-        connections: number("CONNECTIONS", 32)?.max(1) as usize,
+        flags: env_text("FLAGS").split_whitespace().map(Into::into).collect(),
+        memory_bytes: env_number("MEGABYTES", 1_000)? * 1_000_000,
+        kinds: kinds::matching_prefixes(&env_text("KINDS"))?,
+        duration: Duration::from_secs(env_number("SECONDS", 20 * 60)?),
+        phase_duration: Duration::from_secs(env_number("PHASE_SECONDS", 4)?.max(1)),
+        connections: env_number("CONNECTIONS", 32)?.max(1) as usize,
         revocations_per_s: 50,
-        patience: Duration::from_secs(20),
+        response_timeout: Duration::from_secs(20),
     })
 }
 
 #[tokio::test]
-async fn each_kind_of_costly_request_is_answered_or_refused_and_ends_no_node() -> Result<()> {
+async fn costly_requests_are_served_or_refused_without_crashing_a_node() -> Result<()> {
     let report = run::run(&Options {
         duration: Duration::ZERO,
-        phase: Duration::ZERO,
+        phase_duration: Duration::ZERO,
         connections: 3,
         revocations_per_s: 5,
-        patience: Duration::from_secs(60),
+        response_timeout: Duration::from_secs(60),
         ..options()?
     })
     .await?;

@@ -7,59 +7,61 @@ use futures::future::join_all;
 use jeton_client::{Client, Cut, Families, NewFamily, NewSession};
 use tokio::time::{Instant, sleep};
 
-use crate::alone::{WORDS, back_up, restore};
-use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World};
+use crate::restored_node::{KEEP_CONFIRMATION, back_up, restore};
+use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld};
 
 /// The subject, count and idle lifetime of the logins that expire, are revoked, and stay active.
-const KINDS: [(&str, usize, Duration); 3] = [
+const LOGIN_GROUPS: [(&str, usize, Duration); 3] = [
     ("brief", 40, Duration::from_secs(5)),
     ("revoked", 30, Duration::from_secs(3_600)),
     ("alive", 20, Duration::from_secs(3_600)),
 ];
 
 /// Waits until the node reports the expected live counts, and checks them against a full count.
-async fn agree(node: &Client, families: usize, sessions: usize) -> Result<()> {
-    let until = Instant::now() + COME_UP;
+async fn expect_counts(node: &Client, families: usize, sessions: usize) -> Result<()> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
-        let counted = node.admin().get_tenant(TENANT, PATIENCE).await?.logins;
-        let counted = counted.map(|it| (it.families as usize, it.sessions as usize));
+        let counted = node.admin().get_tenant(TENANT, CALL_TIMEOUT).await?.logins;
+        let counted = counted.map(|logins| (logins.families as usize, logins.sessions as usize));
         if counted == Some((families, sessions)) {
             break;
         }
-        ensure!(Instant::now() < until, "{counted:?}, not {families} and {sessions}");
+        ensure!(Instant::now() < deadline, "{counted:?}, not {families} and {sessions}");
         sleep(Duration::from_millis(50)).await;
     }
-    let all = node.tenant(TENANT)?.count_families(&Families::of_client(CLIENT), PATIENCE).await?;
+    let all =
+        node.tenant(TENANT)?.count_families(&Families::of_client(CLIENT), CALL_TIMEOUT).await?;
     ensure!(all.value.families as usize == families && !all.value.at_least, "{all:?}");
     Ok(())
 }
 
 #[tokio::test]
 async fn live_counts_agree_with_a_full_count_after_kills_a_restore_and_expiry() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+    let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
-    for (subject, count, idle) in KINDS {
-        tenant.create_session(NewSession::new(subject, subject), PATIENCE).await?;
+    for (subject, count, idle) in LOGIN_GROUPS {
+        tenant.create_session(NewSession::new(subject, subject), CALL_TIMEOUT).await?;
         let login = || NewFamily::new(subject, CLIENT).idle(idle);
-        let made = join_all((0..count).map(|_| tenant.create_family(login(), PATIENCE))).await;
-        made.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let created =
+            join_all((0..count).map(|_| tenant.create_family(login(), CALL_TIMEOUT))).await;
+        created.into_iter().collect::<Result<Vec<_>, _>>()?;
     }
     for node in 0..world.cluster.len() {
         world.cluster.kill(node).await?;
         world.cluster.restart(node)?;
-        world.cluster.wait_ready(COME_UP).await?;
+        world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
-    tenant.revoke_matching(Cut::of_subject("revoked"), PATIENCE).await?;
+    tenant.revoke_matching(Cut::of_subject("revoked"), CALL_TIMEOUT).await?;
     for node in world.cluster.pinned()? {
-        agree(&node, 20, 2).await?;
+        expect_counts(&node, 20, 2).await?;
     }
     let folder = tempfile::tempdir()?;
     let backup = folder.path().join("b");
     back_up(&world.cluster.endpoints()[0], &backup).await?;
-    world.cluster.stop_all(PATIENCE).await?;
-    let keep = format!("{TENANT}={WORDS}");
-    let mut alone = restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
-    agree(&alone.client, 20, 2).await?;
-    alone.process.stop(PATIENCE).await?;
+    world.cluster.stop_all(CALL_TIMEOUT).await?;
+    let keep = format!("{TENANT}={KEEP_CONFIRMATION}");
+    let mut restored = restore(&backup, &folder.path().join("new"), &["--keep", &keep]).await?;
+    expect_counts(&restored.client, 20, 2).await?;
+    restored.process.stop(CALL_TIMEOUT).await?;
     Ok(())
 }

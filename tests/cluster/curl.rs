@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::world::World;
+use crate::world::TestWorld;
 
 const PAGE: &str = "docs/clients/curl.md";
 /// The secret of the OAuth client `web`, and its SHA-256 hash.
@@ -12,11 +12,11 @@ const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
 const HASH: &str = "f8f9f83d045a7c65ea6bd349ef8aaf734ca065ec80b82d74a0a51659b11065e1";
 
 #[tokio::test]
-async fn the_page_for_curl_does_what_it_says() -> Result<()> {
-    let may = r#"revoke = "own", introspect = "own""#;
+async fn curl_example_prints_the_documented_output() -> Result<()> {
+    let permissions = r#"revoke = "own", introspect = "own""#;
     let clients =
-        format!(r#"[{{ id = "web", tenant = "acme", secret_sha256 = "{HASH}", {may} }}]"#);
-    let world = World::new(&["--gateway-clients", &clients]).await?;
+        format!(r#"[{{ id = "web", tenant = "acme", secret_sha256 = "{HASH}", {permissions} }}]"#);
+    let world = TestWorld::new(&["--gateway-clients", &clients]).await?;
     let page = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PAGE);
     let page = std::fs::read_to_string(page)?;
     let block = page.split("```sh\n").nth(1).and_then(|rest| rest.split("```").next());
@@ -34,14 +34,14 @@ async fn the_page_for_curl_does_what_it_says() -> Result<()> {
     if !output.status.success() {
         bail!("{text}\n{}", String::from_utf8_lossy(&output.stderr));
     }
-    for promise in [
+    for expected in [
         "rotations: 1\n",
         "replays: 99\n",
         "successors: 1\n",
         "\"active\":true",
         "{\"active\":false}",
     ] {
-        assert!(text.contains(promise), "{PAGE} promises {promise:?}: {text}");
+        assert!(text.contains(expected), "{PAGE} promises {expected:?}: {text}");
     }
     Ok(())
 }

@@ -4,12 +4,12 @@
 //! kind of access. `docs/reference/ended.md` has the table, and lists the cases in which access
 //! returns.
 
+mod matrix;
+mod methods;
 mod node;
 mod records;
 mod table;
 mod user;
-mod walk;
-mod ways;
 
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ use jeton_client::{
 use tokio::time::timeout;
 
 use crate::released;
-use crate::world::{PATIENCE, TENANT, binary};
+use crate::world::{CALL_TIMEOUT, TENANT, binary};
+use matrix::check_matrix;
 use node::Node;
 use table::Event;
-use walk::walk;
 
-macro_rules! walks {
+macro_rules! event_tests {
     ($($test:ident: $event:ident,)*) => {$(
         #[tokio::test]
         async fn $test() -> Result<()> {
@@ -36,7 +36,7 @@ macro_rules! walks {
     )*};
 }
 
-walks! {
+event_tests! {
     it_stays_ended_after_a_late_write: LateWrite,
     it_stays_ended_after_a_restart: Restart,
     it_stays_ended_after_a_restore: Restore,
@@ -54,111 +54,114 @@ walks! {
 }
 
 #[tokio::test]
-async fn with_local_checks_every_end_waits_for_a_silent_member() -> Result<()> {
-    walk::walk_with_local_checks(binary()?).await
+async fn with_local_checks_every_revocation_waits_for_an_unreachable_member() -> Result<()> {
+    matrix::check_matrix_with_local_checks(binary()?).await
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn it_stays_ended_after_an_upgrade() -> Result<()> {
-    walk(Event::Upgrade, released::binary(released::LATEST)?).await
+    check_matrix(Event::Upgrade, released::binary(released::LATEST)?).await
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
 async fn it_stays_ended_after_an_upgrade_from_release_0_2() -> Result<()> {
-    walk(Event::Upgrade, released::binary("0.2.0")?).await
+    check_matrix(Event::Upgrade, released::binary("0.2.0")?).await
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn an_upgrade_ends_no_record_that_a_restore_by_the_older_release_has_kept() -> Result<()> {
+async fn upgrade_keeps_records_that_an_older_release_restored() -> Result<()> {
     let mut node = Node::new(released::binary("0.2.0")?).await?;
-    node.client().admin().create_tenant(TENANT, SettingsChange::new(), PATIENCE).await?;
+    node.client().admin().create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
     let session = NewRecord::new("session", digest("cookie")).lifetime(user::DAY);
-    node.client().tenant(TENANT)?.put_record(session, PATIENCE).await?;
+    node.client().tenant(TENANT)?.put_record(session, CALL_TIMEOUT).await?;
     node.back_up("backup").await?;
     node.replace_directory(&["backup", "restore"], &node.file("backup")).await?;
     node.upgrade().await?;
     let tenant = node.client().tenant(TENANT)?;
-    tenant.get_record("session", digest("cookie"), Consistency::Linearizable, PATIENCE).await?;
+    tenant.get_record("session", digest("cookie"), Consistency::Linearizable, CALL_TIMEOUT).await?;
     Ok(())
 }
 
 #[tokio::test]
-async fn logins_that_only_seem_expired_are_revoked_and_excepted_like_others() -> Result<()> {
+async fn revocations_and_exceptions_apply_to_logins_expired_by_a_clock_jump() -> Result<()> {
     let mut node = Node::new(binary()?).await?;
     let admin = node.client().admin();
     let secret = OauthSecret::random(&OsEntropy)?;
-    admin.create_tenant(TENANT, SettingsChange::new(), PATIENCE).await?;
+    admin.create_tenant(TENANT, SettingsChange::new(), CALL_TIMEOUT).await?;
     let mut support = OauthClient::new(TENANT, "support");
     support.revoke = OauthReach::Any;
-    admin.set_oauth_client(&support, Some((secret.hash(), None)), PATIENCE).await?;
+    admin.set_oauth_client(&support, Some((secret.hash(), None)), CALL_TIMEOUT).await?;
     let tenant = node.client().tenant(TENANT)?;
     let new = |subject| NewFamily::new(subject, "web").lifetime(user::DAY);
-    let revoked = tenant.create_family(new("alice"), PATIENCE).await?;
-    let excepted = tenant.create_family(new("bob"), PATIENCE).await?;
+    let revoked = tenant.create_family(new("alice"), CALL_TIMEOUT).await?;
+    let excepted = tenant.create_family(new("bob"), CALL_TIMEOUT).await?;
 
-    node.ahead = user::DAY * 5;
+    node.clock_offset = user::DAY * 5;
     node.start().await?;
     let tenant = node.client().tenant(TENANT)?;
-    tenant.revoke_where(Cut::of_subject("bob").except_family(excepted.family), PATIENCE).await?;
+    tenant
+        .revoke_where(Cut::of_subject("bob").except_family(excepted.family), CALL_TIMEOUT)
+        .await?;
     let text = revoked.token.expose();
     let token = text.expose();
     let secret = secret.reveal();
     let form = format!("token={token}&client_id=support&client_secret={secret}");
     assert_eq!(node.http("POST /oauth2/revoke", "", &form).await?, 200);
-    node.client().admin().set_clock_back(PATIENCE).await?;
+    node.client().admin().set_clock_back(CALL_TIMEOUT).await?;
     assert!(!user::is_active(&tenant, &revoked.token).await?);
     assert!(user::is_active(&tenant, &excepted.token).await?);
     Ok(())
 }
 
 #[tokio::test]
-async fn views_keep_their_revocations_during_a_jump_and_begin_anew_when_it_is_undone() -> Result<()>
-{
+async fn views_keep_revocations_during_a_clock_jump_and_reload_when_it_is_undone() -> Result<()> {
     let access_ttl = Duration::from_secs(5 * 60);
     for jump in [Duration::from_secs(8 * 60), user::DAY * 5] {
         let mut node = Node::new(binary()?).await?;
         let settings = SettingsChange::new().access_ttl_max(access_ttl);
-        node.client().admin().create_tenant(TENANT, settings, PATIENCE).await?;
+        node.client().admin().create_tenant(TENANT, settings, CALL_TIMEOUT).await?;
         let tenant = node.client().tenant(TENANT)?;
-        let login = tenant.create_family(NewFamily::new("alice", "web"), PATIENCE).await?;
+        let login = tenant.create_family(NewFamily::new("alice", "web"), CALL_TIMEOUT).await?;
         let subject = Some("alice");
         let position = Some(login.position);
         let claims = Claims { subject, position, ..Claims::default() };
-        let mut watcher = tenant.watch(Begin::Snapshot, Duration::from_millis(100), PATIENCE);
-        let mut next = async || timeout(PATIENCE, watcher.next()).await;
-        tenant.revoke_where(Cut::of_subject("alice"), PATIENCE).await?;
+        let mut watcher = tenant.watch(Begin::Snapshot, Duration::from_millis(100), CALL_TIMEOUT);
+        let mut next = async || timeout(CALL_TIMEOUT, watcher.next()).await;
+        tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
         let Notice::Snapshot { entries, .. } = next().await? else { panic!("no snapshot") };
 
-        node.ahead = jump;
+        node.clock_offset = jump;
         node.start().await?;
         let tenant = node.client().tenant(TENANT)?;
-        let during = tenant.revoke_where(Cut::of_subject("bob"), PATIENCE).await?;
+        let revoked_at = tenant.revoke_where(Cut::of_subject("bob"), CALL_TIMEOUT).await?;
         let view = tenant.view(ViewOptions::default())?;
-        view.fresh(during, PATIENCE).await?;
+        view.fresh(revoked_at, CALL_TIMEOUT).await?;
         assert!(matches!(view.check(&claims), Verdict::Denied(_)), "a new view, {jump:?}");
         // A running view drops the entries that have expired by the timestamp of a freshness
         // notice.
         let echoed_at = loop {
             match next().await? {
-                Notice::Fresh { place, .. } if place.position >= during => break place.at,
+                Notice::Fresh { place, .. } if place.position >= revoked_at => break place.at,
                 Notice::Snapshot { .. } => panic!("the watcher has lost its place"),
                 _ => {}
             }
         };
         assert!(echoed_at < entries[0].until, "a running view, {jump:?}");
 
-        node.client().admin().set_clock_back(PATIENCE).await?;
-        let anew = async {
+        node.client().admin().set_clock_back(CALL_TIMEOUT).await?;
+        let new_snapshot = async {
             loop {
                 if let Notice::Snapshot { entries, .. } = watcher.next().await {
                     break entries;
                 }
             }
         };
-        let [alice, bob] = &timeout(PATIENCE, anew).await?[..] else { panic!("not both") };
+        let [alice, bob] = &timeout(CALL_TIMEOUT, new_snapshot).await?[..] else {
+            panic!("not both")
+        };
         assert!(bob.at < alice.until, "the time of a revocation is corrected, {jump:?}");
     }
     Ok(())

@@ -12,13 +12,13 @@ use jeton_client::{
 };
 use jeton_core::reply::Refusal;
 
-use crate::world::{CLIENT, PATIENCE, World, own};
+use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
 const LOGINS: usize = 1_000;
-const MAX: u32 = 3;
+const FAMILY_CAP: u32 = 3;
 
 fn login(subject: &str, policy: CapPolicy) -> NewFamily {
-    let cap = FamilyCap { max: MAX, scope: CapScope::Subject, policy };
+    let cap = FamilyCap { max: FAMILY_CAP, scope: CapScope::Subject, policy };
     NewFamily::new(subject, CLIENT).cap(cap)
 }
 
@@ -30,10 +30,10 @@ async fn logins(
     let calls = (0..LOGINS).map(|n| {
         let tenant = tenants[n % tenants.len()].clone();
         let new = login(subject, policy);
-        tokio::spawn(async move { tenant.create_family(new, PATIENCE).await })
+        tokio::spawn(async move { tenant.create_family(new, CALL_TIMEOUT).await })
     });
-    let answers = join_all(calls).await;
-    answers.into_iter().map(|answer| answer.expect("no caller panics")).collect()
+    let responses = join_all(calls).await;
+    responses.into_iter().map(|response| response.expect("no caller panics")).collect()
 }
 
 /// Lists the subject's families on every node until `stop` is set, and asserts that they never
@@ -44,13 +44,13 @@ fn watch(tenants: &[Tenant], subject: &str, stop: &Arc<AtomicBool>) -> Vec<Watch
         let stop = Arc::clone(stop);
         let families = Families::of_subject(subject);
         tokio::spawn(async move {
-            let mut looks = 0_usize;
+            let mut polls = 0_usize;
             while !stop.load(Ordering::SeqCst) {
-                let page = tenant.list_families(&families, None, PATIENCE).await?.value;
-                assert!(page.families.len() <= MAX as usize, "{} live", page.families.len());
-                looks += 1;
+                let page = tenant.list_families(&families, None, CALL_TIMEOUT).await?.value;
+                assert!(page.families.len() <= FAMILY_CAP as usize, "{} live", page.families.len());
+                polls += 1;
             }
-            Ok(looks)
+            Ok(polls)
         })
     };
     tenants.iter().map(watcher).collect()
@@ -60,38 +60,41 @@ type Watcher = tokio::task::JoinHandle<Result<usize, jeton_client::Error>>;
 
 #[tokio::test]
 async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()> {
-    let world = World::new(&[]).await?;
+    let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let stop = Arc::new(AtomicBool::new(false));
     let watchers = watch(&tenants, "alice", &stop);
-    let answers = logins(&tenants, "alice", CapPolicy::EvictOldest).await;
+    let responses = logins(&tenants, "alice", CapPolicy::EvictOldest).await;
     stop.store(true, Ordering::SeqCst);
     for watcher in watchers {
         assert!(watcher.await?? > 0, "nobody looked");
     }
 
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     let mut unseen = 0;
-    for answer in answers {
-        match answer {
-            Ok(issued) => made.push(issued),
+    for response in responses {
+        match response {
+            Ok(issued) => created.push(issued),
             // A call is retried after an election, and its login may have been evicted by then.
             Err(error) if matches!(error.refusal(), Some(Refusal::Revoked(_))) => unseen += 1,
             Err(error) => return Err(error.into()),
         }
     }
-    made.sort_by_key(|issued: &Issued| issued.position);
-    let seen: BTreeSet<FamilyId> = made.iter().map(|issued| issued.family).collect();
+    created.sort_by_key(|issued: &Issued| issued.position);
+    let seen: BTreeSet<FamilyId> = created.iter().map(|issued| issued.family).collect();
     // In position order, each login after the third evicts the oldest active one. `None` is a login
     // whose id the caller never received.
     let mut live: VecDeque<Option<FamilyId>> = VecDeque::new();
     // After three unseen logins in a row, any number of them may have evicted each other.
     let mut are_uncounted = false;
-    for issued in &made {
-        let evicted: Vec<_> =
-            issued.evicted.iter().map(|it| Some(*it).filter(|it| seen.contains(it))).collect();
+    for issued in &created {
+        let evicted: Vec<_> = issued
+            .evicted
+            .iter()
+            .map(|family| Some(*family).filter(|family| seen.contains(family)))
+            .collect();
         loop {
-            let full = live.len() == MAX as usize;
+            let full = live.len() == FAMILY_CAP as usize;
             let expected: Vec<_> = live.front().filter(|_| full).copied().into_iter().collect();
             live.drain(..expected.len());
             if evicted == expected {
@@ -100,116 +103,122 @@ async fn a_thousand_parallel_logins_never_leave_more_than_the_cap() -> Result<()
             assert!(unseen > 0, "{evicted:?} instead of {expected:?}");
             unseen -= 1;
             live.push_back(None);
-            are_uncounted |= live.iter().flatten().count() == 0 && live.len() == MAX as usize;
+            are_uncounted |=
+                live.iter().flatten().count() == 0 && live.len() == FAMILY_CAP as usize;
         }
         live.push_back(Some(issued.family));
     }
     assert!(unseen == 0 || are_uncounted, "each has evicted another one, but not {unseen}");
     let live: Vec<FamilyId> = live.into_iter().flatten().collect();
     for tenant in &tenants {
-        let page = tenant.list_families(&Families::of_subject("alice"), None, PATIENCE).await?;
+        let page = tenant.list_families(&Families::of_subject("alice"), None, CALL_TIMEOUT).await?;
         let listed: Vec<FamilyId> = page.value.families.iter().map(|view| view.family).collect();
         assert_eq!(listed, live, "the newest three, in the order of creation");
     }
-    for issued in made.iter().step_by(37).chain(made.iter().rev().take(3)) {
-        let validation = tenants[0].validate(&issued.token, Check::new(), PATIENCE).await?;
-        let lives = matches!(validation, Validation::Active(_));
-        assert_eq!(lives, live.contains(&issued.family), "{validation:?}");
+    for issued in created.iter().step_by(37).chain(created.iter().rev().take(3)) {
+        let validation = tenants[0].validate(&issued.token, Check::new(), CALL_TIMEOUT).await?;
+        let is_active = matches!(validation, Validation::Active(_));
+        assert_eq!(is_active, live.contains(&issued.family), "{validation:?}");
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_cap_that_denies_lets_exactly_so_many_in() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn deny_policy_admits_exactly_the_cap() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     let mut admitted = Vec::new();
-    for answer in logins(&tenants, "bob", CapPolicy::Deny).await {
-        match answer {
+    for response in logins(&tenants, "bob", CapPolicy::Deny).await {
+        match response {
             Ok(issued) => admitted.push(issued),
             Err(error) => match error.refusal() {
-                Some(Refusal::CapReached { max }) => assert_eq!(*max, MAX),
+                Some(Refusal::CapReached { max }) => assert_eq!(*max, FAMILY_CAP),
                 _ => return Err(error.into()),
             },
         }
     }
-    assert_eq!(admitted.len(), MAX as usize);
+    assert_eq!(admitted.len(), FAMILY_CAP as usize);
     // When one family is revoked, there is room for one more.
-    tenants[1].revoke_family(admitted[0].family, None, PATIENCE).await?;
-    tenants[2].create_family(login("bob", CapPolicy::Deny), PATIENCE).await?;
-    let Err(full) = tenants[0].create_family(login("bob", CapPolicy::Deny), PATIENCE).await else {
+    tenants[1].revoke_family(admitted[0].family, None, CALL_TIMEOUT).await?;
+    tenants[2].create_family(login("bob", CapPolicy::Deny), CALL_TIMEOUT).await?;
+    let Err(full) = tenants[0].create_family(login("bob", CapPolicy::Deny), CALL_TIMEOUT).await
+    else {
         bail!("a fourth was let in")
     };
     assert!(matches!(full.refusal(), Some(Refusal::CapReached { .. })), "{full}");
-    let count = tenants[0].count_families(&Families::of_subject("bob"), PATIENCE).await?;
-    assert_eq!((count.value.families, count.value.at_least), (u64::from(MAX), false));
+    let count = tenants[0].count_families(&Families::of_subject("bob"), CALL_TIMEOUT).await?;
+    assert_eq!((count.value.families, count.value.at_least), (u64::from(FAMILY_CAP), false));
     Ok(())
 }
 
 /// Reads all pages of a listing, and counts how often each family appears.
-async fn walk(tenant: &Tenant, families: &Families) -> Result<BTreeMap<FamilyId, usize>> {
+async fn count_listed(tenant: &Tenant, families: &Families) -> Result<BTreeMap<FamilyId, usize>> {
     let mut page = None::<String>;
-    let mut met = BTreeMap::new();
+    let mut occurrences = BTreeMap::new();
     loop {
-        let read = tenant.list_families(families, page.as_deref(), PATIENCE).await?.value;
+        let read = tenant.list_families(families, page.as_deref(), CALL_TIMEOUT).await?.value;
         for view in read.families {
             assert!(view.payload.is_empty());
-            *met.entry(view.family).or_insert(0) += 1;
+            *occurrences.entry(view.family).or_insert(0) += 1;
         }
         page = read.next;
         if page.is_none() {
-            return Ok(met);
+            return Ok(occurrences);
         }
     }
 }
 
 #[tokio::test]
-async fn what_matches_all_the_while_is_listed_exactly_once() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn stable_families_are_listed_exactly_once_under_churn() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
-    let staying = world.families("carol", 200).await?;
-    let ids: BTreeSet<FamilyId> = staying.iter().map(|issued| issued.family).collect();
+    let stable = world.create_families("carol", 200).await?;
+    let ids: BTreeSet<FamilyId> = stable.iter().map(|issued| issued.family).collect();
 
     // Create, rotate and revoke families while other callers page through the listing.
     let stop = Arc::new(AtomicBool::new(false));
     let tenant = tenants[0].clone();
     let stopped = Arc::clone(&stop);
-    let mut token = staying[100].token.clone();
+    let mut token = stable[100].token.clone();
     let churn = tokio::spawn(async move {
         while !stopped.load(Ordering::SeqCst) {
-            let passing = tenant.create_family(NewFamily::new("carol", CLIENT), PATIENCE).await?;
-            match tenant.rotate(&token, own(), PATIENCE).await? {
+            let temporary =
+                tenant.create_family(NewFamily::new("carol", CLIENT), CALL_TIMEOUT).await?;
+            match tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await? {
                 jeton_client::Rotation::Rotated(issued) => token = issued.token,
                 other => panic!("{other:?}"),
             }
-            tenant.revoke_family(passing.family, None, PATIENCE).await?;
+            tenant.revoke_family(temporary.family, None, CALL_TIMEOUT).await?;
         }
         Ok::<_, jeton_client::Error>(())
     });
-    let walks = (0..12).map(|n| {
+    let listings = (0..12).map(|n| {
         let families = Families::of_subject("carol").client(CLIENT).page_size(7 + n);
         let tenant = tenants[n as usize % 3].clone();
-        async move { walk(&tenant, &families).await }
+        async move { count_listed(&tenant, &families).await }
     });
-    let walks = join_all(walks).await;
+    let listings = join_all(listings).await;
     stop.store(true, Ordering::SeqCst);
     churn.await??;
-    for met in walks {
-        let met = met?;
-        assert!(met.values().all(|times| *times == 1), "something appeared twice");
-        assert!(ids.iter().all(|family| met.contains_key(family)), "something was passed over");
+    for occurrences in listings {
+        let occurrences = occurrences?;
+        assert!(occurrences.values().all(|times| *times == 1), "something appeared twice");
+        assert!(
+            ids.iter().all(|family| occurrences.contains_key(family)),
+            "something was passed over"
+        );
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_count_is_exact_to_ten_thousand_and_says_when_it_is_not() -> Result<()> {
-    let world = World::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
+async fn count_is_exact_up_to_ten_thousand_and_a_lower_bound_above() -> Result<()> {
+    let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let tenant = world.tenant_on(1)?;
-    let of_dave = Families::of_subject("dave");
+    let filter = Families::of_subject("dave");
     for (more, expected) in [(10_000, (10_000, false)), (1, (10_000, true))] {
-        world.families("dave", more).await?;
-        let count = tenant.count_families(&of_dave, PATIENCE).await?.value;
+        world.create_families("dave", more).await?;
+        let count = tenant.count_families(&filter, CALL_TIMEOUT).await?.value;
         assert_eq!((count.families, count.at_least), expected);
     }
     Ok(())

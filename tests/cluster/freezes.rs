@@ -9,35 +9,37 @@ use jeton_client::{Check, Cut, Validation};
 use jeton_core::reply::Refusal;
 
 use crate::load::Load;
-use crate::world::{COME_UP, PATIENCE, World};
+use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld};
 
 /// The number of reads that are queued at the frozen node when it resumes.
 const READS: usize = 200;
 
 #[tokio::test]
-async fn a_leader_that_was_frozen_reads_nothing_from_before_a_revocation() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn frozen_leader_serves_no_stale_reads_after_resuming() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
     for round in 0..3 {
         let subject = format!("mallory-{round}");
-        let families = world.families(&subject, 10).await?;
-        load.go_on(100).await?;
-        let frozen = world.cluster.leader(PATIENCE).await?;
+        let families = world.create_families(&subject, 10).await?;
+        load.wait_for_rotations(100).await?;
+        let frozen = world.cluster.leader(CALL_TIMEOUT).await?;
         let tenant = world.tenant_on(frozen)?;
         // Establish the connection before the freeze.
-        let before = tenant.validate(&families[0].token, Check::new(), PATIENCE).await?;
+        let before = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
         ensure!(matches!(before, Validation::Active(_)), "{before:?}");
 
         world.cluster.process(frozen).freeze()?;
         let other = world.tenant_on((frozen + 1) % 3)?;
         // Once this is acknowledged, another node leads, and the frozen node has missed the
         // revocation.
-        let cut = other.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
+        let cut = other.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
         let reads: Vec<_> = (0..READS)
             .map(|n| {
                 let tenant = tenant.clone();
                 let token = families[n % 10].token.clone();
-                tokio::spawn(async move { tenant.validate(&token, Check::new(), PATIENCE).await })
+                tokio::spawn(
+                    async move { tenant.validate(&token, Check::new(), CALL_TIMEOUT).await },
+                )
             })
             .collect();
         // Keep the node frozen until the reads are in its socket buffer.
@@ -52,39 +54,40 @@ async fn a_leader_that_was_frozen_reads_nothing_from_before_a_revocation() -> Re
     }
     let rotations = load.stop().await?;
     println!("{rotations} rotations");
-    world.cluster.wait_ready(COME_UP).await?;
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
 async fn a_follower_that_was_frozen_catches_up_before_it_reads() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+    let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
     for round in 0..3 {
         let subject = format!("mallory-{round}");
-        let families = world.families(&subject, 10).await?;
-        let frozen = (world.cluster.leader(PATIENCE).await? + 1) % 3;
+        let families = world.create_families(&subject, 10).await?;
+        let frozen = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
         let tenant = world.tenant_on(frozen)?;
-        let before = tenant.validate(&families[0].token, Check::new(), PATIENCE).await?;
+        let before = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
         ensure!(matches!(before, Validation::Active(_)), "{before:?}");
         world.cluster.process(frozen).freeze()?;
         let other = world.tenant_on((frozen + 1) % 3)?;
-        load.go_on(500).await?;
-        let cut = other.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
+        load.wait_for_rotations(500).await?;
+        let cut = other.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
         let term = world.cluster.status((frozen + 1) % 3).await?.term;
         world.cluster.process(frozen).thaw()?;
-        let reads =
-            families.iter().map(|family| tenant.validate(&family.token, Check::new(), PATIENCE));
+        let reads = families
+            .iter()
+            .map(|family| tenant.validate(&family.token, Check::new(), CALL_TIMEOUT));
         for read in join_all(reads).await {
             match read? {
                 Validation::Refused(Refusal::Revoked(by)) => ensure!(by.position == cut),
                 other => bail!("round {round}: a revoked family reads {other:?}"),
             }
         }
-        load.go_on(500).await?;
+        load.wait_for_rotations(500).await?;
         let after = world.cluster.status(frozen).await?.term;
         ensure!(after == term, "a follower that was away deposed the leader: term {term}, {after}");
     }
     load.stop().await?;
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }

@@ -10,7 +10,7 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::recorder::Recorder;
 use jeton_harness::workload::{Drill, Kill, Plan};
 
-use crate::world::{COME_UP, PATIENCE, binary};
+use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 
 /// Runs a plan on a cluster with these flags, and prints what it did. Two nodes use the native
 /// engine and one uses sled, so equal digests also show that the engines agree.
@@ -19,7 +19,7 @@ async fn drill(plan: Plan, flags: &[&str]) -> Result<()> {
     spec.flags = flags.iter().map(Into::into).collect();
     spec.settings = vec![("1:state_engine".into(), "sled".into())];
     let mut cluster = Cluster::start(spec)?;
-    cluster.wait_ready(COME_UP).await?;
+    cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let seed = plan.seed;
     let drill = Drill::run(plan, &mut cluster, Recorder::default(), |moment| {
         println!("{moment:?}");
@@ -36,23 +36,23 @@ async fn drill(plan: Plan, flags: &[&str]) -> Result<()> {
     ensure!(drill.totals.reused > 0, "no theft was caught");
     ensure!(drill.verdict.ok(), "seed {seed}: {:#?}", drill.verdict);
     ensure!(drill.digests_equal, "seed {seed}: replicas differ");
-    cluster.stop_all(PATIENCE).await
+    cluster.stop_all(CALL_TIMEOUT).await
 }
 
 /// Reads a number from an environment variable, or returns `default`.
-fn setting(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 fn plan(seed: u64, kill: Kill) -> Plan {
     Plan {
-        seed: setting("JETON_DRILL_SEED", seed),
-        duration: Duration::from_secs(setting("JETON_DRILL_SECONDS", 20)),
+        seed: env_number("JETON_DRILL_SEED", seed),
+        duration: Duration::from_secs(env_number("JETON_DRILL_SECONDS", 20)),
         users: 100,
         families: 600,
         callers: 32,
-        kill_every: Some(Duration::from_secs(4)),
-        down: Duration::from_millis(500),
+        kill_interval: Some(Duration::from_secs(4)),
+        downtime: Duration::from_millis(500),
         kill,
         ..Plan::default()
     }

@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use jeton_client::Rotation;
 use tokio::task::JoinHandle;
 
-use crate::world::{PATIENCE, World, own};
+use crate::world::{CALL_TIMEOUT, TestWorld, rotate_context};
 
 /// Running callers, each with a family of its own.
 pub struct Load {
@@ -18,11 +18,11 @@ pub struct Load {
 
 impl Load {
     /// Starts `callers` callers. Their clients know all nodes, and fail over between them.
-    pub async fn start(world: &World, callers: usize) -> Result<Self> {
+    pub async fn start(world: &TestWorld, callers: usize) -> Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
         let rotations = Arc::new(AtomicU64::new(0));
         let mut handles = Vec::new();
-        for (n, family) in world.families("busy", callers).await?.into_iter().enumerate() {
+        for (n, family) in world.create_families("busy", callers).await?.into_iter().enumerate() {
             let tenant = world.clients[n % world.clients.len()].tenant(crate::world::TENANT)?;
             let stop = Arc::clone(&stop);
             let rotations = Arc::clone(&rotations);
@@ -31,7 +31,7 @@ impl Load {
                 while !stop.load(Ordering::Relaxed) {
                     // Even after retries, the family has one current token, and this caller holds
                     // it.
-                    token = match tenant.rotate(&token, own(), PATIENCE).await? {
+                    token = match tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await? {
                         Rotation::Rotated(issued) | Rotation::Replayed(issued) => issued.token,
                         other => bail!("the only holder of a family received {other:?}"),
                     };
@@ -49,10 +49,10 @@ impl Load {
     }
 
     /// Waits until `count` more rotations have succeeded.
-    pub async fn go_on(&self, more: u64) -> Result<()> {
-        let wanted = self.rotations() + more;
-        let deadline = tokio::time::Instant::now() + PATIENCE;
-        while self.rotations() < wanted {
+    pub async fn wait_for_rotations(&self, count: u64) -> Result<()> {
+        let target = self.rotations() + count;
+        let deadline = tokio::time::Instant::now() + CALL_TIMEOUT;
+        while self.rotations() < target {
             ensure!(tokio::time::Instant::now() < deadline, "{} rotations", self.rotations());
             ensure!(!self.callers.iter().all(JoinHandle::is_finished), "all callers have failed");
             tokio::time::sleep(std::time::Duration::from_millis(5)).await;

@@ -5,7 +5,6 @@
 #![allow(clippy::disallowed_methods)] // tests inspect the nodes' files
 
 mod actor;
-mod alone;
 mod backups;
 mod chaos;
 mod contended;
@@ -28,6 +27,7 @@ mod redis;
 mod regions;
 mod released;
 mod resource_servers;
+mod restored_node;
 mod restores;
 mod revocation;
 mod secrets;

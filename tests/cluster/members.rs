@@ -9,31 +9,31 @@ use jeton_core::reply::Refusal;
 use tokio::time::Instant;
 
 use crate::load::Load;
-use crate::world::{COME_UP, PATIENCE, World};
+use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld};
 
 /// The interval at which a wait polls its condition.
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Returns the leader's index and status.
-async fn of_leader(world: &World) -> Result<(usize, ClusterStatus)> {
-    let leader = world.cluster.leader(PATIENCE).await?;
+async fn leader_status(world: &TestWorld) -> Result<(usize, ClusterStatus)> {
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     Ok((leader, world.cluster.status(leader).await?))
 }
 
-async fn voters(world: &World) -> Result<Vec<u64>> {
-    let (_, status) = of_leader(world).await?;
+async fn voters(world: &TestWorld) -> Result<Vec<u64>> {
+    let (_, status) = leader_status(world).await?;
     Ok(status.members.iter().filter(|member| member.voter).map(|member| member.node_id).collect())
 }
 
 #[tokio::test]
-async fn a_node_fed_by_a_base_file_serves_and_votes() -> Result<()> {
-    let mut world = World::new(&["--log-segment-bytes", "1048576"]).await?;
+async fn node_bootstrapped_from_a_base_file_serves_and_votes() -> Result<()> {
+    let mut world = TestWorld::new(&["--log-segment-bytes", "1048576"]).await?;
     let load = Load::start(&world, 16).await?;
-    let families = world.families("mallory", 2_000).await?;
-    load.go_on(500).await?;
+    let families = world.create_families("mallory", 2_000).await?;
+    load.wait_for_rotations(500).await?;
     for node in 0..3 {
-        let made = world.cluster.client(node)?.admin().checkpoint(true, PATIENCE).await?;
-        ensure!(made.base_index.is_some(), "node {node} made no base: {made:?}");
+        let checkpoint = world.cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
+        ensure!(checkpoint.base_index.is_some(), "node {node} made no base: {checkpoint:?}");
     }
     let new = world.cluster.grow()?;
     let id = world.cluster.join(new, false).await?;
@@ -41,98 +41,101 @@ async fn a_node_fed_by_a_base_file_serves_and_votes() -> Result<()> {
     ensure!(status.base_index.is_some(), "it was not fed by a base: {status:?}");
     ensure!(!voters(&world).await?.contains(&id), "it votes already");
     let tenant = world.tenant_on(new)?;
-    let read = tenant.validate(&families[0].token, Check::new(), PATIENCE).await?;
+    let read = tenant.validate(&families[0].token, Check::new(), CALL_TIMEOUT).await?;
     ensure!(matches!(read, Validation::Active(_)), "{read:?}");
 
-    let (leader, _) = of_leader(&world).await?;
-    world.cluster.client(leader)?.admin().promote_member(id, PATIENCE).await?;
+    let (leader, _) = leader_status(&world).await?;
+    world.cluster.client(leader)?.admin().promote_member(id, CALL_TIMEOUT).await?;
     ensure!(voters(&world).await?.contains(&id), "it was not promoted");
-    world.cluster.client(leader)?.admin().transfer_leader(Some(id), PATIENCE).await?;
-    load.go_on(200).await?;
+    world.cluster.client(leader)?.admin().transfer_leader(Some(id), CALL_TIMEOUT).await?;
+    load.wait_for_rotations(200).await?;
     // Revoke through the new node, and check the result on an old node.
-    let cut = tenant.revoke_where(Cut::of_subject("mallory"), PATIENCE).await?;
-    let read = world.tenant_on(0)?.validate(&families[1].token, Check::new(), PATIENCE).await?;
+    let cut = tenant.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
+    let read = world.tenant_on(0)?.validate(&families[1].token, Check::new(), CALL_TIMEOUT).await?;
     let Validation::Refused(Refusal::Revoked(by)) = read else { bail!("{read:?}") };
     ensure!(by.position == cut, "revoked at {:?}, not {cut:?}", by.position);
     println!("{} rotations", load.stop().await?);
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn changes_of_members_sent_to_a_follower_are_made_by_the_leader() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn membership_changes_sent_to_a_follower_reach_the_leader() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let new = world.cluster.grow()?;
     let address = world.cluster.peer_address(new);
-    let (leader, _) = of_leader(&world).await?;
+    let (leader, _) = leader_status(&world).await?;
     let follower = world.cluster.endpoints()[(leader + 1) % 3].clone();
     // The client knows only the follower, whose response redirects it to the leader.
     let client = Client::connect(Config::new([&follower])).await?;
     let admin = client.admin();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     let id = loop {
-        match admin.add_member(&address, false, PATIENCE).await {
+        match admin.add_member(&address, false, CALL_TIMEOUT).await {
             Ok(id) => break id,
             // The new node may not listen yet.
             Err(error) if Instant::now() > deadline => return Err(error.into()),
-            Err(_) => tokio::time::sleep(POLL).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    world.cluster.wait_node_ready(new, Instant::now() + COME_UP).await?;
+    world.cluster.wait_node_ready(new, Instant::now() + STARTUP_TIMEOUT).await?;
     // Repeat the call, as a caller would after a timeout.
-    ensure!(admin.add_member(&address, false, PATIENCE).await? == id, "it was added again");
+    ensure!(admin.add_member(&address, false, CALL_TIMEOUT).await? == id, "it was added again");
     ensure!(!voters(&world).await?.contains(&id), "it votes");
-    ensure!(admin.add_member(&address, true, PATIENCE).await? == id, "it was added again");
+    ensure!(admin.add_member(&address, true, CALL_TIMEOUT).await? == id, "it was added again");
     ensure!(voters(&world).await?.contains(&id), "it does not vote");
-    admin.promote_member(id, PATIENCE).await?;
+    admin.promote_member(id, CALL_TIMEOUT).await?;
     // The client caches the leader. After the transfer, the old leader redirects it to the new one.
-    let heir = world.cluster.status((leader + 2) % 3).await?.node_id;
-    ensure!(admin.transfer_leader(Some(heir), PATIENCE).await? == heir, "another one leads");
-    admin.remove_member(id, PATIENCE).await?;
+    let target = world.cluster.status((leader + 2) % 3).await?.node_id;
+    ensure!(
+        admin.transfer_leader(Some(target), CALL_TIMEOUT).await? == target,
+        "another one leads"
+    );
+    admin.remove_member(id, CALL_TIMEOUT).await?;
     ensure!(!voters(&world).await?.contains(&id), "it still votes");
     // A pinned client can't follow the redirect. Its error names the leader, and the call has no
     // effect.
-    let (leader, _) = of_leader(&world).await?;
+    let (leader, _) = leader_status(&world).await?;
     let pinned = world.cluster.client((leader + 1) % 3)?.admin();
     let error = pinned.transfer_leader(None, Duration::from_secs(1)).await.unwrap_err();
     ensure!(!error.outcome_unknown(), "{error}");
     ensure!(error.to_string().contains(&world.cluster.endpoints()[leader]), "{error}");
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn leadership_moves_again_and_again_and_nobody_notices() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn repeated_leadership_transfers_fail_no_calls() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 32).await?;
     for _ in 0..8 {
-        load.go_on(100).await?;
-        let (leader, status) = of_leader(&world).await?;
-        let heir = status.members.iter().map(|member| member.node_id);
-        let heir = heir.filter(|id| *id != status.node_id).min().context("nobody else")?;
+        load.wait_for_rotations(100).await?;
+        let (leader, status) = leader_status(&world).await?;
+        let target = status.members.iter().map(|member| member.node_id);
+        let target = target.filter(|id| *id != status.node_id).min().context("nobody else")?;
         let admin = world.cluster.client(leader)?.admin();
-        let now = admin.transfer_leader(Some(heir), PATIENCE).await?;
-        ensure!(now == heir, "{now} leads, not {heir}");
+        let new_leader = admin.transfer_leader(Some(target), CALL_TIMEOUT).await?;
+        ensure!(new_leader == target, "{new_leader} leads, not {target}");
     }
     println!("{} rotations", load.stop().await?);
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn a_leader_that_is_removed_steps_down_and_disturbs_nobody() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn removed_leader_steps_down_and_triggers_no_elections() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let new = world.cluster.grow()?;
     world.cluster.join(new, true).await?;
-    let families = world.families("mallory", 2).await?;
+    let families = world.create_families("mallory", 2).await?;
     let load = Load::start(&world, 16).await?;
-    load.go_on(100).await?;
-    let (leader, status) = of_leader(&world).await?;
+    load.wait_for_rotations(100).await?;
+    let (leader, status) = leader_status(&world).await?;
     let removed = world.tenant_on(leader)?;
-    world.cluster.client(leader)?.admin().remove_member(status.node_id, PATIENCE).await?;
+    world.cluster.client(leader)?.admin().remove_member(status.node_id, CALL_TIMEOUT).await?;
     let cut = world
         .tenant_on((leader + 1) % 4)?
-        .revoke_where(Cut::of_subject("mallory"), PATIENCE)
+        .revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT)
         .await?;
-    load.go_on(500).await?;
-    let (_, after) = of_leader(&world).await?;
+    load.wait_for_rotations(500).await?;
+    let (_, after) = leader_status(&world).await?;
     ensure!(after.node_id != status.node_id, "it still leads");
     ensure!(after.members.iter().all(|m| m.node_id != status.node_id), "{:?}", after.members);
     // The removed node may fail or time out, but must not serve a stale read.
@@ -145,87 +148,90 @@ async fn a_leader_that_is_removed_steps_down_and_disturbs_nobody() -> Result<()>
     }
     // Wait for several election timeouts.
     tokio::time::sleep(Duration::from_secs(4)).await;
-    let (_, later) = of_leader(&world).await?;
+    let (_, later) = leader_status(&world).await?;
     ensure!(later.term == after.term, "a removed node disturbs: {} {}", after.term, later.term);
-    let gone = world.cluster.status(leader).await?;
-    println!("the removed node: leader {:?}, {:?}", gone.leader_id, gone.not_ready);
-    ensure!(gone.not_ready.is_some(), "a removed node says that it serves");
+    let removed_status = world.cluster.status(leader).await?;
+    println!(
+        "the removed node: leader {:?}, {:?}",
+        removed_status.leader_id, removed_status.not_ready
+    );
+    ensure!(removed_status.not_ready.is_some(), "a removed node says that it serves");
     println!("{} rotations", load.stop().await?);
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn all_nodes_restart_one_after_the_other_and_nothing_fails() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn rolling_restart_fails_no_calls() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
     for node in 0..3 {
-        load.go_on(100).await?;
-        world.cluster.stop(node, PATIENCE).await?;
-        load.go_on(100).await?;
+        load.wait_for_rotations(100).await?;
+        world.cluster.stop(node, CALL_TIMEOUT).await?;
+        load.wait_for_rotations(100).await?;
         world.cluster.restart(node)?;
-        world.cluster.wait_node_ready(node, Instant::now() + COME_UP).await?;
+        world.cluster.wait_node_ready(node, Instant::now() + STARTUP_TIMEOUT).await?;
     }
     println!("{} rotations", load.stop().await?);
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
 async fn a_node_that_lost_its_disk_is_refused_and_can_be_replaced() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+    let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
-    let (leader, status) = of_leader(&world).await?;
+    let (leader, status) = leader_status(&world).await?;
     let lost = (leader + 1) % 3;
     let id = world.cluster.status(lost).await?.node_id;
     world.cluster.kill(lost).await?;
     std::fs::remove_dir_all(world.cluster.data_dir(lost))?;
     world.cluster.restart(lost)?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.process(lost).is_running() {
         ensure!(Instant::now() < deadline, "it goes on without its votes");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let words = world.cluster.process(lost).log_tail(10);
-    ensure!(words.contains(&format!("jeton cluster remove {id}")), "{words}");
-    ensure!(words.contains("jeton cluster add"), "{words}");
-    load.go_on(100).await?;
+    let log = world.cluster.process(lost).log_tail(10);
+    ensure!(log.contains(&format!("jeton cluster remove {id}")), "{log}");
+    ensure!(log.contains("jeton cluster add"), "{log}");
+    load.wait_for_rotations(100).await?;
 
     let admin = world.cluster.client(leader)?.admin();
-    admin.remove_member(id, PATIENCE).await?;
+    admin.remove_member(id, CALL_TIMEOUT).await?;
     world.cluster.restart(lost)?;
     let new = world.cluster.join(lost, true).await?;
     ensure!(new != id, "number {id} was given twice");
     ensure!(voters(&world).await?.contains(&new), "it does not vote");
-    load.go_on(100).await?;
+    load.wait_for_rotations(100).await?;
     println!("{} rotations, term {}", load.stop().await?, status.term);
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn a_node_that_lost_its_log_alone_does_not_vote_again() -> Result<()> {
-    let mut world = World::new(&[]).await?;
-    world.families("alice", 100).await?;
-    let lost = (world.cluster.leader(PATIENCE).await? + 1) % 3;
+async fn node_that_lost_only_its_log_refuses_to_start() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
+    world.create_families("alice", 100).await?;
+    let lost = (world.cluster.leader(CALL_TIMEOUT).await? + 1) % 3;
     let admin = world.cluster.client(lost)?.admin();
-    admin.checkpoint(false, PATIENCE).await?;
+    admin.checkpoint(false, CALL_TIMEOUT).await?;
     world.cluster.kill(lost).await?;
     std::fs::remove_dir_all(world.cluster.data_dir(lost).join("log"))?;
     world.cluster.restart(lost)?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.process(lost).is_running() {
         ensure!(Instant::now() < deadline, "it goes on without its votes");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let words = world.cluster.process(lost).log_tail(10);
-    ensure!(words.contains("data/log is lost"), "{words}");
-    world.cluster.stop_all(PATIENCE).await
+    let log = world.cluster.process(lost).log_tail(10);
+    ensure!(log.contains("data/log is lost"), "{log}");
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn a_node_that_kept_its_stamp_alone_is_refused_and_can_be_replaced() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn node_that_lost_its_log_and_state_is_refused_and_can_be_replaced() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let load = Load::start(&world, 16).await?;
-    load.go_on(100).await?;
-    let (leader, _) = of_leader(&world).await?;
+    load.wait_for_rotations(100).await?;
+    let (leader, _) = leader_status(&world).await?;
     let lost = (leader + 1) % 3;
     let id = world.cluster.status(lost).await?.node_id;
     world.cluster.kill(lost).await?;
@@ -236,40 +242,40 @@ async fn a_node_that_kept_its_stamp_alone_is_refused_and_can_be_replaced() -> Re
     // Every start must fail, not only the first.
     for _ in 0..2 {
         world.cluster.restart(lost)?;
-        let status = world.cluster.process(lost).ended(PATIENCE).await?;
-        let words = world.cluster.process(lost).log_tail(10);
-        ensure!(status.code() == Some(74), "{status}: {words}");
-        ensure!(words.contains("the votes and acknowledged entries"), "{words}");
-        ensure!(words.contains(&format!("jeton cluster remove {id}")), "{words}");
-        ensure!(words.contains("jeton cluster add"), "{words}");
+        let status = world.cluster.process(lost).wait_for_exit(CALL_TIMEOUT).await?;
+        let log = world.cluster.process(lost).log_tail(10);
+        ensure!(status.code() == Some(74), "{status}: {log}");
+        ensure!(log.contains("the votes and acknowledged entries"), "{log}");
+        ensure!(log.contains(&format!("jeton cluster remove {id}")), "{log}");
+        ensure!(log.contains("jeton cluster add"), "{log}");
     }
-    load.go_on(100).await?;
+    load.wait_for_rotations(100).await?;
 
-    let (leader, _) = of_leader(&world).await?;
-    world.cluster.client(leader)?.admin().remove_member(id, PATIENCE).await?;
+    let (leader, _) = leader_status(&world).await?;
+    world.cluster.client(leader)?.admin().remove_member(id, CALL_TIMEOUT).await?;
     std::fs::remove_dir_all(&data)?;
     world.cluster.restart(lost)?;
     let new = world.cluster.join(lost, true).await?;
     ensure!(new != id, "number {id} was given twice");
     ensure!(voters(&world).await?.contains(&new), "it does not vote");
-    load.go_on(100).await?;
+    load.wait_for_rotations(100).await?;
     println!("{} rotations", load.stop().await?);
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn a_leader_that_is_left_alone_says_so_and_a_majority_heals_it() -> Result<()> {
-    let mut world = World::new(&[]).await?;
-    let leader = world.cluster.leader(PATIENCE).await?;
+async fn leader_without_quorum_is_not_ready_until_quorum_returns() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     world.cluster.kill_together(&others).await?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.status(leader).await?.not_ready.is_none() {
         ensure!(Instant::now() < deadline, "it says that it serves, all alone");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     world.cluster.restart(others[0])?;
-    world.cluster.wait_node_ready(leader, Instant::now() + COME_UP).await?;
-    world.families("alice", 10).await?;
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.wait_node_ready(leader, Instant::now() + STARTUP_TIMEOUT).await?;
+    world.create_families("alice", 10).await?;
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }

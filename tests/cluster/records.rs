@@ -12,49 +12,49 @@ use jeton_client::{
 };
 use tokio::sync::Barrier;
 
-use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World};
+use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld};
 
 const CODE: &str = "code";
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn tenants(world: &World) -> Result<Vec<Tenant>> {
+fn tenants(world: &TestWorld) -> Result<Vec<Tenant>> {
     Ok(world.clients.iter().map(|client| client.tenant(TENANT)).collect::<Result<_, _>>()?)
 }
 
 async fn put_code(tenant: &Tenant, code: &str) -> Result<()> {
     let new = NewRecord::new(CODE, digest(code)).create_only().lifetime(MINUTE);
     let new = new.value("grant").precondition("client", CLIENT);
-    tenant.put_record(new, PATIENCE).await?;
+    tenant.put_record(new, CALL_TIMEOUT).await?;
     Ok(())
 }
 
-fn own(code: &str) -> Consumption {
+fn valid_consumption(code: &str) -> Consumption {
     Consumption::new(CODE, digest(code)).precondition("client", CLIENT)
 }
 
 /// Consumes one code from `callers` concurrent callers, and kills the leader meanwhile if `kill` is
 /// set. Returns the request ids of the callers that succeeded.
 async fn stampede(
-    world: &mut World,
+    world: &mut TestWorld,
     code: &str,
     callers: usize,
     kill: bool,
 ) -> Result<Vec<RequestId>> {
     let tenants = tenants(world)?;
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let start = Arc::new(Barrier::new(callers + 1));
     let calls: Vec<_> = (0..callers)
         .map(|nth| {
             let tenant = tenants[nth % tenants.len()].clone();
             let start = Arc::clone(&start);
-            let mut name = [0; 16];
-            name[..8].copy_from_slice(&(nth as u64 + 1).to_be_bytes());
-            name[8..].copy_from_slice(&digest(code).0[..8]);
-            let name = RequestId(name);
-            let consumption = own(code);
+            let mut request_id = [0; 16];
+            request_id[..8].copy_from_slice(&(nth as u64 + 1).to_be_bytes());
+            request_id[8..].copy_from_slice(&digest(code).0[..8]);
+            let request_id = RequestId(request_id);
+            let consumption = valid_consumption(code);
             tokio::spawn(async move {
                 start.wait().await;
-                (name, tenant.consume(consumption.request_id(name), PATIENCE).await)
+                (request_id, tenant.consume(consumption.request_id(request_id), CALL_TIMEOUT).await)
             })
         })
         .collect();
@@ -65,9 +65,9 @@ async fn stampede(
     let mut winners = Vec::new();
     for call in calls {
         match call.await? {
-            (name, Ok(Consumed::First { record, .. })) => {
+            (request_id, Ok(Consumed::First { record, .. })) => {
                 ensure!(record.value == "grant", "the winner gets the value");
-                winners.push(name);
+                winners.push(request_id);
             }
             (_, Ok(Consumed::Refused(Refusal::Already { .. }))) => {}
             (_, other) => bail!("a caller got {other:?}"),
@@ -75,20 +75,20 @@ async fn stampede(
     }
     if kill {
         world.cluster.restart(leader)?;
-        world.cluster.wait_ready(COME_UP).await?;
+        world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
     Ok(winners)
 }
 
 #[tokio::test]
-async fn a_code_has_one_winner_however_many_want_it_and_whichever_node_dies() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn code_is_consumed_once_despite_concurrency_and_leader_kills() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     for (callers, kill) in [(100, false), (100, true), (1_000, true)] {
         let code = format!("code {callers} {kill}");
         put_code(&world.tenant()?, &code).await?;
         // A request from the wrong client doesn't consume the code.
-        let wrong = Consumption::new(CODE, digest(&code)).precondition("client", "evil");
-        let refused = world.tenant()?.consume(wrong.clone(), PATIENCE).await?;
+        let wrong_client = Consumption::new(CODE, digest(&code)).precondition("client", "evil");
+        let refused = world.tenant()?.consume(wrong_client.clone(), CALL_TIMEOUT).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
 
         let winners = stampede(&mut world, &code, callers, kill).await?;
@@ -96,26 +96,29 @@ async fn a_code_has_one_winner_however_many_want_it_and_whichever_node_dies() ->
 
         // The winner's retries get the same response from every node.
         for tenant in tenants(&world)? {
-            let again = tenant.consume(own(&code).request_id(winners[0]), PATIENCE).await?;
-            let Consumed::First { record, .. } = again else { bail!("the winner got {again:?}") };
+            let retry = tenant
+                .consume(valid_consumption(&code).request_id(winners[0]), CALL_TIMEOUT)
+                .await?;
+            let Consumed::First { record, .. } = retry else { bail!("the winner got {retry:?}") };
             ensure!(record.value == "grant", "with the value");
         }
         // And the wrong client doesn't learn that it was used.
-        let refused = world.tenant()?.consume(wrong, PATIENCE).await?;
+        let refused = world.tenant()?.consume(wrong_client, CALL_TIMEOUT).await?;
         ensure!(refused == Consumed::Refused(Refusal::PreconditionFailed), "{refused:?}");
     }
     Ok(())
 }
 
 /// Increments the counter record by compare-and-swap, retrying on conflicts.
-async fn add_one(tenant: &Tenant) -> Result<u64> {
+async fn increment(tenant: &Tenant) -> Result<u64> {
     let key = digest("counter");
     loop {
-        let read = tenant.get_record("counter", key, Consistency::Linearizable, PATIENCE).await?;
+        let read =
+            tenant.get_record("counter", key, Consistency::Linearizable, CALL_TIMEOUT).await?;
         let text = String::from_utf8(read.value.value.to_vec())?;
         let next = text.parse::<u64>()? + 1;
         let new = NewRecord::new("counter", key).at_version(read.value.version);
-        match tenant.put_record(new.value(next.to_string()), PATIENCE).await {
+        match tenant.put_record(new.value(next.to_string()), CALL_TIMEOUT).await {
             Ok(_) => return Ok(next),
             Err(Error::Refused(Refusal::VersionMismatch { .. })) => {}
             Err(other) => return Err(other.into()),
@@ -124,94 +127,97 @@ async fn add_one(tenant: &Tenant) -> Result<u64> {
 }
 
 #[tokio::test]
-async fn a_hundred_changes_at_once_are_all_made() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn concurrent_compare_and_swap_loses_no_updates() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let new = NewRecord::new("counter", digest("counter")).create_only().value("0");
-    world.tenant()?.put_record(new, PATIENCE).await?;
+    world.tenant()?.put_record(new, CALL_TIMEOUT).await?;
     let tenants = tenants(&world)?;
     let calls = (0..100).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
-        async move { add_one(&tenant).await }
+        async move { increment(&tenant).await }
     });
     let mut numbers = join_all(calls).await.into_iter().collect::<Result<Vec<_>>>()?;
     numbers.sort_unstable();
     ensure!(numbers.into_iter().eq(1..=100), "1 to 100 without a gap");
     let record = tenants[0]
-        .get_record("counter", digest("counter"), Consistency::Linearizable, PATIENCE)
+        .get_record("counter", digest("counter"), Consistency::Linearizable, CALL_TIMEOUT)
         .await?;
     ensure!(record.value.version == 101 && record.value.value == "100", "{:?}", record.value);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_code_makes_one_family_and_ends_it_when_it_comes_back() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn code_creates_one_family_and_its_replay_revokes_it() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     put_code(&tenants[0], "redeemed").await?;
     let calls = (0..30).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
-        let new = NewFamily::new("alice", CLIENT).code(own("redeemed"));
-        async move { tenant.create_family(new, PATIENCE).await }
+        let new = NewFamily::new("alice", CLIENT).code(valid_consumption("redeemed"));
+        async move { tenant.create_family(new, CALL_TIMEOUT).await }
     });
-    let mut made = Vec::new();
-    for answer in join_all(calls).await {
-        match answer {
-            Ok(issued) => made.push(issued),
+    let mut created = Vec::new();
+    for response in join_all(calls).await {
+        match response {
+            Ok(issued) => created.push(issued),
             Err(Error::Refused(Refusal::Code(_))) => {}
             Err(other) => return Err(other.into()),
         }
     }
-    ensure!(made.len() == 1, "{} families of one code", made.len());
-    let family = made[0].family;
-    let new = NewFamily::new("alice", CLIENT).code(own("redeemed").revoke_on_replay());
-    let refused = tenants[1].create_family(new, PATIENCE).await;
+    ensure!(created.len() == 1, "{} families of one code", created.len());
+    let family = created[0].family;
+    let new =
+        NewFamily::new("alice", CLIENT).code(valid_consumption("redeemed").revoke_on_replay());
+    let refused = tenants[1].create_family(new, CALL_TIMEOUT).await;
     ensure!(matches!(refused, Err(Error::Refused(Refusal::Code(_)))), "{refused:?}");
-    let view = tenants[2].get_family(family, Consistency::Linearizable, PATIENCE).await?;
+    let view = tenants[2].get_family(family, Consistency::Linearizable, CALL_TIMEOUT).await?;
     ensure!(matches!(view.value.dead, Some(Refusal::Revoked(_))), "{:?}", view.value.dead);
     Ok(())
 }
 
 #[tokio::test]
-async fn a_proof_is_fresh_once_and_pages_show_what_is_there() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn dpop_proof_is_accepted_once_and_indexed_records_are_listed_once() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     // Read the cluster's clock from a record's creation time.
     put_code(&tenants[0], "clock").await?;
-    let seen = tenants[0].get_record(CODE, digest("clock"), Consistency::Linearizable, PATIENCE);
+    let seen =
+        tenants[0].get_record(CODE, digest("clock"), Consistency::Linearizable, CALL_TIMEOUT);
     let later = UnixMs(seen.await?.value.created_at.0 + 60_000);
     let calls = (0..60).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
-        async move { tenant.seen_once("dpop", CLIENT, "jti-1", later, PATIENCE).await }
+        async move { tenant.seen_once("dpop", CLIENT, "jti-1", later, CALL_TIMEOUT).await }
     });
     let seen = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     ensure!(seen.iter().filter(|seen| **seen == Seen::Fresh).count() == 1, "{seen:?}");
-    let past = tenants[0].seen_once("dpop", CLIENT, "jti-2", UnixMs(1), PATIENCE).await?;
+    let past = tenants[0].seen_once("dpop", CLIENT, "jti-2", UnixMs(1), CALL_TIMEOUT).await?;
     ensure!(past == Seen::Expired, "{past:?}");
 
     let puts = (0..50).map(|nth| {
         let new = NewRecord::new("consent", digest(format!("consent {nth}")));
         let tenant = tenants[nth % tenants.len()].clone();
-        async move { tenant.put_record(new.index_key(digest("alice")), PATIENCE).await }
+        async move { tenant.put_record(new.index_key(digest("alice")), CALL_TIMEOUT).await }
     });
     join_all(puts).await.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut page = None;
-    let mut met = 0;
+    let mut listed = 0;
     loop {
-        let tenant = &tenants[met % tenants.len()];
+        let tenant = &tenants[listed % tenants.len()];
         let key = digest("alice");
-        let found = tenant.find_records("consent", key, page.as_deref(), 7, PATIENCE).await?;
-        met += found.value.records.len();
+        let found = tenant.find_records("consent", key, page.as_deref(), 7, CALL_TIMEOUT).await?;
+        listed += found.value.records.len();
         page = found.value.next;
         if page.is_none() {
             break;
         }
     }
-    ensure!(met == 50, "each is met once: {met}");
-    let position = tenants[0].delete_records("consent", digest("alice"), PATIENCE).await?;
-    let found = tenants[1].find_records("consent", digest("alice"), None, 7, PATIENCE).await?;
+    ensure!(listed == 50, "each is met once: {listed}");
+    let position = tenants[0].delete_records("consent", digest("alice"), CALL_TIMEOUT).await?;
+    let found = tenants[1].find_records("consent", digest("alice"), None, 7, CALL_TIMEOUT).await?;
     ensure!(found.value.records.is_empty() && found.position >= position, "gone at once");
-    let name = tenants.first().context("there are nodes")?;
-    let gone = name.get_record("consent", digest("consent 1"), Consistency::Linearizable, PATIENCE);
+    let tenant = tenants.first().context("there are nodes")?;
+    let gone =
+        tenant.get_record("consent", digest("consent 1"), Consistency::Linearizable, CALL_TIMEOUT);
     ensure!(matches!(gone.await, Err(Error::Refused(Refusal::NotFound))), "by its key, too");
     Ok(())
 }

@@ -9,22 +9,22 @@ use futures::future::join;
 use jeton_harness::redis_apps;
 use tokio::time::{sleep, timeout};
 
-use crate::world::{PATIENCE, TENANT, World};
+use crate::world::{CALL_TIMEOUT, TENANT, TestWorld};
 
 /// The leader is killed when an app begins this round.
-const KILLED_AT: usize = 3;
+const KILL_ROUND: usize = 3;
 
 #[tokio::test]
 async fn redis_apps_lose_nothing_when_the_leader_is_killed() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+    let mut world = TestWorld::new(&[]).await?;
     let nodes = world.cluster.endpoints();
     let rounds = AtomicUsize::new(0);
-    let apps = timeout(PATIENCE * 2, redis_apps::run(&nodes, TENANT, 0, &rounds));
+    let apps = timeout(CALL_TIMEOUT * 2, redis_apps::run(&nodes, TENANT, 0, &rounds));
     let kill = async {
-        while rounds.load(SeqCst) < KILLED_AT {
+        while rounds.load(SeqCst) < KILL_ROUND {
             sleep(Duration::from_millis(2)).await;
         }
-        let leader = world.cluster.leader(PATIENCE).await?;
+        let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.kill(leader).await
     };
     let (commands, killed) = join(apps, kill).await;

@@ -7,41 +7,46 @@ use jeton_client::{Check, Cut, Error, NewFamily, Rotation, UnixMs, Validation};
 use jeton_core::reply::{Refusal, RevocationCause};
 use tokio::time::Instant;
 
-use crate::world::{CLIENT, PATIENCE, World, own};
+use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
 /// The number of families to revoke, which exceeds the number of commands in a log entry.
 const FAMILIES: usize = 20_000;
 
 #[tokio::test]
 async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
-    let world = World::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let tenant = world.tenant_on(leader)?;
-    let families = world.families("mallory", FAMILIES).await?;
-    let other = world.families("trudy", 1).await?.remove(0);
+    let families = world.create_families("mallory", FAMILIES).await?;
+    let other = world.create_families("trudy", 1).await?.remove(0);
 
     // On a busy machine, the client may have retried logins, and the duplicates may still be
     // queued.
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     let before = loop {
         assert!(Instant::now() < deadline, "the leader doesn't come to rest");
-        let applied = world.commands(leader).await?;
+        let applied = world.applied_commands(leader).await?;
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        if world.commands(leader).await? == applied {
+        if world.applied_commands(leader).await? == applied {
             break applied;
         }
     };
     let started = Instant::now();
-    let cut = tenant.revoke_where(Cut::of_subject("mallory").reason("stolen"), PATIENCE).await?;
-    let revoking = started.elapsed();
-    let commands = world.commands(leader).await? - before;
+    let cut =
+        tenant.revoke_where(Cut::of_subject("mallory").reason("stolen"), CALL_TIMEOUT).await?;
+    let revocation_time = started.elapsed();
+    let commands = world.applied_commands(leader).await? - before;
     assert_eq!(commands, 1, "a revocation is one command");
 
     let started = Instant::now();
-    let Rotation::Rotated(_) = tenant.rotate(&other.token, own(), PATIENCE).await? else {
+    let Rotation::Rotated(_) = tenant.rotate(&other.token, rotate_context(), CALL_TIMEOUT).await?
+    else {
         bail!("another subject's family was hit");
     };
-    println!("revoking {FAMILIES} families took {revoking:?}, a rotation {:?}", started.elapsed());
+    println!(
+        "revoking {FAMILIES} families took {revocation_time:?}, a rotation {:?}",
+        started.elapsed()
+    );
 
     // Every node refuses every sampled family.
     for node in 0..world.cluster.len() {
@@ -49,9 +54,9 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
         let checks = families
             .iter()
             .step_by(19)
-            .map(|family| tenant.validate(&family.token, Check::new(), PATIENCE));
-        for answer in join_all(checks).await {
-            match answer? {
+            .map(|family| tenant.validate(&family.token, Check::new(), CALL_TIMEOUT));
+        for response in join_all(checks).await {
+            match response? {
                 Validation::Refused(Refusal::Revoked(by)) => {
                     assert_eq!((by.cause, by.position), (RevocationCause::Cutoff, cut));
                 }
@@ -60,45 +65,48 @@ async fn revoking_twenty_thousand_families_is_one_command() -> Result<()> {
         }
     }
     // The revocation is permanent, but the user can log in again immediately.
-    match tenant.rotate(&families[0].token, own(), PATIENCE).await? {
+    match tenant.rotate(&families[0].token, rotate_context(), CALL_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(_)) => {}
         other => bail!("a revoked family answers {other:?}"),
     }
-    let again = world.families("mallory", 1).await?.remove(0);
-    assert!(matches!(tenant.rotate(&again.token, own(), PATIENCE).await?, Rotation::Rotated(_)));
+    let new_login = world.create_families("mallory", 1).await?.remove(0);
+    assert!(matches!(
+        tenant.rotate(&new_login.token, rotate_context(), CALL_TIMEOUT).await?,
+        Rotation::Rotated(_)
+    ));
     Ok(())
 }
 
 #[tokio::test]
-async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn no_rotation_or_creation_escapes_a_concurrent_cutoff() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     for round in 0..10 {
         let subject = format!("user-{round}");
-        let families = world.families(&subject, 60).await?;
+        let families = world.create_families(&subject, 60).await?;
         let login = families.iter().map(|family| family.position).max().expect("sixty families");
 
         // Race the cutoff against rotations, and against creations whose origin is before it.
         let rotations = families.iter().enumerate().map(|(n, family)| {
             let tenant = tenants[n % 3].clone();
-            async move { tenant.rotate(&family.token, own(), PATIENCE).await }
+            async move { tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await }
         });
         let creations = (0..60).map(|n| {
             let new = NewFamily::new(subject.as_str(), CLIENT).authenticated_at(login);
             let tenant = tenants[n % 3].clone();
-            async move { tenant.create_family(new, PATIENCE).await }
+            async move { tenant.create_family(new, CALL_TIMEOUT).await }
         });
-        let cut = tenants[round % 3].revoke_where(Cut::of_subject(subject.as_str()), PATIENCE);
+        let cut = tenants[round % 3].revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT);
         let (rotations, creations, cut) =
             tokio::join!(join_all(rotations), join_all(creations), cut);
         let cut = cut?;
 
-        let mut born = Vec::new();
+        let mut issued_tokens = Vec::new();
         for rotation in rotations {
             match rotation? {
                 Rotation::Rotated(issued) => {
                     assert!(issued.position < cut, "rotated behind the cut");
-                    born.push(issued.token);
+                    issued_tokens.push(issued.token);
                 }
                 Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, cut),
                 other => bail!("a family of a revoked subject answers {other:?}"),
@@ -108,7 +116,7 @@ async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
             match creation {
                 Ok(issued) => {
                     assert!(issued.position < cut, "created behind the cut from before it");
-                    born.push(issued.token);
+                    issued_tokens.push(issued.token);
                 }
                 Err(error) => match error.refusal() {
                     Some(Refusal::Revoked(by)) => assert_eq!(by.position, cut),
@@ -116,11 +124,11 @@ async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
                 },
             }
         }
-        for (n, token) in born.iter().enumerate() {
-            let answer = tenants[n % 3].validate(token, Check::new(), PATIENCE).await?;
+        for (n, token) in issued_tokens.iter().enumerate() {
+            let response = tenants[n % 3].validate(token, Check::new(), CALL_TIMEOUT).await?;
             assert!(
-                matches!(answer, Validation::Refused(Refusal::Revoked(_))),
-                "what was born before the cut lives on: {answer:?}"
+                matches!(response, Validation::Refused(Refusal::Revoked(_))),
+                "what was born before the cut lives on: {response:?}"
             );
         }
     }
@@ -128,19 +136,20 @@ async fn nothing_from_before_a_cut_succeeds_after_it() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_strict_tenant_rejects_revocations_that_would_miss_their_aim() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn strict_tenant_rejects_conflicting_criteria_and_timestamps_in_seconds() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenant = world.tenant_on(0)?;
     let seconds = UnixMs(1_800_000_000);
     let ann = || Cut::of_subject("ann");
     let twice = ann().attribute("role", "admin").attribute("role", "owner");
     for cut in [ann().subject("bob"), twice, ann().created_before(seconds)] {
-        let strict = tenant.strict().revoke_where(cut.clone(), PATIENCE).await;
+        let strict = tenant.strict().revoke_where(cut.clone(), CALL_TIMEOUT).await;
         assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{cut:?}: {strict:?}");
-        tenant.revoke_where(cut, PATIENCE).await?;
+        tenant.revoke_where(cut, CALL_TIMEOUT).await?;
     }
-    tenant.strict().revoke_where(ann().subject("ann"), PATIENCE).await?;
-    let strict = tenant.strict().revoke_access_token("a", CLIENT, Some(seconds), PATIENCE).await;
+    tenant.strict().revoke_where(ann().subject("ann"), CALL_TIMEOUT).await?;
+    let strict =
+        tenant.strict().revoke_access_token("a", CLIENT, Some(seconds), CALL_TIMEOUT).await;
     assert!(matches!(strict, Err(Error::InvalidArgument { .. })), "{strict:?}");
     Ok(())
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::world::{CLIENT, PATIENCE, World, own};
+use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
 /// The secret of the OAuth client below.
 const OAUTH_SECRET: &str = "web-secret-0123456789abcdef";
@@ -22,7 +22,7 @@ const OAUTH_CLIENTS: &str = "[{ id = \"web\", tenant = \"acme\", revoke = \"own\
     \"c96d2e36ea6e85281f3a009aca5fb1de0efeda42381c9068f4dbc9528e0541d7\" }]";
 
 /// Sends a token to an OAuth endpoint, and returns the raw HTTP response.
-async fn oauth(world: &World, path: &str, token: &str) -> Result<String> {
+async fn oauth(world: &TestWorld, path: &str, token: &str) -> Result<String> {
     let body = format!("token={token}&client_id=web&client_secret={OAUTH_SECRET}");
     let request = format!(
         "POST /oauth2/{path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\nContent-Type: \
@@ -31,14 +31,14 @@ async fn oauth(world: &World, path: &str, token: &str) -> Result<String> {
     );
     let mut stream = TcpStream::connect(&world.cluster.endpoints()[1]).await?;
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut answer)).await??;
-    Ok(answer)
+    let mut response = String::new();
+    timeout(CALL_TIMEOUT, stream.read_to_string(&mut response)).await??;
+    Ok(response)
 }
 
 /// The offset of the secret in a decoded token, after version, kid, tenant tag, family and
 /// generation.
-const SECRET_AT: usize = 1 + 2 + 4 + 16 + 8;
+const SECRET_OFFSET: usize = 1 + 2 + 4 + 16 + 8;
 
 /// Returns a search pattern for each form in which a token could leak.
 fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
@@ -46,7 +46,7 @@ fn needles(token: &RefreshToken) -> Vec<Vec<u8>> {
     let text = exposed.expose().as_bytes();
     let body = &text[4..];
     let raw = decode_base64url(body);
-    let secret = &raw[SECRET_AT..SECRET_AT + 32];
+    let secret = &raw[SECRET_OFFSET..SECRET_OFFSET + 32];
     let hex = jeton_core::text::hex::encode(secret);
     // Half a secret counts as a leak. The range 44..80 encodes only bytes of the secret.
     vec![text.to_vec(), body[44..80].to_vec(), secret[..16].to_vec(), hex.into_bytes()]
@@ -83,9 +83,9 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Search patterns indexed by their first four bytes, so that one pass over a file finds them all.
-struct Search(HashMap<[u8; 4], Vec<Vec<u8>>>);
+struct PatternSet(HashMap<[u8; 4], Vec<Vec<u8>>>);
 
-impl Search {
+impl PatternSet {
     fn new(needles: impl Iterator<Item = Vec<u8>>) -> Self {
         let mut by_start: HashMap<[u8; 4], Vec<Vec<u8>>> = HashMap::new();
         for needle in needles {
@@ -95,11 +95,11 @@ impl Search {
         Self(by_start)
     }
 
-    fn finds(&self, haystack: &[u8]) -> bool {
+    fn is_match(&self, haystack: &[u8]) -> bool {
         let starts = haystack.windows(4).enumerate();
-        starts
-            .filter_map(|(at, start)| Some((at, self.0.get(start)?)))
-            .any(|(at, needles)| needles.iter().any(|needle| haystack[at..].starts_with(needle)))
+        starts.filter_map(|(offset, start)| Some((offset, self.0.get(start)?))).any(
+            |(offset, needles)| needles.iter().any(|needle| haystack[offset..].starts_with(needle)),
+        )
     }
 }
 
@@ -109,19 +109,19 @@ const CODES: [&str; 2] = ["dump-code-used-5d0c7e2f9a8b", "dump-code-unused-1e6f4
 const SEALED: [&str; 2] = ["dump-sealed-of-the-used-code", "dump-sealed-of-the-other-code"];
 
 /// Stores the opaque tokens, codes and sealed values in the cluster, and uses some of them.
-async fn plant(world: &World, tenant: &Tenant) -> Result<()> {
+async fn store_secrets(world: &TestWorld, tenant: &Tenant) -> Result<()> {
     let [first, second] = OPAQUE.map(|text| OpaqueToken::new(text).expect("long enough"));
-    tenant.create_opaque_family(NewFamily::new("alice", CLIENT), &first, PATIENCE).await?;
-    tenant.rotate_opaque(&first, &second, own(), PATIENCE).await?;
+    tenant.create_opaque_family(NewFamily::new("alice", CLIENT), &first, CALL_TIMEOUT).await?;
+    tenant.rotate_opaque(&first, &second, rotate_context(), CALL_TIMEOUT).await?;
     oauth(world, "introspect", OPAQUE[1]).await?;
     let kind = RecordKind::new("code")?;
     for (code, value) in CODES.into_iter().zip(SEALED) {
         let key = digest(code);
         let sealed = tenant.seal_value(&kind, key, value, &[RecordSecret::new(code)])?;
-        let new = NewRecord::new("code", key).create_only().lifetime(PATIENCE).value(sealed);
-        tenant.put_record(new, PATIENCE).await?;
+        let new = NewRecord::new("code", key).create_only().lifetime(CALL_TIMEOUT).value(sealed);
+        tenant.put_record(new, CALL_TIMEOUT).await?;
     }
-    let consumed = tenant.consume(Consumption::new("code", digest(CODES[0])), PATIENCE).await?;
+    let consumed = tenant.consume(Consumption::new("code", digest(CODES[0])), CALL_TIMEOUT).await?;
     let Consumed::First { record, .. } = consumed else { anyhow::bail!("not the first") };
     let secret = RecordSecret::new(CODES[0]);
     let opened = tenant.open_value(&kind, digest(CODES[0]), &record.value, &secret)?;
@@ -130,41 +130,43 @@ async fn plant(world: &World, tenant: &Tenant) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_dump_of_everything_holds_no_token() -> Result<()> {
+async fn data_files_and_logs_contain_no_secrets() -> Result<()> {
     let filter = "debug,sled=info,h2=info,hyper=info";
     let flags = ["--log-filter", filter, "--gateway-clients", OAUTH_CLIENTS];
-    let mut world = World::new(&flags).await?;
+    let mut world = TestWorld::new(&flags).await?;
     let tenant = world.tenant()?;
     let mut tokens = Vec::new();
-    for family in world.families("alice", 3).await? {
+    for family in world.create_families("alice", 3).await? {
         let mut token = family.token;
         tokens.push(token.clone());
         for _ in 0..6 {
-            let Rotation::Rotated(next) = tenant.rotate(&token, own(), PATIENCE).await? else {
+            let Rotation::Rotated(next) =
+                tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await?
+            else {
                 anyhow::bail!("a head did not rotate");
             };
             token = next.token;
             tokens.push(token.clone());
         }
         // Replay a rotation, so that a sealed successor passes through the nodes, too.
-        tenant.rotate(&tokens[tokens.len() - 2].clone(), own(), PATIENCE).await?;
+        tenant.rotate(&tokens[tokens.len() - 2].clone(), rotate_context(), CALL_TIMEOUT).await?;
     }
-    plant(&world, &tenant).await?;
+    store_secrets(&world, &tenant).await?;
     // The OAuth endpoints receive complete tokens and the client secret.
     for (path, token) in [("introspect", &tokens[1]), ("revoke", &tokens[20])] {
         let exposed = token.expose();
-        let answer = oauth(&world, path, exposed.expose()).await?;
-        ensure!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
-        ensure!(!answer.contains("jrt_"), "{path} repeats the token");
+        let response = oauth(&world, path, exposed.expose()).await?;
+        ensure!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+        ensure!(!response.contains("jrt_"), "{path} repeats the token");
     }
-    tenant.revoke_token(&tokens[0], crate::world::CLIENT, PATIENCE).await?;
-    tenant.revoke_where(Cut::of_subject("alice"), PATIENCE).await?;
+    tenant.revoke_token(&tokens[0], crate::world::CLIENT, CALL_TIMEOUT).await?;
+    tenant.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
     for node in 0..world.cluster.len() {
         // A base file and a checkpoint on every node, so that they are searched as well.
-        world.cluster.client(node)?.admin().checkpoint(true, PATIENCE).await?;
+        world.cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
     }
     let dir = world.cluster.dir().to_owned();
-    world.cluster.stop_all(PATIENCE).await?;
+    world.cluster.stop_all(CALL_TIMEOUT).await?;
 
     let files = files(&dir)?;
     let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
@@ -172,20 +174,20 @@ async fn a_dump_of_everything_holds_no_token() -> Result<()> {
     let secret = OAUTH_SECRET.as_bytes().to_vec();
     let texts = [OPAQUE, CODES, SEALED].concat();
     let texts = texts.iter().map(|text| text.as_bytes().to_vec());
-    let tokens = Search::new(tokens.iter().flat_map(needles).chain([secret]).chain(texts));
+    let tokens = PatternSet::new(tokens.iter().flat_map(needles).chain([secret]).chain(texts));
     // Positive control: the search must find the subject, which the files do contain.
-    let subject = Search::new([b"alice".to_vec()].into_iter());
+    let subject = PatternSet::new([b"alice".to_vec()].into_iter());
     let mut searched = 0;
-    let mut named = false;
+    let mut found_subject = false;
     for path in &files {
         let bytes = std::fs::read(path)?;
         // Preallocated tails are zeros: nothing to find there.
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         searched += end;
-        ensure!(!tokens.finds(&bytes[..end]), "a token is in {}", path.display());
-        named |= subject.finds(&bytes[..end]);
+        ensure!(!tokens.is_match(&bytes[..end]), "a token is in {}", path.display());
+        found_subject |= subject.is_match(&bytes[..end]);
     }
     ensure!(searched > 10_000, "only {searched} bytes were searched");
-    ensure!(named, "the search would not have found anything");
+    ensure!(found_subject, "the search would not have found anything");
     Ok(())
 }

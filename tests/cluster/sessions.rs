@@ -9,20 +9,24 @@ use jeton_client::{
 };
 use jeton_core::reply::{Refusal, RevocationCause};
 
-use crate::world::{CLIENT, PATIENCE, World, own};
+use crate::world::{CALL_TIMEOUT, CLIENT, TestWorld, rotate_context};
 
 /// Families bound to one session.
-const BOUND: usize = 90;
+const BOUND_FAMILIES: usize = 90;
 
-async fn bound(tenants: &[Tenant], session: &str, subject: &str) -> Result<Vec<Issued>> {
-    let made = (0..BOUND).map(|n| {
+async fn create_bound_families(
+    tenants: &[Tenant],
+    session: &str,
+    subject: &str,
+) -> Result<Vec<Issued>> {
+    let created = (0..BOUND_FAMILIES).map(|n| {
         let new = NewFamily::new(subject, CLIENT).session(session);
-        tenants[n % tenants.len()].create_family(new, PATIENCE)
+        tenants[n % tenants.len()].create_family(new, CALL_TIMEOUT)
     });
-    join_all(made).await.into_iter().map(|made| Ok(made?)).collect()
+    join_all(created).await.into_iter().map(|created| Ok(created?)).collect()
 }
 
-fn cause_of(validation: &Validation) -> Option<RevocationCause> {
+fn revocation_cause(validation: &Validation) -> Option<RevocationCause> {
     match validation {
         Validation::Refused(Refusal::Revoked(by)) => Some(by.cause),
         _ => None,
@@ -30,44 +34,44 @@ fn cause_of(validation: &Validation) -> Option<RevocationCause> {
 }
 
 #[tokio::test]
-async fn nothing_of_a_session_succeeds_after_its_end() -> Result<()> {
-    let world = World::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
+async fn no_call_on_a_session_succeeds_after_it_has_ended() -> Result<()> {
+    let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
     for round in 0..6 {
         let session = format!("sid-{round}");
         let subject = format!("user-{round}");
         let new = NewSession::new(session.as_str(), subject.as_str());
-        tenants[round % 3].create_session(new, PATIENCE).await?;
-        let families = bound(&tenants, &session, &subject).await?;
+        tenants[round % 3].create_session(new, CALL_TIMEOUT).await?;
+        let families = create_bound_families(&tenants, &session, &subject).await?;
         let offline = NewFamily::new(subject.as_str(), CLIENT);
-        let offline = tenants[0].create_family(offline, PATIENCE).await?;
+        let offline = tenants[0].create_family(offline, CALL_TIMEOUT).await?;
 
         // Rotations on all nodes, new families and touches race with the end.
         let rotations = families.iter().enumerate().map(|(n, family)| {
             let tenant = tenants[n % 3].clone();
-            async move { tenant.rotate(&family.token, own(), PATIENCE).await }
+            async move { tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await }
         });
         let creations = (0..30).map(|n| {
             let new = NewFamily::new(subject.as_str(), "late").session(session.as_str());
             let tenant = tenants[n % 3].clone();
-            async move { tenant.create_family(new, PATIENCE).await }
+            async move { tenant.create_family(new, CALL_TIMEOUT).await }
         });
         let touches = (0..10).map(|n| {
-            tenants[n % 3].touch_session(session.as_str(), SessionChange::none(), PATIENCE)
+            tenants[n % 3].touch_session(session.as_str(), SessionChange::none(), CALL_TIMEOUT)
         });
-        let end = tenants[round % 3].end_session(session.as_str(), Some("logout"), PATIENCE);
-        let (rotations, creations, touches, over) =
+        let end = tenants[round % 3].end_session(session.as_str(), Some("logout"), CALL_TIMEOUT);
+        let (rotations, creations, touches, ended) =
             tokio::join!(join_all(rotations), join_all(creations), join_all(touches), end);
-        let over = over?;
-        let mut born = Vec::new();
+        let ended = ended?;
+        let mut issued_tokens = Vec::new();
         for rotation in rotations {
             match rotation? {
                 Rotation::Rotated(issued) => {
-                    assert!(issued.position < over.position, "rotated behind the end");
-                    born.push(issued.token);
+                    assert!(issued.position < ended.position, "rotated behind the end");
+                    issued_tokens.push(issued.token);
                 }
                 Rotation::Refused(Refusal::Revoked(by)) => {
-                    assert_eq!((by.cause, by.position), (RevocationCause::Session, over.position));
+                    assert_eq!((by.cause, by.position), (RevocationCause::Session, ended.position));
                 }
                 other => bail!("a family of an ended session answers {other:?}"),
             }
@@ -75,32 +79,32 @@ async fn nothing_of_a_session_succeeds_after_its_end() -> Result<()> {
         for creation in creations {
             match creation {
                 Ok(issued) => {
-                    assert!(issued.position < over.position, "bound behind the end");
-                    born.push(issued.token);
+                    assert!(issued.position < ended.position, "bound behind the end");
+                    issued_tokens.push(issued.token);
                 }
                 Err(Error::Refused(Refusal::SessionDead { by })) => {
-                    assert_eq!(by.map(|by| by.position), Some(over.position));
+                    assert_eq!(by.map(|by| by.position), Some(ended.position));
                 }
                 Err(error) => return Err(error.into()),
             }
         }
         for touch in touches {
             match touch {
-                Ok(used) => assert!(used.position < over.position, "touched behind the end"),
+                Ok(used) => assert!(used.position < ended.position, "touched behind the end"),
                 Err(Error::Refused(Refusal::Revoked(by))) => {
-                    assert_eq!(by.position, over.position);
+                    assert_eq!(by.position, ended.position);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        for (n, token) in born.iter().enumerate() {
-            let answer = tenants[n % 3].validate(token, Check::new(), PATIENCE).await?;
-            assert_eq!(cause_of(&answer), Some(RevocationCause::Session), "{answer:?}");
+        for (n, token) in issued_tokens.iter().enumerate() {
+            let response = tenants[n % 3].validate(token, Check::new(), CALL_TIMEOUT).await?;
+            assert_eq!(revocation_cause(&response), Some(RevocationCause::Session), "{response:?}");
         }
         // The response lists the clients to notify, and unbound families stay active.
-        let clients: Vec<_> = over.clients.iter().map(|client| client.as_str()).collect();
-        assert!(clients.contains(&CLIENT) && over.next.is_none(), "{clients:?}");
-        let rotated = tenants[1].rotate(&offline.token, own(), PATIENCE).await?;
+        let clients: Vec<_> = ended.clients.iter().map(|client| client.as_str()).collect();
+        assert!(clients.contains(&CLIENT) && ended.next.is_none(), "{clients:?}");
+        let rotated = tenants[1].rotate(&offline.token, rotate_context(), CALL_TIMEOUT).await?;
         assert!(
             matches!(rotated, Rotation::Rotated(_)),
             "unbound families outlive it: {rotated:?}"
@@ -110,19 +114,23 @@ async fn nothing_of_a_session_succeeds_after_its_end() -> Result<()> {
 }
 
 #[tokio::test]
-async fn ending_a_session_is_one_command_however_much_is_bound() -> Result<()> {
-    let world = World::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
-    let leader = world.cluster.leader(PATIENCE).await?;
+async fn ending_a_session_with_many_families_is_one_command() -> Result<()> {
+    let world = TestWorld::new(&["--digest-every-ms", "0", "--sweep-every-ms", "0"]).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
-    tenants[0].create_session(NewSession::new("sid", "alice"), PATIENCE).await?;
-    bound(&tenants, "sid", "alice").await?;
-    let before = world.commands(leader).await?;
-    let over = tenants[leader].end_session("sid", None, PATIENCE).await?;
-    assert_eq!(world.commands(leader).await? - before, 1, "the end of a session is one command");
+    tenants[0].create_session(NewSession::new("sid", "alice"), CALL_TIMEOUT).await?;
+    create_bound_families(&tenants, "sid", "alice").await?;
+    let before = world.applied_commands(leader).await?;
+    let ended = tenants[leader].end_session("sid", None, CALL_TIMEOUT).await?;
+    assert_eq!(
+        world.applied_commands(leader).await? - before,
+        1,
+        "the end of a session is one command"
+    );
     for tenant in &tenants {
-        let read = tenant.get_session("sid", Consistency::Linearizable, PATIENCE).await?;
+        let read = tenant.get_session("sid", Consistency::Linearizable, CALL_TIMEOUT).await?;
         match read.value.dead {
-            Some(Refusal::Revoked(by)) => assert_eq!(by.position, over.position),
+            Some(Refusal::Revoked(by)) => assert_eq!(by.position, ended.position),
             other => bail!("an ended session is shown as {other:?}"),
         }
     }
@@ -130,54 +138,62 @@ async fn ending_a_session_is_one_command_however_much_is_bound() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_suspension_and_its_end_are_seen_at_once_on_every_node() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn suspend_and_resume_take_effect_immediately_on_every_node() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
-    tenants[0].create_session(NewSession::new("sid", "alice"), PATIENCE).await?;
-    let mut family =
-        tenants[0].create_family(NewFamily::new("alice", CLIENT).session("sid"), PATIENCE).await?;
-    let what = || SubjectId::new("alice").map(Suspendable::Subject).context("a good id");
+    tenants[0].create_session(NewSession::new("sid", "alice"), CALL_TIMEOUT).await?;
+    let mut family = tenants[0]
+        .create_family(NewFamily::new("alice", CLIENT).session("sid"), CALL_TIMEOUT)
+        .await?;
+    let target = || SubjectId::new("alice").map(Suspendable::Subject).context("a good id");
     for round in 0..9 {
-        let held = tenants[round % 3].suspend(what()?, Some("fraud"), PATIENCE).await?;
-        assert!(!held.already);
+        let suspension = tenants[round % 3].suspend(target()?, Some("fraud"), CALL_TIMEOUT).await?;
+        assert!(!suspension.already);
         for (node, tenant) in tenants.iter().enumerate() {
-            let answer = tenant.validate(&family.token, Check::new(), PATIENCE).await?;
-            assert_eq!(cause_of(&answer), Some(RevocationCause::Suspension), "node {node}");
-            match tenant.rotate(&family.token, own(), PATIENCE).await? {
-                Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, held.position),
+            let response = tenant.validate(&family.token, Check::new(), CALL_TIMEOUT).await?;
+            assert_eq!(
+                revocation_cause(&response),
+                Some(RevocationCause::Suspension),
+                "node {node}"
+            );
+            match tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await? {
+                Rotation::Refused(Refusal::Revoked(by)) => {
+                    assert_eq!(by.position, suspension.position)
+                }
                 other => bail!("node {node} answers {other:?} for what is suspended"),
             }
-            match tenant.create_family(NewFamily::new("alice", CLIENT), PATIENCE).await {
+            match tenant.create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await {
                 Err(Error::Refused(Refusal::Suspended(by))) => {
-                    assert_eq!(by.position, held.position);
+                    assert_eq!(by.position, suspension.position);
                 }
                 other => bail!("node {node} makes {other:?} for a suspended subject"),
             }
         }
-        let resumed = tenants[(round + 1) % 3].resume(what()?, PATIENCE).await?;
-        assert!(!resumed.already && resumed.position > held.position);
+        let resumed = tenants[(round + 1) % 3].resume(target()?, CALL_TIMEOUT).await?;
+        assert!(!resumed.already && resumed.position > suspension.position);
         for (node, tenant) in tenants.iter().enumerate() {
-            let answer = tenant.validate(&family.token, Check::new(), PATIENCE).await?;
-            assert!(matches!(answer, Validation::Active(_)), "node {node} answers {answer:?}");
+            let response = tenant.validate(&family.token, Check::new(), CALL_TIMEOUT).await?;
+            assert!(matches!(response, Validation::Active(_)), "node {node} answers {response:?}");
         }
-        let rotated = tenants[(round + 2) % 3].rotate(&family.token, own(), PATIENCE).await?;
+        let rotated =
+            tenants[(round + 2) % 3].rotate(&family.token, rotate_context(), CALL_TIMEOUT).await?;
         let Rotation::Rotated(next) = rotated else { bail!("resumed, it answers {rotated:?}") };
         family = next;
     }
 
     // Requiring reauthentication also takes effect immediately, and a new login is active.
-    let position = tenants[1].require_reauthentication("alice", None, PATIENCE).await?;
+    let position = tenants[1].require_reauthentication("alice", None, CALL_TIMEOUT).await?;
     for tenant in &tenants {
-        match tenant.rotate(&family.token, own(), PATIENCE).await? {
+        match tenant.rotate(&family.token, rotate_context(), CALL_TIMEOUT).await? {
             Rotation::Refused(Refusal::Revoked(by)) => assert_eq!(by.position, position),
             other => bail!("an old log-in answers {other:?}"),
         }
     }
     let new = NewSession::new("sid-2", "alice").authenticated_at(position);
-    tenants[2].create_session(new, PATIENCE).await?;
+    tenants[2].create_session(new, CALL_TIMEOUT).await?;
     let new = NewFamily::new("alice", CLIENT).session("sid-2");
-    let family = tenants[0].create_family(new, PATIENCE).await?;
-    let rotated = tenants[1].rotate(&family.token, own(), PATIENCE).await?;
+    let family = tenants[0].create_family(new, CALL_TIMEOUT).await?;
+    let rotated = tenants[1].rotate(&family.token, rotate_context(), CALL_TIMEOUT).await?;
     assert!(matches!(rotated, Rotation::Rotated(_)), "{rotated:?}");
     Ok(())
 }

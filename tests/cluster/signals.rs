@@ -18,21 +18,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World};
+use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld};
 
 /// The delay before a failed poll or check is retried.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The event ids that one receiver got, in order of first arrival, and each event's session.
 #[derive(Default)]
 struct ReceivedEvents {
     order: Vec<String>,
     sessions: BTreeMap<String, String>,
-    repeated: usize,
+    duplicates: usize,
 }
 
 impl ReceivedEvents {
-    fn note(&mut self, token: &str) -> Result<String> {
+    fn record(&mut self, token: &str) -> Result<String> {
         let claims = token.split('.').nth(1).context("a signed token has three parts")?;
         let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
         let jti = claims["jti"].as_str().context("it has a name")?;
@@ -46,14 +46,14 @@ impl ReceivedEvents {
         match self.sessions.insert(jti.clone(), session.clone()) {
             Some(before) => {
                 ensure!(before == session, "{jti} was {before}, and is {session}");
-                self.repeated += 1;
+                self.duplicates += 1;
             }
             None => self.order.push(jti.clone()),
         }
         Ok(jti)
     }
 
-    fn all(&self) -> Vec<&str> {
+    fn session_ids(&self) -> Vec<&str> {
         self.order.iter().map(|jti| &*self.sessions[jti]).collect()
     }
 }
@@ -69,11 +69,11 @@ async fn post(address: &str, path: &str, body: &Value) -> Result<Value> {
         body.len()
     );
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    timeout(PATIENCE, stream.read_to_string(&mut answer)).await??;
-    let (head, body) = answer.split_once("\r\n\r\n").context("a whole answer")?;
-    let good = head.starts_with("HTTP/1.1 200") || head.starts_with("HTTP/1.1 201");
-    ensure!(good, "{answer}");
+    let mut response = String::new();
+    timeout(CALL_TIMEOUT, stream.read_to_string(&mut response)).await??;
+    let (head, body) = response.split_once("\r\n\r\n").context("a whole answer")?;
+    let is_success = head.starts_with("HTTP/1.1 200") || head.starts_with("HTTP/1.1 201");
+    ensure!(is_success, "{response}");
     Ok(serde_json::from_str(body)?)
 }
 
@@ -82,34 +82,34 @@ async fn post(address: &str, path: &str, body: &Value) -> Result<Value> {
 async fn poll(
     nodes: Vec<String>,
     path: String,
-    wanted: watch::Receiver<usize>,
+    expected_count: watch::Receiver<usize>,
 ) -> Result<ReceivedEvents> {
     let mut received = ReceivedEvents::default();
     let mut acked = Vec::<String>::new();
-    let mut settled: Vec<String> = Vec::new();
+    let mut confirmed: Vec<String> = Vec::new();
     for round in 0_usize.. {
         let body = json!({ "ack": acked, "maxEvents": 7 });
-        let Ok(answer) = post(&nodes[round % nodes.len()], &path, &body).await else {
-            sleep(PAUSE).await;
+        let Ok(response) = post(&nodes[round % nodes.len()], &path, &body).await else {
+            sleep(RETRY_DELAY).await;
             continue;
         };
-        settled.append(&mut acked);
+        confirmed.append(&mut acked);
         if round % 3 == 1 {
             continue;
         }
-        let sets = answer["sets"].as_object().context("an answer holds events")?;
-        let mut named = Vec::new();
+        let sets = response["sets"].as_object().context("an answer holds events")?;
+        let mut event_ids = Vec::new();
         for (name, token) in sets {
-            let jti = received.note(token.as_str().context("a token is text")?)?;
+            let jti = received.record(token.as_str().context("a token is text")?)?;
             ensure!(jti == *name, "{name} holds {jti}");
-            ensure!(!settled.contains(&jti), "{jti} was acknowledged, and came again");
-            named.push(jti);
+            ensure!(!confirmed.contains(&jti), "{jti} was acknowledged, and came again");
+            event_ids.push(jti);
         }
         if round % 3 == 2 {
-            named.truncate(named.len().div_ceil(2));
+            event_ids.truncate(event_ids.len().div_ceil(2));
         }
-        acked = named;
-        if received.order.len() >= *wanted.borrow() && sets.is_empty() {
+        acked = event_ids;
+        if received.order.len() >= *expected_count.borrow() && sets.is_empty() {
             return Ok(received);
         }
     }
@@ -118,19 +118,19 @@ async fn poll(
 
 /// Serves pushed events. Out of every eight requests, drops the connection for one and returns 503
 /// for another.
-async fn answer(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>>) -> Result<()> {
+async fn serve_pushes(listener: TcpListener, received: Arc<Mutex<ReceivedEvents>>) -> Result<()> {
     for round in 0_usize.. {
         let (stream, _) = listener.accept().await?;
         // A leader may be killed while it calls.
-        let Some(call) = Call::take(stream).await? else { continue };
+        let Some(call) = Call::receive(stream).await? else { continue };
         let token = call.body.trim_start_matches("logout_token=");
-        received.lock().expect("no panic before").note(token)?;
+        received.lock().expect("no panic before").record(token)?;
         let status = match round % 8 {
             1 => continue,
             5 => 503,
             _ => 202,
         };
-        call.answer(status, "").await?;
+        call.respond(status, "").await?;
     }
     Ok(())
 }
@@ -140,69 +140,78 @@ async fn sign_out(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<Str
     let mut ended = Vec::new();
     while !*stop.borrow() {
         let session = format!("sid-{}", ended.len());
-        tenant.create_session(NewSession::new(&*session, "alice"), PATIENCE).await?;
+        tenant.create_session(NewSession::new(&*session, "alice"), CALL_TIMEOUT).await?;
         let signed_in = SessionChange::none().client(ClientId::new(CLIENT)?);
-        tenant.touch_session(&*session, signed_in, PATIENCE).await?;
-        tenant.end_session(&*session, None, PATIENCE).await?;
+        tenant.touch_session(&*session, signed_in, CALL_TIMEOUT).await?;
+        tenant.end_session(&*session, None, CALL_TIMEOUT).await?;
         ended.push(session);
     }
     Ok(ended)
 }
 
 #[tokio::test]
-async fn receivers_get_every_logout_in_order_over_kills_of_the_leader() -> Result<()> {
-    let mut world = World::new(&["--receiver-hosts", "127.0.0.1:*"]).await?;
+async fn receivers_get_every_logout_in_order_despite_leader_kills() -> Result<()> {
+    let mut world = TestWorld::new(&["--receiver-hosts", "127.0.0.1:*"]).await?;
     let tenant = world.tenant()?;
     let admin = world.clients[0].admin();
     let nodes = world.cluster.endpoints().into_iter();
-    let nodes: Vec<_> = nodes.map(|it| it.trim_start_matches("http://").to_owned()).collect();
+    let nodes: Vec<_> =
+        nodes.map(|endpoint| endpoint.trim_start_matches("http://").to_owned()).collect();
     let change = IssuerChange::new().url(&format!("http://{}", nodes[0]));
-    admin.set_issuer(TENANT, &change, PATIENCE).await?;
-    let made = post(&nodes[0], &format!("/t/{TENANT}/ssf/stream"), &json!({})).await?;
-    let url = made["delivery"]["endpoint_url"].as_str().context("where it polls")?;
+    admin.set_issuer(TENANT, &change, CALL_TIMEOUT).await?;
+    let created = post(&nodes[0], &format!("/t/{TENANT}/ssf/stream"), &json!({})).await?;
+    let url = created["delivery"]["endpoint_url"].as_str().context("where it polls")?;
     let path = url.split_once(&*nodes[0]).context("at that node")?.1.to_owned();
-    let mut called = Vec::new();
+    let mut push_receivers = Vec::new();
     for logs_out in [false, true] {
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await?;
         let url = format!("http://{}/events", listener.local_addr()?);
         let (id, delivery) =
             if logs_out { (CLIENT, Delivery::Logout(url)) } else { ("siem", Delivery::Push(url)) };
-        admin.set_stream(&Stream::new(TENANT, id, delivery), "", PATIENCE).await?;
+        admin.set_stream(&Stream::new(TENANT, id, delivery), "", CALL_TIMEOUT).await?;
         let received = Arc::new(Mutex::new(ReceivedEvents::default()));
-        called.push((id, Arc::clone(&received), tokio::spawn(answer(listener, received))));
+        push_receivers.push((
+            id,
+            Arc::clone(&received),
+            tokio::spawn(serve_pushes(listener, received)),
+        ));
     }
 
     let (stop, stopped) = watch::channel(false);
-    let (wanted, until) = watch::channel(usize::MAX);
-    let polling = tokio::spawn(poll(nodes, path, until));
+    let (expected_count, count_receiver) = watch::channel(usize::MAX);
+    let polling = tokio::spawn(poll(nodes, path, count_receiver));
     let ending = tokio::spawn(sign_out(tenant, stopped));
     for _ in 0..3 {
-        let leader = world.cluster.leader(PATIENCE).await?;
+        let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.kill(leader).await?;
-        world.cluster.leader(PATIENCE).await?;
+        world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.restart(leader)?;
-        world.cluster.wait_ready(COME_UP).await?;
+        world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
     stop.send_replace(true);
-    let ended = timeout(PATIENCE, ending).await???;
+    let ended = timeout(CALL_TIMEOUT, ending).await???;
     ensure!(ended.len() > 20, "only {} logouts", ended.len());
-    wanted.send_replace(ended.len());
+    expected_count.send_replace(ended.len());
 
-    let polled = timeout(COME_UP, polling).await???;
-    ensure!(polled.all() == ended, "polled {:?} of {ended:?}", polled.all());
-    println!("{} logouts; polled, {} came again", ended.len(), polled.repeated);
-    let deadline = Instant::now() + COME_UP;
-    for (id, received, answering) in called {
+    let polled = timeout(STARTUP_TIMEOUT, polling).await???;
+    ensure!(polled.session_ids() == ended, "polled {:?} of {ended:?}", polled.session_ids());
+    println!("{} logouts; polled, {} came again", ended.len(), polled.duplicates);
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    for (id, received, server) in push_receivers {
         while received.lock().expect("no panic before").order.len() < ended.len() {
-            ensure!(!answering.is_finished(), "{id}: {:?}", answering.await);
+            ensure!(!server.is_finished(), "{id}: {:?}", server.await);
             ensure!(Instant::now() < deadline, "{id} did not receive all");
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         let mut received = received.lock().expect("no panic before");
         // A slow delivery doesn't block later ones, so restore the order by sorting the event ids.
         received.order.sort_unstable();
-        ensure!(received.all() == ended, "{id} received {:?} of {ended:?}", received.all());
-        println!("{id} was called, {} came again", received.repeated);
+        ensure!(
+            received.session_ids() == ended,
+            "{id} received {:?} of {ended:?}",
+            received.session_ids()
+        );
+        println!("{id} was called, {} came again", received.duplicates);
     }
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }

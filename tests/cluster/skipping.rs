@@ -16,24 +16,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::released;
 use crate::tls::shell;
-use crate::world::{COME_UP, PATIENCE, TENANT, World, binary, risen};
+use crate::world::{
+    CALL_TIMEOUT, STARTUP_TIMEOUT, TENANT, TestWorld, binary, wait_for_latest_level,
+};
 
 const MEMORY_BYTES: u64 = 500_000_000;
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The id in the manual's examples.
-const EXAMPLE: &str = "4711-3-2-1-9f2c41d0";
+const EXAMPLE_COMMAND_ID: &str = "4711-3-2-1-9f2c41d0";
 
 /// Returns the manual's shell block that starts with `prefix`.
-fn block(begins: &str) -> Result<String> {
+fn block(prefix: &str) -> Result<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/skip-a-command.md");
     let page = std::fs::read_to_string(page)?;
     let mut blocks = page.split("\n```sh\n").skip(1);
-    let block = blocks.find(|block| block.starts_with(begins)).context("no such block")?;
+    let block = blocks.find(|block| block.starts_with(prefix)).context("no such block")?;
     Ok(block.split("\n```").next().unwrap_or_default().to_owned())
 }
 
 /// Writes a script that runs `binary` under a memory limit, and returns its path.
-fn capped(binary: &Path, script: PathBuf) -> Result<PathBuf> {
+fn write_capped_launcher(binary: &Path, script: PathBuf) -> Result<PathBuf> {
     let run = format!("exec prlimit --data={MEMORY_BYTES} --core=0 {}", binary.display());
     std::fs::write(&script, format!("#!/bin/sh\n{run} \"$@\"\n"))?;
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755))?;
@@ -42,14 +44,14 @@ fn capped(binary: &Path, script: PathBuf) -> Result<PathBuf> {
 
 /// Waits until a majority of the nodes has crashed, and kills the remaining node, which may never
 /// learn that the entry is committed.
-async fn majority_ends(cluster: &mut Cluster) -> Result<()> {
-    let deadline = Instant::now() + COME_UP;
+async fn wait_for_majority_crash(cluster: &mut Cluster) -> Result<()> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     while (0..3).filter(|node| cluster.process(*node).is_running()).count() > 1 {
         ensure!(Instant::now() < deadline, "nodes still run: {}", cluster.process(0).log_tail(9));
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    let left: Vec<usize> = (0..3).filter(|node| cluster.process(*node).is_running()).collect();
-    cluster.kill_together(&left).await.map(drop)
+    let running: Vec<usize> = (0..3).filter(|node| cluster.process(*node).is_running()).collect();
+    cluster.kill_together(&running).await.map(drop)
 }
 
 async fn redis(cluster: &Cluster, node: usize) -> Result<RedisConnection> {
@@ -59,13 +61,13 @@ async fn redis(cluster: &Cluster, node: usize) -> Result<RedisConnection> {
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> Result<()> {
+async fn documented_skip_procedure_recovers_a_cluster_crashed_by_a_transaction() -> Result<()> {
     let released = released::binary("0.2.0")?;
     let home = tempfile::tempdir()?;
     let dir = home.path();
     shell(dir, "command -v prlimit").await.context("this test needs prlimit of util-linux")?;
-    let old = capped(&released, dir.join("old"))?;
-    let new = capped(&binary()?, dir.join("new"))?;
+    let old = write_capped_launcher(&released, dir.join("old"))?;
+    let new = write_capped_launcher(&binary()?, dir.join("new"))?;
     let settings = dir.join("jeton.toml");
     let key = dir.join("disk.key");
     std::fs::write(&key, "aTLbQm0R1rV9wq3cJ8yXe5uKfNhZs7Pd2GvB4oWiE6M=")?;
@@ -73,36 +75,36 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     let text = format!("state_memory_bytes = 50000000\nencryption_keys = [\"{keys}\"]\n");
     std::fs::write(&settings, text)?;
     let flags = vec!["--config".into(), settings.clone().into()];
-    let mut world = World::start(ClusterSpec { flags, ..ClusterSpec::small(old, 3) }).await?;
+    let mut world = TestWorld::start(ClusterSpec { flags, ..ClusterSpec::small(old, 3) }).await?;
 
-    let kept = world.families("alice", 1).await?.remove(0);
-    let revoked = world.families("mallory", 1).await?.remove(0);
-    world.tenant()?.revoke_where(Cut::of_subject("mallory"), PATIENCE).await?;
-    let mut app = redis(&world.cluster, world.cluster.leader(PATIENCE).await?).await?;
-    let words = |words: &[&str]| words.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let active = world.create_families("alice", 1).await?.remove(0);
+    let revoked = world.create_families("mallory", 1).await?.remove(0);
+    world.tenant()?.revoke_where(Cut::of_subject("mallory"), CALL_TIMEOUT).await?;
+    let mut app = redis(&world.cluster, world.cluster.leader(CALL_TIMEOUT).await?).await?;
+    let args = |args: &[&str]| args.iter().map(ToString::to_string).collect::<Vec<_>>();
     // Retry, because the cluster may not yet be at the level that supports Redis keys.
-    let set = [words(&["SET", "template", &"x".repeat(250_000)])];
+    let set = [args(&["SET", "template", &"x".repeat(250_000)])];
     let stored = async {
         while matches!(app.ask(&set).await?[..], [RedisAnswer::Error(_)]) {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         anyhow::Ok(())
     };
-    timeout(PATIENCE, stored).await??;
-    let mut transaction = vec![words(&["MULTI"])];
-    transaction.extend((0..9_000).map(|n| words(&["COPY", "template", &n.to_string()])));
-    transaction.push(words(&["EXEC"]));
+    timeout(CALL_TIMEOUT, stored).await??;
+    let mut transaction = vec![args(&["MULTI"])];
+    transaction.extend((0..9_000).map(|n| args(&["COPY", "template", &n.to_string()])));
+    transaction.push(args(&["EXEC"]));
     // The node crashes before it replies, or reports that the outcome is unknown.
-    let answer = app.ask(&transaction).await.map(|mut answers| answers.pop());
-    ensure!(matches!(answer, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "the nodes had the memory");
+    let reply = app.ask(&transaction).await.map(|mut replies| replies.pop());
+    ensure!(matches!(reply, Err(_) | Ok(Some(RedisAnswer::Error(_)))), "the nodes had the memory");
     let cluster = &mut world.cluster;
-    majority_ends(cluster).await?;
+    wait_for_majority_crash(cluster).await?;
 
     (0..3).try_for_each(|node| cluster.upgrade(node, &new))?;
-    majority_ends(cluster).await?;
+    wait_for_majority_crash(cluster).await?;
     // If the watchdog thread was too late, the next start logs the command.
     (0..3).try_for_each(|node| cluster.restart(node))?;
-    majority_ends(cluster).await?;
+    wait_for_majority_crash(cluster).await?;
     let logs = format!("journalctl() {{ cat {}/node-*/log; }}\n", cluster.dir().display());
     let lines = shell(dir, &format!("{logs}{}", block("journalctl")?)).await?;
     println!("{lines}");
@@ -114,18 +116,18 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     ensure!(!lines.contains("template"), "the name of a key: {lines}");
 
     // The nodes share their settings, and the test stops and starts them itself.
-    let skip = block("sed")?.replace(EXAMPLE, id);
+    let skip = block("sed")?.replace(EXAMPLE_COMMAND_ID, id);
     let skip = skip.replace("/etc/jeton.toml", &settings.display().to_string());
     shell(dir, &format!("systemctl() {{ :; }}\n{skip}")).await?;
     (0..3).try_for_each(|node| cluster.restart(node))?;
-    cluster.wait_ready(COME_UP).await?;
-    risen(cluster).await?;
+    cluster.wait_ready(STARTUP_TIMEOUT).await?;
+    wait_for_latest_level(cluster).await?;
     let endpoints = format!("export JETON_ENDPOINTS={}\n", cluster.endpoints().join(","));
     let check = endpoints + &block("jeton cluster check")?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while let Err(error) = shell(dir, &check).await {
         ensure!(Instant::now() < deadline, "{error:#}");
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     let lines = shell(dir, &format!("{logs}journalctl | grep 'skips a command'")).await?;
     ensure!(lines.contains(id) && lines.contains("repeat that"), "{lines}");
@@ -137,32 +139,36 @@ async fn the_manual_brings_back_a_cluster_that_one_transaction_has_stopped() -> 
     let inspect = block("jeton inspect")?.replace("4711", index);
     let inspect = inspect.replace("/var/lib/jeton", &cluster.data_dir(0).display().to_string());
     let listed = shell(dir, &format!("{inspect} --encryption-keys {keys}")).await?;
-    ensure!(listed.lines().any(|it| it.starts_with(id) && it.ends_with("skipped")), "{listed}");
+    ensure!(
+        listed.lines().any(|line| line.starts_with(id) && line.ends_with("skipped")),
+        "{listed}"
+    );
     (0..3).try_for_each(|node| cluster.restart(node))?;
-    cluster.wait_ready(COME_UP).await?;
+    cluster.wait_ready(STARTUP_TIMEOUT).await?;
 
     for node in 0..3 {
         let tenant = world.tenant_on(node)?;
-        for (family, is_active) in [(&kept, true), (&revoked, false)] {
-            let read = tenant.validate(&family.token, Check::new(), PATIENCE).await?;
+        for (family, is_active) in [(&active, true), (&revoked, false)] {
+            let read = tenant.validate(&family.token, Check::new(), CALL_TIMEOUT).await?;
             ensure!(matches!(read, Validation::Active(_)) == is_active, "node {node}: {read:?}");
         }
-        let exists = [words(&["EXISTS", "template"]), words(&["EXISTS", "0", "8999"])];
+        let exists = [args(&["EXISTS", "template"]), args(&["EXISTS", "0", "8999"])];
         let found = redis(&world.cluster, node).await?.ask(&exists).await?;
         ensure!(found == [RedisAnswer::Int(1), RedisAnswer::Int(0)], "{found:?}");
     }
-    let after = world.families("bob", 1).await?[0].position;
-    let deadline = Instant::now() + PATIENCE;
+    let after = world.create_families("bob", 1).await?[0].position;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
         let mut newest = Vec::new();
         for node in 0..3 {
             let status = world.cluster.status(node).await.ok();
             newest.extend(status.and_then(|status| status.digests.into_iter().max()));
         }
-        if newest.len() == 3 && newest.iter().all(|it| it.0 > after && *it == newest[0]) {
-            return world.cluster.stop_all(PATIENCE).await;
+        if newest.len() == 3 && newest.iter().all(|digest| digest.0 > after && *digest == newest[0])
+        {
+            return world.cluster.stop_all(CALL_TIMEOUT).await;
         }
         ensure!(Instant::now() < deadline, "the digests differ: {newest:?}");
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

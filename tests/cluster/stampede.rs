@@ -9,43 +9,43 @@ use jeton_client::{RefreshToken, Rotation, Tenant};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
-use crate::world::{PATIENCE, World, own};
+use crate::world::{CALL_TIMEOUT, TestWorld, rotate_context};
 
 const CALLERS: usize = 1_000;
 /// Flags that disable maintenance commands, which would distort the command counts.
-const QUIET: &[&str] = &["--digest-every-ms", "0", "--sweep-every-ms", "0"];
+const NO_MAINTENANCE_FLAGS: &[&str] = &["--digest-every-ms", "0", "--sweep-every-ms", "0"];
 
 /// Counts the callers that have received a response.
 #[derive(Default)]
-struct Answered {
+struct ResponseCounter {
     count: AtomicUsize,
-    more: Notify,
+    changed: Notify,
 }
 
-impl Answered {
-    async fn reach(&self, count: usize) {
+impl ResponseCounter {
+    async fn wait_for(&self, count: usize) {
         loop {
-            let more = self.more.notified();
+            let changed = self.changed.notified();
             if self.count.load(Ordering::SeqCst) >= count {
                 return;
             }
-            more.await;
+            changed.await;
         }
     }
 }
 
 type Callers = Vec<JoinHandle<Result<Rotation, jeton_client::Error>>>;
 
-fn stampede(tenants: &[Tenant], token: &RefreshToken, answered: &Arc<Answered>) -> Callers {
+fn stampede(tenants: &[Tenant], token: &RefreshToken, responses: &Arc<ResponseCounter>) -> Callers {
     (0..CALLERS)
         .map(|n| {
             let tenant = tenants[n % tenants.len()].clone();
             let token = token.clone();
-            let answered = Arc::clone(answered);
+            let responses = Arc::clone(responses);
             tokio::spawn(async move {
-                let rotation = tenant.rotate(&token, own(), PATIENCE).await;
-                answered.count.fetch_add(1, Ordering::SeqCst);
-                answered.more.notify_waiters();
+                let rotation = tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await;
+                responses.count.fetch_add(1, Ordering::SeqCst);
+                responses.changed.notify_waiters();
                 rotation
             })
         })
@@ -73,18 +73,17 @@ async fn outcome(callers: Callers) -> Result<(usize, BTreeSet<String>, RefreshTo
 }
 
 #[tokio::test]
-async fn a_thousand_callers_get_one_rotation_one_successor_and_a_handful_of_commands() -> Result<()>
-{
-    let world = World::new(QUIET).await?;
-    let leader = world.cluster.leader(PATIENCE).await?;
-    let family = world.families("alice", 1).await?.remove(0);
+async fn stampede_causes_one_rotation_and_at_most_five_commands() -> Result<()> {
+    let world = TestWorld::new(NO_MAINTENANCE_FLAGS).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
+    let family = world.create_families("alice", 1).await?.remove(0);
     let tenants = [world.tenant_on(0)?, world.tenant_on(1)?, world.tenant_on(2)?];
 
-    let before = world.commands(leader).await?;
-    let answered = Arc::new(Answered::default());
-    let callers = stampede(&tenants, &family.token, &answered);
+    let before = world.applied_commands(leader).await?;
+    let responses = Arc::new(ResponseCounter::default());
+    let callers = stampede(&tenants, &family.token, &responses);
     let (rotated, successors, _) = outcome(callers).await?;
-    let commands = world.commands(leader).await? - before;
+    let commands = world.applied_commands(leader).await? - before;
 
     assert_eq!(rotated, 1, "exactly one rotation");
     assert_eq!(successors.len(), 1, "one successor for all");
@@ -93,31 +92,31 @@ async fn a_thousand_callers_get_one_rotation_one_successor_and_a_handful_of_comm
 }
 
 #[tokio::test]
-async fn a_stampede_survives_its_leader() -> Result<()> {
-    let mut world = World::new(QUIET).await?;
-    let mut token = world.families("bob", 1).await?.remove(0).token;
+async fn stampede_yields_one_successor_when_the_leader_is_killed() -> Result<()> {
+    let mut world = TestWorld::new(NO_MAINTENANCE_FLAGS).await?;
+    let mut token = world.create_families("bob", 1).await?.remove(0).token;
     // Kill the leader before any response, after the first, and after a third of them.
     for killed_after in [0, 1, CALLERS / 3] {
-        let leader = world.cluster.leader(PATIENCE).await?;
+        let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         let tenants: Vec<Tenant> = world
             .clients
             .iter()
             .map(|client| client.tenant(crate::world::TENANT))
             .collect::<Result<_, _>>()?;
-        let answered = Arc::new(Answered::default());
-        let callers = stampede(&tenants, &token, &answered);
-        answered.reach(killed_after).await;
+        let responses = Arc::new(ResponseCounter::default());
+        let callers = stampede(&tenants, &token, &responses);
+        responses.wait_for(killed_after).await;
         world.cluster.kill(leader).await?;
         let (rotated, successors, successor) = outcome(callers).await?;
 
         assert_eq!(rotated, 1, "exactly one rotation, killed after {killed_after} answers");
         assert_eq!(successors.len(), 1, "one successor, killed after {killed_after} answers");
         token = successor;
-        let survivor = world.cluster.leader(PATIENCE).await?;
-        let commands = world.commands(survivor).await?;
+        let survivor = world.cluster.leader(CALL_TIMEOUT).await?;
+        let commands = world.applied_commands(survivor).await?;
         assert!(commands <= 40, "{commands} commands for a handful of operations");
         world.cluster.restart(leader)?;
-        world.cluster.wait_ready(crate::world::COME_UP).await?;
+        world.cluster.wait_ready(crate::world::STARTUP_TIMEOUT).await?;
     }
     Ok(())
 }

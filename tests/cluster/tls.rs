@@ -17,16 +17,18 @@ use tokio::process::Command;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World, binary, own};
+use crate::world::{
+    CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld, binary, rotate_context,
+};
 
 const DAY: Duration = Duration::from_secs(86_400);
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the code blocks of the manual's section "Three nodes with TLS", in order.
 fn blocks() -> Result<Vec<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/tls.md");
     let page = std::fs::read_to_string(page)?;
-    let section = page.split("\n## ").find(|it| it.starts_with("Three nodes with TLS"));
+    let section = page.split("\n## ").find(|section| section.starts_with("Three nodes with TLS"));
     let section = section.context("the page has no such section")?;
     let fenced = section.split("\n```").skip(1).step_by(2);
     Ok(fenced.map(|block| block.split_once('\n').map_or("", |(_, text)| text).to_owned()).collect())
@@ -46,7 +48,7 @@ pub async fn shell(dir: &Path, lines: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_pages_commands_give_a_cluster_that_only_those_who_are_known_can_use() -> Result<()> {
+async fn documented_tls_setup_admits_only_authorized_callers() -> Result<()> {
     let blocks = blocks()?;
     let [certificates, settings, operator, caller] = &blocks[..] else {
         bail!("the section has {} blocks", blocks.len());
@@ -54,20 +56,20 @@ async fn the_pages_commands_give_a_cluster_that_only_those_who_are_known_can_use
     let dir = tempfile::tempdir()?;
     let addresses: Vec<_> =
         (0..3).map(|_| Ok((free_address()?, free_address()?))).collect::<Result<_>>()?;
-    let here = |text: &str| {
+    let localize = |text: &str| {
         (1..).zip(&addresses).fold(text.to_owned(), |text, (node, (client, _))| {
             let text = text.replace(&format!("10.0.0.{node}:7401"), &client.to_string());
             text.replace(&format!("10.0.0.{node}"), "127.0.0.1")
         })
     };
-    shell(dir.path(), &here(certificates)).await?;
+    shell(dir.path(), &localize(certificates)).await?;
     let join: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
     let mut nodes = Vec::new();
     for (node, (client, peer)) in (1..).zip(&addresses) {
         let home = dir.path().join(format!("node{node}"));
         let config = home.join("jeton.toml");
-        let own = settings.replace("/etc/jeton/tls", &home.display().to_string());
-        std::fs::write(&config, own)?;
+        let node_settings = settings.replace("/etc/jeton/tls", &home.display().to_string());
+        std::fs::write(&config, node_settings)?;
         let pairs = [
             ("--config", config.display().to_string()),
             ("--data-dir", home.join("data").display().to_string()),
@@ -87,13 +89,13 @@ async fn the_pages_commands_give_a_cluster_that_only_those_who_are_known_can_use
         .lines()
         .filter(|line| line.starts_with("export"))
         .fold(String::new(), |all, line| format!("{all}{line}\n"));
-    let deadline = Instant::now() + COME_UP;
-    let who = here(&format!("{exports}jeton access who\njeton cluster status"));
-    while let Err(error) = shell(dir.path(), &who).await {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
+    let status_script = localize(&format!("{exports}jeton access who\njeton cluster status"));
+    while let Err(error) = shell(dir.path(), &status_script).await {
         ensure!(Instant::now() < deadline, "{error:#}\n{}", nodes[0].log_tail(20));
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
-    let printed = shell(dir.path(), &here(&format!("{operator}\n{caller}"))).await?;
+    let printed = shell(dir.path(), &localize(&format!("{operator}\n{caller}"))).await?;
     let token = printed.split_whitespace().find(|word| word.starts_with("jrt_"));
     let token = token.with_context(|| format!("no token: {printed}"))?.to_owned();
 
@@ -108,25 +110,25 @@ async fn the_pages_commands_give_a_cluster_that_only_those_who_are_known_can_use
         ("true", "that needs the role auth-server"),
     ] {
         let lines = format!("{exports}{caller}\njeton token count --tenant acme --client web");
-        let refused = shell(dir.path(), &here(&lines)).await.expect_err(caller);
+        let refused = shell(dir.path(), &localize(&lines)).await.expect_err(caller);
         assert!(format!("{refused:#}").contains(message), "{caller}: {refused:#}");
     }
     let metrics = "curl -sS --cacert $JETON_TLS_CA --cert $JETON_TLS_CERT --key $JETON_TLS_KEY \
                    https://10.0.0.1:7401/metrics";
-    let metrics = shell(dir.path(), &here(&format!("{exports}{metrics}"))).await?;
+    let metrics = shell(dir.path(), &localize(&format!("{exports}{metrics}"))).await?;
     assert!(metrics.contains("jeton_ready 1"), "{metrics}");
     for (node, home) in nodes.iter_mut().zip(1..) {
         let arguments =
             node.pid().map(|pid| std::fs::read_to_string(format!("/proc/{pid}/cmdline")));
         let arguments = arguments.context("it runs")??;
-        node.stop(PATIENCE).await?;
+        node.stop(CALL_TIMEOUT).await?;
         let log = std::fs::read_to_string(node.log())?;
         assert!(log.contains("TRACE"), "everything was logged");
         let pem = std::fs::read_to_string(dir.path().join(format!("node{home}/key.pem")))?;
         let private = pem.lines().nth(1).context("a private key")?;
         for secret in [key.trim(), &token, private] {
-            for (place, text) in [("log", &log), ("metrics", &metrics), ("ps", &arguments)] {
-                assert!(!text.contains(secret), "a secret is in {place} of node {home}");
+            for (location, text) in [("log", &log), ("metrics", &metrics), ("ps", &arguments)] {
+                assert!(!text.contains(secret), "a secret is in {location} of node {home}");
             }
         }
     }
@@ -152,9 +154,9 @@ impl Load {
             tokio::spawn(async move {
                 let tenant = tenant?;
                 let family = NewFamily::new(format!("user {caller}").as_str(), CLIENT);
-                let mut token = tenant.create_family(family, PATIENCE).await?.token;
+                let mut token = tenant.create_family(family, CALL_TIMEOUT).await?.token;
                 while !stop.load(Ordering::Relaxed) {
-                    match tenant.rotate(&token, own(), PATIENCE).await? {
+                    match tenant.rotate(&token, rotate_context(), CALL_TIMEOUT).await? {
                         Rotation::Rotated(issued) => token = issued.token,
                         other => bail!("{other:?}"),
                     }
@@ -167,12 +169,12 @@ impl Load {
     }
 
     /// Waits for 20 more rotations, and stops the callers. Fails if any call failed.
-    async fn end(self) -> Result<()> {
+    async fn finish(self) -> Result<()> {
         let before = self.rotated.load(Ordering::Relaxed);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + CALL_TIMEOUT;
         while self.rotated.load(Ordering::Relaxed) < before + 20 {
             ensure!(Instant::now() < deadline, "callers don't get on");
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.stop.store(true, Ordering::Relaxed);
         for caller in self.callers {
@@ -183,22 +185,22 @@ impl Load {
 }
 
 /// The files that all nodes of the test share.
-struct Files(PathBuf);
+struct TlsFiles(PathBuf);
 
-impl Files {
+impl TlsFiles {
     fn write(&self, name: &str, text: &str) -> Result<()> {
         Ok(jeton_pki::write(&self.0.join(name), text, true, "")?)
     }
 
     /// Issues the certificate and key that all nodes share, with one name per node.
-    fn certify(&self, authority: &Authority) -> Result<()> {
+    fn issue_certificate(&self, authority: &Authority) -> Result<()> {
         let names = ["one.test", "two.test", "three.test", "localhost", "127.0.0.1"];
         let issued = authority.issue(Purpose::Node, &names.map(str::to_owned), DAY)?;
         self.write("key.pem", &issued.key)?;
         self.write("cert.pem", &issued.certificate)
     }
 
-    fn settings(&self, mode: &str, more: &str) -> Result<()> {
+    fn settings(&self, mode: &str, extra: &str) -> Result<()> {
         let file = |name: &str| self.0.join(name).display().to_string();
         let certificate = file("cert.pem");
         let key = file("key.pem");
@@ -209,70 +211,69 @@ impl Files {
                  {port}_tls_key = \"{key}\"\n{port}_tls_authorities = \"{ca}\"\n"
             )
         };
-        self.write("jeton.toml", &format!("{}{}{more}", port("client"), port("peer")))
+        self.write("jeton.toml", &format!("{}{}{extra}", port("client"), port("peer")))
     }
 }
 
-async fn restart_all(world: &mut World) -> Result<()> {
+async fn restart_all(world: &mut TestWorld) -> Result<()> {
     for node in 0..3 {
-        world.cluster.stop(node, PATIENCE).await?;
+        world.cluster.stop(node, CALL_TIMEOUT).await?;
         world.cluster.restart(node)?;
-        world.cluster.wait_node_ready(node, Instant::now() + COME_UP).await?;
+        world.cluster.wait_node_ready(node, Instant::now() + STARTUP_TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Sends SIGHUP, which makes all nodes reload their TLS files.
-fn hang_up(world: &mut World) -> Result<()> {
+fn reload_all(world: &mut TestWorld) -> Result<()> {
     for node in 0..3 {
-        world.cluster.process(node).hang_up()?;
+        world.cluster.process(node).send_sighup()?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_gets_tls_access_control_and_new_authorities_without_a_failed_call() -> Result<()>
-{
+async fn enabling_tls_and_access_control_and_rotating_the_ca_fails_no_calls() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let files = Files(dir.path().to_owned());
+    let files = TlsFiles(dir.path().to_owned());
     files.write("jeton.toml", "")?;
     let mut spec = ClusterSpec::small(binary()?, 3);
     spec.flags = ["--config".into(), files.0.join("jeton.toml").into()].to_vec();
-    let mut world = World::start(spec).await?;
+    let mut world = TestWorld::start(spec).await?;
     let endpoints = world.cluster.endpoints();
-    let open = Load::start(Config::new(endpoints.clone()), 4).await?;
+    let plaintext_load = Load::start(Config::new(endpoints.clone()), 4).await?;
 
     let (first, _) = Authority::new("first", DAY)?;
     files.write("ca.pem", first.certificate())?;
-    files.certify(&first)?;
+    files.issue_certificate(&first)?;
     files.settings("prefer", "")?;
     restart_all(&mut world).await?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while world.cluster.status(0).await?.members.iter().any(|member| member.name.is_none()) {
         ensure!(Instant::now() < deadline, "members have no names");
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     let authorities = files.0.join("ca.pem");
-    let secured = {
+    let with_tls = {
         let tls = Tls::new().authorities(&authorities);
         move |config: Config| config.tls(tls.clone())
     };
-    let load = Load::start(secured(Config::new(endpoints.clone())), 4).await?;
-    open.end().await?;
+    let load = Load::start(with_tls(Config::new(endpoints.clone())), 4).await?;
+    plaintext_load.finish().await?;
 
-    world.cluster.call_by(secured.clone());
+    world.cluster.set_client_configurator(with_tls.clone());
     files.settings("require", "")?;
     restart_all(&mut world).await?;
 
-    let admin = Client::connect(secured(Config::new(endpoints.clone()))).await?.admin();
+    let admin = Client::connect(with_tls(Config::new(endpoints.clone()))).await?.admin();
     let key = ApiKey::random(&OsEntropy)?;
     let mut web = Identity::new("web");
     web.grant(Role::AuthServer, None);
-    admin.set_identity(&web, Some((&key, None)), PATIENCE).await?;
-    let known = move |config: Config| secured(config).api_key(key.clone());
-    let guarded = Load::start(known(Config::new(endpoints.clone())), 4).await?;
-    load.end().await?;
-    world.cluster.call_by(known.clone());
+    admin.set_identity(&web, Some((&key, None)), CALL_TIMEOUT).await?;
+    let with_api_key = move |config: Config| with_tls(config).api_key(key.clone());
+    let authenticated_load = Load::start(with_api_key(Config::new(endpoints.clone())), 4).await?;
+    load.finish().await?;
+    world.cluster.set_client_configurator(with_api_key.clone());
     files.settings("require", "access_control = true\n")?;
     restart_all(&mut world).await?;
 
@@ -280,21 +281,21 @@ async fn a_cluster_gets_tls_access_control_and_new_authorities_without_a_failed_
     // CA.
     let (second, _) = Authority::new("second", DAY)?;
     let both = format!("{}{}", first.certificate(), second.certificate());
-    files.certify(&first)?;
-    hang_up(&mut world)?;
+    files.issue_certificate(&first)?;
+    reload_all(&mut world)?;
     files.write("ca.pem", &both)?;
-    hang_up(&mut world)?;
+    reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
-    files.certify(&second)?;
-    hang_up(&mut world)?;
+    files.issue_certificate(&second)?;
+    reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
     files.write("ca.pem", second.certificate())?;
-    hang_up(&mut world)?;
+    reload_all(&mut world)?;
     sleep(Duration::from_secs(1)).await;
-    let newcomer = Client::connect(known(Config::new(endpoints))).await?;
-    newcomer.admin().status(PATIENCE).await?;
+    let new_client = Client::connect(with_api_key(Config::new(endpoints))).await?;
+    new_client.admin().status(CALL_TIMEOUT).await?;
     // The nodes must also reconnect to each other with the new certificates.
     restart_all(&mut world).await?;
-    guarded.end().await?;
+    authenticated_load.finish().await?;
     Ok(())
 }

@@ -12,24 +12,24 @@ use jeton_client::{
     StoppedBy, Tenant, Transacted, Validation, When, digest,
 };
 
-use crate::world::{CLIENT, COME_UP, PATIENCE, TENANT, World, own};
+use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TENANT, TestWorld, rotate_context};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const FRESH: Consistency = Consistency::Linearizable;
+const LINEARIZABLE: Consistency = Consistency::Linearizable;
 
-fn tenants(world: &World) -> Result<Vec<Tenant>> {
+fn tenants(world: &TestWorld) -> Result<Vec<Tenant>> {
     Ok(world.clients.iter().map(|client| client.tenant(TENANT)).collect::<Result<_, _>>()?)
 }
 
 async fn put_code(tenant: &Tenant, code: &str) -> Result<()> {
     let new = NewRecord::new("code", digest(code)).create_only().lifetime(MINUTE);
-    tenant.put_record(new.value("grant").precondition("client", CLIENT), PATIENCE).await?;
+    tenant.put_record(new.value("grant").precondition("client", CLIENT), CALL_TIMEOUT).await?;
     Ok(())
 }
 
 /// Returns a record's value and version, or `None` if the record doesn't exist.
 async fn value(tenant: &Tenant, kind: &str, key: &str) -> Result<Option<(String, u64)>> {
-    match tenant.get_record(kind, digest(key), FRESH, PATIENCE).await {
+    match tenant.get_record(kind, digest(key), LINEARIZABLE, CALL_TIMEOUT).await {
         Ok(read) => {
             let text = String::from_utf8(read.value.value.to_vec())?;
             Ok(Some((text, read.value.version)))
@@ -43,9 +43,9 @@ fn consent(value: &str) -> NewRecord {
     NewRecord::new("consent", digest("alice")).value(value.to_owned())
 }
 
-fn created(done: &Transacted) -> Result<Issued> {
-    let performed = done.outcome.as_ref().ok().context("it was done")?;
-    let issued = performed.iter().find_map(|it| match it {
+fn created_family(response: &Transacted) -> Result<Issued> {
+    let performed = response.outcome.as_ref().ok().context("it was done")?;
+    let issued = performed.iter().find_map(|step| match step {
         Performed::FamilyCreated(issued) => Some((**issued).clone()),
         _ => None,
     });
@@ -53,83 +53,85 @@ fn created(done: &Transacted) -> Result<Issued> {
 }
 
 async fn is_active(tenant: &Tenant, issued: &Issued) -> Result<bool> {
-    let seen = tenant.validate(&issued.token, Check::new().client(CLIENT), PATIENCE).await?;
+    let seen = tenant.validate(&issued.token, Check::new().client(CLIENT), CALL_TIMEOUT).await?;
     Ok(matches!(seen, Validation::Active(_)))
 }
 
 /// Exchanges a code for a family and writes the consent, in one transaction.
 async fn exchange(tenant: &Tenant, code: &str) -> Result<Transacted, Error> {
-    let shown = Consumption::new("code", digest(code)).precondition("client", CLIENT);
+    let consumption = Consumption::new("code", digest(code)).precondition("client", CLIENT);
     tenant
         .transact()
-        .then(Step::consume(shown))
+        .then(Step::consume(consumption))
         .then(Step::create_family(NewFamily::new("alice", CLIENT)))
         .then(Step::put_record(consent(code).create_only()))
-        .send(PATIENCE)
+        .send(CALL_TIMEOUT)
         .await
 }
 
 #[tokio::test]
-async fn an_exchange_is_one_entry_and_half_of_one_is_none() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn code_exchange_is_atomic() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     put_code(&tenants[0], "first").await?;
-    let done = exchange(&tenants[0], "first").await?;
-    ensure!(done.unmet.is_none(), "nothing was compared");
-    let issued = created(&done)?;
-    ensure!(issued.position == done.position, "all of it stands at one position");
-    let record = tenants[1].get_record("consent", digest("alice"), FRESH, PATIENCE).await?.value;
-    ensure!(record.created == done.position, "all of it stands at one position");
-    let family = tenants[2].get_family(issued.family, FRESH, PATIENCE).await?.value;
-    ensure!(family.created == done.position, "all of it stands at one position");
+    let response = exchange(&tenants[0], "first").await?;
+    ensure!(response.unmet.is_none(), "nothing was compared");
+    let issued = created_family(&response)?;
+    ensure!(issued.position == response.position, "all of it stands at one position");
+    let record =
+        tenants[1].get_record("consent", digest("alice"), LINEARIZABLE, CALL_TIMEOUT).await?.value;
+    ensure!(record.created == response.position, "all of it stands at one position");
+    let family = tenants[2].get_family(issued.family, LINEARIZABLE, CALL_TIMEOUT).await?.value;
+    ensure!(family.created == response.position, "all of it stands at one position");
     ensure!(is_active(&tenants[1], &issued).await?, "the token is good");
 
     // The consent already exists, so a second exchange fails at that step and is rolled back.
     put_code(&tenants[0], "second").await?;
-    let half = exchange(&tenants[1], "second").await?;
-    let Err(stopped) = &half.outcome else { bail!("{half:?}") };
+    let aborted = exchange(&tenants[1], "second").await?;
+    let Err(stopped) = &aborted.outcome else { bail!("{aborted:?}") };
     ensure!(stopped.operation == 2, "{stopped:?}");
     ensure!(stopped.why == StoppedBy::Refused(Refusal::AlreadyExists), "{stopped:?}");
     ensure!(value(&tenants[2], "code", "second").await? == Some(("grant".into(), 1)));
     ensure!(value(&tenants[2], "consent", "alice").await? == Some(("first".into(), 1)));
     let families = Families::of_subject("alice");
-    ensure!(tenants[0].count_families(&families, PATIENCE).await?.value.families == 1);
+    ensure!(tenants[0].count_families(&families, CALL_TIMEOUT).await?.value.families == 1);
 
     // If a condition is not met, the `otherwise` branch runs.
-    let done = tenants[2]
+    let response = tenants[2]
         .transact()
         .when(When::record_absent("consent", digest("alice")))
         .when(When::family_alive(issued.family))
         .then(Step::put_record(consent("never")))
         .otherwise(Step::put_record(consent("renewed").at_version(1)))
         .otherwise(Step::touch(&issued.token))
-        .send(PATIENCE)
+        .send(CALL_TIMEOUT)
         .await?;
-    ensure!(done.unmet == Some(0), "{done:?}");
+    ensure!(response.unmet == Some(0), "{response:?}");
     let performed = vec![Performed::RecordPut { version: 2 }, Performed::Touched];
-    ensure!(done.outcome == Ok(performed), "{done:?}");
+    ensure!(response.outcome == Ok(performed), "{response:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_stolen_token_kills_its_family_and_nothing_else_of_its_transaction_happens() -> Result<()>
-{
-    let world = World::new(&[]).await?;
+async fn token_reuse_revokes_the_family_and_rolls_back_the_transaction() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
-    let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
-    let Rotation::Rotated(second) = tenants[0].rotate(&first.token, own(), PATIENCE).await? else {
+    let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
+    let Rotation::Rotated(second) =
+        tenants[0].rotate(&first.token, rotate_context(), CALL_TIMEOUT).await?
+    else {
         bail!("the head rotates")
     };
     let no_grace = FamilyUpdate::new(1).grace(Duration::ZERO);
-    tenants[0].update_family(first.family, no_grace, PATIENCE).await?;
-    let done = tenants[1]
+    tenants[0].update_family(first.family, no_grace, CALL_TIMEOUT).await?;
+    let response = tenants[1]
         .transact()
         .then(Step::put_record(consent("stolen")))
         .then(Step::create_family(NewFamily::new("mallory", CLIENT)))
-        .then(Step::rotate(&first.token, own()))
-        .send(PATIENCE)
+        .then(Step::rotate(&first.token, rotate_context()))
+        .send(CALL_TIMEOUT)
         .await?;
-    let Err(stopped) = done.outcome else { bail!("a spent token is none: {done:?}") };
+    let Err(stopped) = response.outcome else { bail!("a spent token is none: {response:?}") };
     ensure!(stopped.operation == 2, "{stopped:?}");
     let StoppedBy::Refused(Refusal::Reused(reuse)) = stopped.why else { bail!("{stopped:?}") };
     ensure!(reuse.revoked, "{reuse:?}");
@@ -137,7 +139,7 @@ async fn a_stolen_token_kills_its_family_and_nothing_else_of_its_transaction_hap
         ensure!(!is_active(tenant, &second).await?, "the family is dead");
         ensure!(value(tenant, "consent", "alice").await?.is_none(), "nothing was put");
         let families = Families::of_subject("mallory");
-        ensure!(tenant.count_families(&families, PATIENCE).await?.value.families == 0);
+        ensure!(tenant.count_families(&families, CALL_TIMEOUT).await?.value.families == 0);
     }
     Ok(())
 }
@@ -145,12 +147,12 @@ async fn a_stolen_token_kills_its_family_and_nothing_else_of_its_transaction_hap
 /// Many transactions present one token at once, through three nodes, while the leader dies. All get
 /// the identical successor, and each writes its own record.
 #[tokio::test]
-async fn siblings_share_a_rotation_inside_their_transactions_and_none_is_half_done() -> Result<()> {
+async fn concurrent_transactions_share_one_rotation_and_all_commit() -> Result<()> {
     const SIBLINGS: usize = 60;
-    let mut world = World::new(&[]).await?;
+    let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
-    let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let first = tenants[0].create_family(NewFamily::new("alice", CLIENT), CALL_TIMEOUT).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let calls = (0..SIBLINGS).map(|nth| {
         let tenant = tenants[nth % tenants.len()].clone();
         let token = first.token.clone();
@@ -159,8 +161,8 @@ async fn siblings_share_a_rotation_inside_their_transactions_and_none_is_half_do
             tenant
                 .transact()
                 .then(Step::put_record(own_record))
-                .then(Step::rotate(&token, own()))
-                .send(PATIENCE)
+                .then(Step::rotate(&token, rotate_context()))
+                .send(CALL_TIMEOUT)
                 .await
         })
     });
@@ -169,8 +171,8 @@ async fn siblings_share_a_rotation_inside_their_transactions_and_none_is_half_do
     let mut successors = Vec::new();
     let mut rotated = 0;
     for call in calls {
-        let done = call.await??;
-        let Ok(performed) = done.outcome else { bail!("{done:?}") };
+        let response = call.await??;
+        let Ok(performed) = response.outcome else { bail!("{response:?}") };
         ensure!(performed[0] == Performed::RecordPut { version: 1 }, "{performed:?}");
         let Performed::Rotated(rotation) = &performed[1] else { bail!("{performed:?}") };
         match &**rotation {
@@ -185,7 +187,7 @@ async fn siblings_share_a_rotation_inside_their_transactions_and_none_is_half_do
     ensure!(rotated == 1, "{rotated} have rotated");
     ensure!(successors.iter().all(|token| *token == successors[0]), "one successor for all");
     world.cluster.restart(leader)?;
-    world.cluster.wait_ready(COME_UP).await?;
+    world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let records = (0..SIBLINGS).map(|nth| {
         let tenant = &tenants[nth % tenants.len()];
         async move { value(tenant, "sibling", &nth.to_string()).await }
@@ -195,28 +197,28 @@ async fn siblings_share_a_rotation_inside_their_transactions_and_none_is_half_do
 }
 
 #[tokio::test]
-async fn a_transaction_has_one_name() -> Result<()> {
-    let world = World::new(&[]).await?;
+async fn request_id_applies_to_the_whole_transaction() -> Result<()> {
+    let world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
-    let ask = |nth: usize, value: &'static str| {
+    let send = |nth: usize, value: &'static str| {
         let put = Step::put_record(consent(value).create_only());
-        tenants[nth].transact().then(put).request_id(RequestId([7; 16])).send(PATIENCE)
+        tenants[nth].transact().then(put).request_id(RequestId([7; 16])).send(CALL_TIMEOUT)
     };
-    let first = ask(0, "one").await?;
-    ensure!(ask(1, "one").await? == first, "a retry is answered alike");
-    let other = ask(2, "two").await;
+    let first = send(0, "one").await?;
+    ensure!(send(1, "one").await? == first, "a retry is answered alike");
+    let other = send(2, "two").await;
     ensure!(matches!(other, Err(Error::Refused(Refusal::NameReused))), "{other:?}");
     let named = consent("three").request_id(RequestId([8; 16]));
-    let error = tenants[0].transact().then(Step::put_record(named)).send(PATIENCE).await;
+    let error = tenants[0].transact().then(Step::put_record(named)).send(CALL_TIMEOUT).await;
     let Err(Error::InvalidArgument { violations }) = error else { bail!("{error:?}") };
     ensure!(violations[0].field == "then[0].request_id", "{violations:?}");
     Ok(())
 }
 
 /// Acquires the lock, and then neither renews nor releases it.
-async fn take(tenant: &Tenant, ttl: Duration) -> Result<LeaseName> {
-    let wanted = NewLease::new("plan").ttl(ttl).wait(PATIENCE);
-    match tenant.acquire(wanted, PATIENCE).await? {
+async fn acquire_and_abandon(tenant: &Tenant, ttl: Duration) -> Result<LeaseName> {
+    let request = NewLease::new("plan").ttl(ttl).wait(CALL_TIMEOUT);
+    match tenant.acquire(request, CALL_TIMEOUT).await? {
         Acquisition::Granted(lease) => Ok(lease.into_name()),
         held @ Acquisition::Held { .. } => bail!("the wait was long enough: {held:?}"),
     }
@@ -225,10 +227,10 @@ async fn take(tenant: &Tenant, ttl: Duration) -> Result<LeaseName> {
 /// Overwrites the guarded record if the lock is held with `fence`. Returns the new version.
 async fn write(tenant: &Tenant, fence: Fence) -> Result<Option<u64>> {
     let plan = NewRecord::new("plan", digest("p")).value(fence.0.to_string());
-    let asked = tenant.transact().when(When::lock_held("plan", fence));
-    let done = asked.then(Step::put_record(plan)).send(PATIENCE).await?;
-    Ok(match done.outcome {
-        Ok(performed) if done.unmet.is_none() => match performed[..] {
+    let transaction = tenant.transact().when(When::lock_held("plan", fence));
+    let response = transaction.then(Step::put_record(plan)).send(CALL_TIMEOUT).await?;
+    Ok(match response.outcome {
+        Ok(performed) if response.unmet.is_none() => match performed[..] {
             [Performed::RecordPut { version }] => Some(version),
             _ => bail!("{performed:?}"),
         },
@@ -239,13 +241,13 @@ async fn write(tenant: &Tenant, fence: Fence) -> Result<Option<u64>> {
 
 #[tokio::test]
 async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+    let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let ttl = Duration::from_millis(500);
-    let first = take(&tenants[0], ttl).await?;
+    let first = acquire_and_abandon(&tenants[0], ttl).await?;
     ensure!(write(&tenants[0], first.fence).await?.is_some(), "its holder writes");
     // The second caller waits until the first lease has expired.
-    let second = take(&tenants[1], MINUTE).await?;
+    let second = acquire_and_abandon(&tenants[1], MINUTE).await?;
     ensure!(second.fence > first.fence, "fences grow");
     ensure!(write(&tenants[0], first.fence).await?.is_none(), "the first one comes late");
     ensure!(write(&tenants[1], second.fence).await? == Some(2), "the second one holds it");
@@ -253,12 +255,12 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
         ensure!(write(tenant, first.fence).await?.is_none(), "late by way of every node");
     }
     // A failover neither revives an expired lease nor ends a valid one.
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     world.cluster.kill(leader).await?;
     ensure!(write(&tenants[2], first.fence).await?.is_none(), "late after a failover");
     ensure!(write(&tenants[2], second.fence).await? == Some(3), "held after a failover");
     world.cluster.restart(leader)?;
-    world.cluster.wait_ready(COME_UP).await?;
+    world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let last = value(&tenants[0], "plan", "p").await?;
     ensure!(last == Some((second.fence.0.to_string(), 3)), "{last:?}");
     Ok(())
@@ -267,10 +269,10 @@ async fn a_guarded_record_accepts_no_stale_fence() -> Result<()> {
 /// Holders sleep, some past their lease's expiry, and then write the guarded record while leaders
 /// are killed. Fences must never decrease from version to version.
 #[tokio::test]
-async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
+async fn slow_holders_never_overwrite_later_holders() -> Result<()> {
     const HOLDERS: usize = 6;
-    const TURNS: usize = 12;
-    let mut world = World::new(&[]).await?;
+    const ROUNDS: usize = 12;
+    let mut world = TestWorld::new(&[]).await?;
     let tenants = tenants(&world)?;
     let ttl = Duration::from_millis(200);
     let holders = (0..HOLDERS).map(|nth| {
@@ -278,11 +280,11 @@ async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
         tokio::spawn(async move {
             let mut written = Vec::new();
             let mut late = 0;
-            for turn in 0..TURNS {
-                let lease = take(&tenant, ttl).await?;
+            for round in 0..ROUNDS {
+                let lease = acquire_and_abandon(&tenant, ttl).await?;
                 // Sleep for between zero and twice the lease's TTL.
-                let dawdle = (nth * 7 + turn * 11) % 20;
-                tokio::time::sleep(ttl / 10 * dawdle as u32).await;
+                let delay_tenths = (nth * 7 + round * 11) % 20;
+                tokio::time::sleep(ttl / 10 * delay_tenths as u32).await;
                 match write(&tenant, lease.fence).await? {
                     Some(version) => written.push((version, lease.fence)),
                     None => late += 1,
@@ -293,16 +295,16 @@ async fn holders_that_dawdle_never_write_over_those_after_them() -> Result<()> {
     });
     let holders: Vec<_> = holders.collect();
     for _ in 0..2 {
-        let leader = world.cluster.leader(PATIENCE).await?;
+        let leader = world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.kill(leader).await?;
         world.cluster.restart(leader)?;
-        world.cluster.wait_ready(COME_UP).await?;
+        world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
     let mut history = BTreeMap::new();
     let mut late = 0;
     for holder in join_all(holders).await {
-        let (written, own_late) = holder??;
-        late += own_late;
+        let (written, late_writes) = holder??;
+        late += late_writes;
         for (version, fence) in written {
             ensure!(history.insert(version, fence).is_none(), "version {version} was made twice");
         }

@@ -16,13 +16,15 @@ use tokio::time::Instant;
 
 use crate::load::Load;
 use crate::released;
-use crate::world::{COME_UP, PATIENCE, World, binary, levels, own, risen};
+use crate::world::{
+    CALL_TIMEOUT, STARTUP_TIMEOUT, TestWorld, binary, levels, rotate_context, wait_for_latest_level,
+};
 
 /// The interval at which a wait polls its condition.
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Flags for frequent base files and short logs, so that nodes catch up from both.
-const SMALL: [&str; 8] = [
+const SMALL_FILE_FLAGS: [&str; 8] = [
     "--checkpoint-bytes",
     "1048576",
     "--base-bytes-min",
@@ -34,51 +36,54 @@ const SMALL: [&str; 8] = [
 ];
 
 fn spec(released: &Path) -> ClusterSpec {
-    let flags = SMALL.iter().map(Into::into).collect();
+    let flags = SMALL_FILE_FLAGS.iter().map(Into::into).collect();
     ClusterSpec { flags, ..ClusterSpec::small(released, 3) }
 }
 
 /// Waits until the callers have made `count` more rotations.
-async fn go_on(recorder: &Recorder, more: u64) -> Result<()> {
-    let wanted = recorder.totals().rotated + more;
-    let deadline = Instant::now() + PATIENCE;
-    while recorder.totals().rotated < wanted {
+async fn wait_for_rotations(recorder: &Recorder, count: u64) -> Result<()> {
+    let target = recorder.totals().rotated + count;
+    let deadline = Instant::now() + CALL_TIMEOUT;
+    while recorder.totals().rotated < target {
         ensure!(Instant::now() < deadline, "callers don't get on: {:?}", recorder.totals());
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Stops a node, and starts another binary in its place.
-async fn replace(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<()> {
-    cluster.stop(node, PATIENCE).await?;
+async fn restart_with(cluster: &mut Cluster, node: usize, binary: &Path) -> Result<()> {
+    cluster.stop(node, CALL_TIMEOUT).await?;
     cluster.upgrade(node, binary)?;
-    cluster.wait_node_ready(node, Instant::now() + COME_UP).await
+    cluster.wait_node_ready(node, Instant::now() + STARTUP_TIMEOUT).await
 }
 
 /// Transfers leadership to `node`.
-async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
-    let heir = cluster.status(node).await?.node_id;
-    let deadline = Instant::now() + PATIENCE;
+async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
+    let target = cluster.status(node).await?.node_id;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
-        let leader = cluster.leader(PATIENCE).await?;
+        let leader = cluster.leader(CALL_TIMEOUT).await?;
         if leader == node {
             return Ok(());
         }
         // A node that has just restarted may not be ready to lead.
-        let moved = cluster.client(leader)?.admin().transfer_leader(Some(heir), PATIENCE).await;
+        let moved =
+            cluster.client(leader)?.admin().transfer_leader(Some(target), CALL_TIMEOUT).await;
         ensure!(Instant::now() < deadline, "{} does not lead: {moved:?}", cluster.name(node));
     }
 }
 
 /// The log messages, in all releases, of a node that stops serving because its state has diverged.
-const FENCED: [&str; 2] = ["this node has stopped serving", "this node serves nothing any more"];
+const FENCED_MESSAGES: [&str; 2] =
+    ["this node has stopped serving", "this node serves nothing any more"];
 
 /// Fails if any node has stopped serving because its state diverged.
-fn nobody_was_fenced(cluster: &mut Cluster) -> Result<()> {
+fn expect_no_fenced_node(cluster: &mut Cluster) -> Result<()> {
     for node in 0..cluster.len() {
         let log = std::fs::read_to_string(cluster.process(node).log())?;
-        let fenced = log.lines().find(|line| FENCED.iter().any(|words| line.contains(words)));
+        let fenced =
+            log.lines().find(|line| FENCED_MESSAGES.iter().any(|message| line.contains(message)));
         ensure!(fenced.is_none(), "{}: {fenced:?}", cluster.name(node));
     }
     Ok(())
@@ -87,17 +92,17 @@ fn nobody_was_fenced(cluster: &mut Cluster) -> Result<()> {
 /// Two of three nodes form a quorum for reads, even if they run different releases.
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn reads_go_on_when_a_member_is_lost_in_the_middle_of_an_upgrade() -> Result<()> {
+async fn reads_continue_when_a_member_fails_during_an_upgrade() -> Result<()> {
     let released = released::binary(released::OLDEST)?;
     let mut cluster = Cluster::start(spec(&released))?;
-    cluster.wait_ready(COME_UP).await?;
-    replace(&mut cluster, 1, &binary()?).await?;
-    lead(&cluster, 1).await?;
+    cluster.wait_ready(STARTUP_TIMEOUT).await?;
+    restart_with(&mut cluster, 1, &binary()?).await?;
+    make_leader(&cluster, 1).await?;
     cluster.kill(2).await?;
     let admin = cluster.client(1)?.admin();
-    let until = Instant::now() + Duration::from_secs(8);
+    let deadline = Instant::now() + Duration::from_secs(8);
     let mut reads = 0;
-    while Instant::now() < until {
+    while Instant::now() < deadline {
         admin.list_tenants(1, None, Duration::from_secs(3)).await.context("a read failed")?;
         reads += 1;
     }
@@ -106,64 +111,64 @@ async fn reads_go_on_when_a_member_is_lost_in_the_middle_of_an_upgrade() -> Resu
 }
 
 /// Waits until no node reports a problem.
-async fn all_are_well(cluster: &Cluster) -> Result<()> {
+async fn wait_all_healthy(cluster: &Cluster) -> Result<()> {
     for node in 0..cluster.len() {
-        no_false_report(cluster, node).await?;
+        wait_healthy(cluster, node).await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn the_latest_release_is_upgraded_under_load_and_every_node_is_well_then() -> Result<()> {
+async fn all_nodes_are_healthy_after_upgrading_the_latest_release_under_load() -> Result<()> {
     upgrade_under_load(released::LATEST).await
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn release_0_2_is_upgraded_under_load_and_every_node_is_well_then() -> Result<()> {
+async fn all_nodes_are_healthy_after_upgrading_release_0_2_under_load() -> Result<()> {
     upgrade_under_load("0.2.0").await
 }
 
 async fn upgrade_under_load(version: &str) -> Result<()> {
     let new = binary()?;
-    let mut world = World::start(spec(&released::binary(version)?)).await?;
+    let mut world = TestWorld::start(spec(&released::binary(version)?)).await?;
     // This request is sent before the upgrade and retried after it, as if the response was lost.
-    let asked = NewRecord::new("consent", digest("alice/web")).grant("g").value("scopes");
-    let asked = asked.lifetime(Duration::from_secs(600)).request_id(RequestId([7; 16]));
-    let first = world.tenant()?.put_record(asked.clone(), PATIENCE).await?;
-    world.tenant()?.create_session(NewSession::new("alices", "alice"), PATIENCE).await?;
+    let request = NewRecord::new("consent", digest("alice/web")).grant("g").value("scopes");
+    let request = request.lifetime(Duration::from_secs(600)).request_id(RequestId([7; 16]));
+    let first = world.tenant()?.put_record(request.clone(), CALL_TIMEOUT).await?;
+    world.tenant()?.create_session(NewSession::new("alices", "alice"), CALL_TIMEOUT).await?;
     let load = Load::start(&world, 8).await?;
     for node in 0..world.cluster.len() {
-        replace(&mut world.cluster, node, &new).await?;
+        restart_with(&mut world.cluster, node, &new).await?;
         // All nodes store this refusal with its message, which must be equal in all releases.
-        let wrong = NewFamily::new("bob", "web").session("alices");
-        let refused = world.tenant()?.create_family(wrong, PATIENCE).await.is_err();
+        let mismatched = NewFamily::new("bob", "web").session("alices");
+        let refused = world.tenant()?.create_family(mismatched, CALL_TIMEOUT).await.is_err();
         ensure!(refused, "bob's family was bound to alice's session");
         // A DPoP proof's issue time needs the new level, but callers may send it before the level
         // rises.
         let tenant = world.tenant_on(node)?;
         let long_ago = jeton_client::UnixMs(1);
         let seen =
-            tenant.seen_once_issued("dpop", "web", "1", long_ago, long_ago, PATIENCE).await?;
+            tenant.seen_once_issued("dpop", "web", "1", long_ago, long_ago, CALL_TIMEOUT).await?;
         ensure!(seen == jeton_client::Seen::Expired, "{seen:?}");
-        load.go_on(200).await?;
-        all_are_well(&world.cluster).await.context("in the middle of the upgrade")?;
+        load.wait_for_rotations(200).await?;
+        wait_all_healthy(&world.cluster).await.context("in the middle of the upgrade")?;
     }
-    risen(&world.cluster).await?;
-    all_are_well(&world.cluster).await?;
+    wait_for_latest_level(&world.cluster).await?;
+    wait_all_healthy(&world.cluster).await?;
     for node in 0..world.cluster.len() {
-        let again = world.tenant_on(node)?.put_record(asked.clone(), PATIENCE).await?;
-        ensure!(again == first, "node {node} answers a repetition with {again:?}, not {first:?}");
+        let retry = world.tenant_on(node)?.put_record(request.clone(), CALL_TIMEOUT).await?;
+        ensure!(retry == first, "node {node} answers a repetition with {retry:?}, not {first:?}");
     }
     println!("{} rotations", load.stop().await?);
-    nobody_was_fenced(&mut world.cluster)?;
-    world.cluster.stop_all(PATIENCE).await
+    expect_no_fenced_node(&mut world.cluster)?;
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 /// Waits until `node` reports no problems. Mixed releases must not count as a problem.
-async fn no_false_report(cluster: &Cluster, node: usize) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_healthy(cluster: &Cluster, node: usize) -> Result<()> {
+    let deadline = Instant::now() + CALL_TIMEOUT;
     // A new leader needs a moment to get responses from all members.
     loop {
         let problems = cluster.status(node).await?.problems;
@@ -171,7 +176,7 @@ async fn no_false_report(cluster: &Cluster, node: usize) -> Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "node {node} reports {problems:?}");
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -192,43 +197,43 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
     let released = released::binary(version)?;
     let new = binary()?;
     let mut cluster = Cluster::start(spec(&released))?;
-    cluster.wait_ready(COME_UP).await?;
+    cluster.wait_ready(STARTUP_TIMEOUT).await?;
     let plan = Plan { seed: 21, users: 100, families: 600, callers: 24, ..Plan::default() };
     let recorder = Recorder::default();
     let upgrade = async |cluster: &mut Cluster| {
-        go_on(&recorder, 200).await?;
-        let first = cluster.leader(PATIENCE).await?;
+        wait_for_rotations(&recorder, 200).await?;
+        let first = cluster.leader(CALL_TIMEOUT).await?;
         let second = (first + 1) % 3;
         let last = (first + 2) % 3;
         // An old leader with a new follower, and the other way round.
-        replace(cluster, second, &new).await?;
-        lead(cluster, first).await?;
-        go_on(&recorder, 200).await?;
-        lead(cluster, second).await?;
-        go_on(&recorder, 200).await?;
+        restart_with(cluster, second, &new).await?;
+        make_leader(cluster, first).await?;
+        wait_for_rotations(&recorder, 200).await?;
+        make_leader(cluster, second).await?;
+        wait_for_rotations(&recorder, 200).await?;
         // A rollback is possible until the level has risen.
-        replace(cluster, second, &released).await?;
-        go_on(&recorder, 200).await?;
-        replace(cluster, second, &new).await?;
-        replace(cluster, first, &new).await?;
+        restart_with(cluster, second, &released).await?;
+        wait_for_rotations(&recorder, 200).await?;
+        restart_with(cluster, second, &new).await?;
+        restart_with(cluster, first, &new).await?;
         for node in [first, second] {
-            no_false_report(cluster, node).await?;
+            wait_healthy(cluster, node).await?;
         }
         // Two of three are new, and one of them leads for longer than it takes to get all members'
         // levels.
-        lead(cluster, first).await?;
-        let until = Instant::now() + Duration::from_secs(4);
-        while Instant::now() < until {
+        make_leader(cluster, first).await?;
+        let deadline = Instant::now() + Duration::from_secs(4);
+        while Instant::now() < deadline {
             let levels = levels(cluster).await.unwrap_or_default();
             let risen = levels.iter().any(|level| *level > old_level.0);
             ensure!(!risen, "an old node is there, and the levels are {levels:?}");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        lead(cluster, last).await?;
-        go_on(&recorder, 200).await?;
-        replace(cluster, last, &new).await?;
-        risen(cluster).await?;
-        go_on(&recorder, 500).await?;
+        make_leader(cluster, last).await?;
+        wait_for_rotations(&recorder, 200).await?;
+        restart_with(cluster, last, &new).await?;
+        wait_for_latest_level(cluster).await?;
+        wait_for_rotations(&recorder, 500).await?;
         Ok(0)
     };
     let print = |moment| println!("{moment:?}");
@@ -241,102 +246,110 @@ async fn upgrade_with_a_rollback(version: &str, old_level: Level) -> Result<()> 
     println!("{:?}", drill.totals);
     ensure!(drill.verdict.ok(), "{:#?}", drill.verdict);
     ensure!(drill.digests_equal, "replicas differ");
-    nobody_was_fenced(&mut cluster)?;
-    cluster.stop_all(PATIENCE).await
+    expect_no_fenced_node(&mut cluster)?;
+    cluster.stop_all(CALL_TIMEOUT).await
 }
 
 /// Makes every node write a base file and compact its log.
-async fn rebase(cluster: &Cluster) -> Result<()> {
+async fn write_base_files(cluster: &Cluster) -> Result<()> {
     for node in 0..cluster.len() {
-        let made = cluster.client(node)?.admin().checkpoint(true, PATIENCE).await?;
-        ensure!(made.base_index.is_some(), "{} made no base: {made:?}", cluster.name(node));
+        let checkpoint = cluster.client(node)?.admin().checkpoint(true, CALL_TIMEOUT).await?;
+        ensure!(
+            checkpoint.base_index.is_some(),
+            "{} made no base: {checkpoint:?}",
+            cluster.name(node)
+        );
     }
     Ok(())
 }
 
 /// Checks that the family's token is active on `node`.
-async fn knows(world: &World, node: usize, family: &Issued) -> Result<()> {
-    let read = world.tenant_on(node)?.validate(&family.token, Check::new(), PATIENCE).await?;
+async fn expect_active(world: &TestWorld, node: usize, family: &Issued) -> Result<()> {
+    let read = world.tenant_on(node)?.validate(&family.token, Check::new(), CALL_TIMEOUT).await?;
     ensure!(matches!(read, Validation::Active(_)), "node {node}: {read:?}");
     Ok(())
 }
 
 #[tokio::test]
 #[ignore = "needs the released binaries in JETON_RELEASES"]
-async fn nodes_of_two_releases_feed_each_other_and_there_is_no_way_back() -> Result<()> {
+async fn mixed_releases_exchange_base_files_and_rollback_fails_after_the_level_rises() -> Result<()>
+{
     let released = released::binary(released::OLDEST)?;
     let new = binary()?;
-    let mut world = World::start(spec(&released)).await?;
+    let mut world = TestWorld::start(spec(&released)).await?;
     let load = Load::start(&world, 8).await?;
-    let families = world.families("mallory", 500).await?;
+    let families = world.create_families("mallory", 500).await?;
     let Rotation::Rotated(head) =
-        world.tenant()?.rotate(&families[0].token, own(), PATIENCE).await?
+        world.tenant()?.rotate(&families[0].token, rotate_context(), CALL_TIMEOUT).await?
     else {
         anyhow::bail!("a head did not rotate")
     };
-    replace(&mut world.cluster, 0, &new).await?;
+    restart_with(&mut world.cluster, 0, &new).await?;
 
     // A base file of the new release for a node of the old one.
-    lead(&world.cluster, 0).await?;
-    rebase(&world.cluster).await?;
+    make_leader(&world.cluster, 0).await?;
+    write_base_files(&world.cluster).await?;
     let old = world.cluster.grow()?;
     world.cluster.join(old, true).await?;
     ensure!(world.cluster.status(old).await?.base_index.is_some(), "it was not fed by a base");
-    knows(&world, old, &head).await?;
+    expect_active(&world, old, &head).await?;
 
     // A base file of the old release for a node of the new one.
-    lead(&world.cluster, 1).await?;
-    rebase(&world.cluster).await?;
-    world.cluster.grow_with(&new);
-    let young = world.cluster.grow()?;
-    world.cluster.join(young, false).await?;
-    ensure!(world.cluster.status(young).await?.base_index.is_some(), "it was not fed by a base");
-    knows(&world, young, &head).await?;
-    load.go_on(200).await?;
+    make_leader(&world.cluster, 1).await?;
+    write_base_files(&world.cluster).await?;
+    world.cluster.set_binary_for_new_nodes(&new);
+    let new_node = world.cluster.grow()?;
+    world.cluster.join(new_node, false).await?;
+    ensure!(world.cluster.status(new_node).await?.base_index.is_some(), "it was not fed by a base");
+    expect_active(&world, new_node, &head).await?;
+    load.wait_for_rotations(200).await?;
 
     for node in [1, 2] {
-        replace(&mut world.cluster, node, &new).await?;
+        restart_with(&mut world.cluster, node, &new).await?;
         ensure!(levels(&world.cluster).await?.iter().all(|level| *level == 0), "{node}");
     }
-    replace(&mut world.cluster, old, &new).await?;
-    risen(&world.cluster).await?;
-    load.go_on(200).await?;
+    restart_with(&mut world.cluster, old, &new).await?;
+    wait_for_latest_level(&world.cluster).await?;
+    load.wait_for_rotations(200).await?;
 
     // A rollback now fails, even on a node that never saw the entry that raised the level.
-    rebase(&world.cluster).await?;
-    world.cluster.stop(2, PATIENCE).await?;
+    write_base_files(&world.cluster).await?;
+    world.cluster.stop(2, CALL_TIMEOUT).await?;
     world.cluster.upgrade(2, &released)?;
-    let ended = world.cluster.process(2).ended(PATIENCE).await?;
-    let words = world.cluster.process(2).log_tail(5);
-    println!("the old release says: {words}");
-    ensure!(!ended.success() && words.contains("format version 2 is not known"), "{ended} {words}");
+    let ended = world.cluster.process(2).wait_for_exit(CALL_TIMEOUT).await?;
+    let message = world.cluster.process(2).log_tail(5);
+    println!("the old release says: {message}");
+    ensure!(
+        !ended.success() && message.contains("format version 2 is not known"),
+        "{ended} {message}"
+    );
     world.cluster.upgrade(2, &new)?;
-    world.cluster.wait_node_ready(2, Instant::now() + COME_UP).await?;
+    world.cluster.wait_node_ready(2, Instant::now() + STARTUP_TIMEOUT).await?;
 
-    world.cluster.grow_with(&released);
+    world.cluster.set_binary_for_new_nodes(&released);
     let late = world.cluster.grow()?;
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let address = world.cluster.peer_address(late);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     let refused = loop {
         let admin = world.cluster.client(leader)?.admin();
-        let error = admin.add_member(&address, false, PATIENCE).await.err();
-        let words = error.context("a node joined that can't read what the cluster writes")?;
+        let error = admin.add_member(&address, false, CALL_TIMEOUT).await.err();
+        let message = error.context("a node joined that can't read what the cluster writes")?;
         // The new node may not listen yet.
-        if words.to_string().contains("level") || Instant::now() > deadline {
-            break words.to_string();
+        if message.to_string().contains("level") || Instant::now() > deadline {
+            break message.to_string();
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     println!("the leader says: {refused}");
     ensure!(refused.contains("start it with the release that the members run"), "{refused}");
     world.cluster.kill(late).await?;
     println!("{} rotations", load.stop().await?);
-    nobody_was_fenced(&mut world.cluster)?;
+    expect_no_fenced_node(&mut world.cluster)?;
     for node in 0..late {
-        knows(&world, node, &head).await?;
+        expect_active(&world, node, &head).await?;
     }
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
@@ -349,15 +362,15 @@ async fn directories_of_all_releases_open_with_either_engine() -> Result<()> {
         std::fs::write(&config, "")?;
         let mut spec = ClusterSpec::small(released::binary(version)?, 1);
         spec.flags = vec!["--config".into(), config.clone().into()];
-        let mut world = World::start(spec).await?;
-        let families = world.families("alice", 3).await?;
+        let mut world = TestWorld::start(spec).await?;
+        let families = world.create_families("alice", 3).await?;
         for engine in ["sled", "native"] {
             std::fs::write(&config, format!("state_engine = \"{engine}\""))?;
-            replace(&mut world.cluster, 0, &binary()?).await?;
+            restart_with(&mut world.cluster, 0, &binary()?).await?;
             let has_sled = world.cluster.data_dir(0).join("state/rows-999999").exists();
             ensure!(has_sled == (engine == "sled"), "{version} was not converted to {engine}");
             for family in &families {
-                knows(&world, 0, family).await?;
+                expect_active(&world, 0, family).await?;
             }
         }
     }

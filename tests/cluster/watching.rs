@@ -11,10 +11,10 @@ use jeton_client::{
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::world::{CLIENT, COME_UP, PATIENCE, World};
+use crate::world::{CALL_TIMEOUT, CLIENT, STARTUP_TIMEOUT, TestWorld};
 
-const PROBE_EVERY: Duration = Duration::from_millis(100);
-const SILENCE_MAX: Duration = Duration::from_millis(700);
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Revokes one subject after the other until the test ends, and reports the position of each
 /// revocation.
@@ -22,7 +22,7 @@ async fn revoke(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<(Posi
     let mut cuts = Vec::new();
     while !*stop.borrow() {
         let subject = format!("subject-{}", cuts.len());
-        let position = tenant.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
+        let position = tenant.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
         cuts.push((position, subject));
     }
     Ok(cuts)
@@ -33,19 +33,19 @@ async fn revoke(tenant: Tenant, stop: watch::Receiver<bool>) -> Result<Vec<(Posi
 async fn watch_until(
     tenant: Tenant,
     from: FeedPlace,
-    cut_off_every: usize,
-    mut until: watch::Receiver<Option<Position>>,
+    events_per_connection: usize,
+    mut final_position: watch::Receiver<Option<Position>>,
 ) -> Result<Vec<(Position, String)>> {
     let mut received: Vec<(Position, String)> = Vec::new();
-    let mut watcher = tenant.watch(Begin::At(from), PROBE_EVERY, SILENCE_MAX);
+    let mut watcher = tenant.watch(Begin::At(from), PROBE_INTERVAL, IDLE_TIMEOUT);
     loop {
-        let last = *until.borrow_and_update();
+        let last = *final_position.borrow_and_update();
         if last.is_some() && received.last().map(|(position, _)| *position) >= last {
             return Ok(received);
         }
         let notice = tokio::select! {
             notice = watcher.next() => notice,
-            _ = until.changed() => continue,
+            _ = final_position.changed() => continue,
         };
         match notice {
             Notice::Changed(entry) => {
@@ -59,43 +59,45 @@ async fn watch_until(
             Notice::Fresh { .. } => {}
             Notice::Snapshot { .. } => bail!("no place is older than a day here"),
         }
-        if received.len() % cut_off_every == cut_off_every - 1 {
-            let place = watcher.place().unwrap_or(from);
-            watcher = tenant.watch(Begin::At(place), PROBE_EVERY, SILENCE_MAX);
+        if received.len() % events_per_connection == events_per_connection - 1 {
+            let cursor = watcher.place().unwrap_or(from);
+            watcher = tenant.watch(Begin::At(cursor), PROBE_INTERVAL, IDLE_TIMEOUT);
         }
     }
 }
 
 #[tokio::test]
-async fn a_watcher_gets_every_revocation_once_and_in_order_over_kills_and_restarts() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn watcher_gets_every_revocation_once_and_in_order_despite_restarts() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
-    let mut first = tenant.watch(Begin::Now, PROBE_EVERY, SILENCE_MAX);
-    let Notice::Fresh { place, .. } = timeout(PATIENCE, first.next()).await? else {
+    let mut first = tenant.watch(Begin::Now, PROBE_INTERVAL, IDLE_TIMEOUT);
+    let Notice::Fresh { place, .. } = timeout(CALL_TIMEOUT, first.next()).await? else {
         bail!("nothing was revoked yet");
     };
     let (stop, stopped) = watch::channel(false);
-    let (last, until) = watch::channel(None);
+    let (last, final_position) = watch::channel(None);
     let watchers: Vec<_> = [7, 50, 1_000_000]
-        .map(|every| tokio::spawn(watch_until(tenant.clone(), place, every, until.clone())))
+        .map(|events| {
+            tokio::spawn(watch_until(tenant.clone(), place, events, final_position.clone()))
+        })
         .into();
     let revoking = tokio::spawn(revoke(tenant.clone(), stopped));
     for round in 0..4 {
         let node = match round {
-            0 | 2 => world.cluster.leader(PATIENCE).await?,
+            0 | 2 => world.cluster.leader(CALL_TIMEOUT).await?,
             _ => round % 3,
         };
         world.cluster.kill(node).await?;
-        world.cluster.leader(PATIENCE).await?;
+        world.cluster.leader(CALL_TIMEOUT).await?;
         world.cluster.restart(node)?;
-        world.cluster.wait_ready(COME_UP).await?;
+        world.cluster.wait_ready(STARTUP_TIMEOUT).await?;
     }
     stop.send_replace(true);
-    let revoked = timeout(PATIENCE, revoking).await???;
+    let revoked = timeout(CALL_TIMEOUT, revoking).await???;
     ensure!(revoked.len() > 50, "only {} revocations", revoked.len());
     last.send_replace(revoked.last().map(|(position, _)| *position));
     for received in watchers {
-        let received = timeout(PATIENCE, received).await???;
+        let received = timeout(CALL_TIMEOUT, received).await???;
         ensure!(
             received == revoked,
             "received {} of {}, or in another order",
@@ -103,11 +105,11 @@ async fn a_watcher_gets_every_revocation_once_and_in_order_over_kills_and_restar
             revoked.len()
         );
     }
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 /// Returns the claims of an access token that was issued at `position`.
-fn of(subject: &str, position: Position) -> Claims<'_> {
+fn token_claims(subject: &str, position: Position) -> Claims<'_> {
     let subject = Some(subject);
     let client = Some(CLIENT);
     let position = Some(position);
@@ -115,61 +117,61 @@ fn of(subject: &str, position: Position) -> Claims<'_> {
 }
 
 #[tokio::test]
-async fn a_view_denies_soon_after_the_commit() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn view_denies_a_token_soon_after_its_revocation() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
     let view = tenant.view(ViewOptions::default())?;
     let mut slowest = Duration::ZERO;
     for round in 0..5 {
         let subject = format!("user-{round}");
-        let family = world.families(&subject, 1).await?.remove(0);
-        view.fresh(family.position, PATIENCE).await?;
-        let claims = of(&subject, family.position);
-        let of_family = Claims { family: Some(family.family), ..Claims::default() };
-        ensure!(view.check(&claims).allows() && view.check(&of_family).allows());
+        let family = world.create_families(&subject, 1).await?.remove(0);
+        view.fresh(family.position, CALL_TIMEOUT).await?;
+        let claims = token_claims(&subject, family.position);
+        let family_claims = Claims { family: Some(family.family), ..Claims::default() };
+        ensure!(view.check(&claims).allows() && view.check(&family_claims).allows());
         // Alternate between revoking the subject and the family.
         let revoked = if round % 2 == 0 {
-            tenant.revoke_where(Cut::of_subject(subject.as_str()), PATIENCE).await?;
+            tenant.revoke_where(Cut::of_subject(subject.as_str()), CALL_TIMEOUT).await?;
             claims
         } else {
-            let rotate = || tenant.rotate(&family.token, RotateContext::new(CLIENT), PATIENCE);
+            let rotate = || tenant.rotate(&family.token, RotateContext::new(CLIENT), CALL_TIMEOUT);
             ensure!(matches!(rotate().await?, Rotation::Rotated(_)));
-            tenant.revoke_family(family.family, None, PATIENCE).await?;
-            of_family
+            tenant.revoke_family(family.family, None, CALL_TIMEOUT).await?;
+            family_claims
         };
         let committed = Instant::now();
         while !matches!(view.check(&revoked), Verdict::Denied(_)) {
-            ensure!(committed.elapsed() < PATIENCE, "still active");
+            ensure!(committed.elapsed() < CALL_TIMEOUT, "still active");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         slowest = slowest.max(committed.elapsed());
     }
     // The target is one second, but it isn't asserted, because this machine may be busy.
     println!("a view denied within {slowest:?} of the answer to the revocation");
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }
 
 #[tokio::test]
-async fn a_view_that_is_cut_off_fails_closed_and_comes_back_by_itself() -> Result<()> {
-    let mut world = World::new(&[]).await?;
+async fn view_without_quorum_fails_closed_and_recovers() -> Result<()> {
+    let mut world = TestWorld::new(&[]).await?;
     let tenant = world.tenant()?;
     let options = ViewOptions { max_staleness: Duration::from_secs(2), ..ViewOptions::default() };
     let view = tenant.view(options)?;
-    let family = world.families("alice", 1).await?.remove(0);
-    view.fresh(family.position, PATIENCE).await?;
-    let claims = of("alice", family.position);
+    let family = world.create_families("alice", 1).await?.remove(0);
+    view.fresh(family.position, CALL_TIMEOUT).await?;
+    let claims = token_claims("alice", family.position);
     ensure!(view.check(&claims).allows());
     // The node that serves the view is now either frozen or without a quorum.
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     for node in [leader, (leader + 1) % 3] {
         world.cluster.process(node).freeze()?;
     }
-    let frozen = Instant::now();
+    let frozen_at = Instant::now();
     while view.check(&claims).allows() {
-        ensure!(frozen.elapsed() < PATIENCE, "a view without a quorum looks fresh");
+        ensure!(frozen_at.elapsed() < CALL_TIMEOUT, "a view without a quorum looks fresh");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    println!("a view without a quorum called nothing active after {:?}", frozen.elapsed());
+    println!("a view without a quorum called nothing active after {:?}", frozen_at.elapsed());
     let Verdict::Stale(Some(first)) = view.check(&claims) else {
         bail!("{:?}", view.check(&claims));
     };
@@ -179,18 +181,18 @@ async fn a_view_that_is_cut_off_fails_closed_and_comes_back_by_itself() -> Resul
     for node in [leader, (leader + 1) % 3] {
         world.cluster.process(node).thaw()?;
     }
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while !view.check(&claims).allows() {
-        ensure!(Instant::now() < until, "it does not come back");
+        ensure!(Instant::now() < deadline, "it does not come back");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     // If only one node is frozen, the view fails over to another.
-    let leader = world.cluster.leader(PATIENCE).await?;
+    let leader = world.cluster.leader(CALL_TIMEOUT).await?;
     let follower = (leader + 1) % 3;
     world.cluster.process(follower).freeze()?;
-    let cut = world.tenant_on(leader)?.revoke_where(Cut::of_subject("alice"), PATIENCE).await?;
-    view.fresh(cut, PATIENCE).await?;
+    let cut = world.tenant_on(leader)?.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await?;
+    view.fresh(cut, CALL_TIMEOUT).await?;
     ensure!(matches!(view.check(&claims), Verdict::Denied(_)));
     world.cluster.process(follower).thaw()?;
-    world.cluster.stop_all(PATIENCE).await
+    world.cluster.stop_all(CALL_TIMEOUT).await
 }

@@ -16,11 +16,11 @@ pub const CLIENT: &str = "web";
 /// The tenant of all tests.
 pub const TENANT: &str = "acme";
 /// The interval at which a wait polls its condition.
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The timeout of one call, long enough to span an election.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for nodes to become ready, allowing for a busy machine.
-pub const COME_UP: Duration = Duration::from_secs(60);
+pub const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path of the binary under test.
 pub fn binary() -> Result<PathBuf> {
@@ -34,34 +34,35 @@ pub fn binary() -> Result<PathBuf> {
 }
 
 /// Three nodes and a tenant without a rotation limit.
-pub struct World {
+pub struct TestWorld {
     pub cluster: Cluster,
     /// Clients that know all nodes.
     pub clients: Vec<Client>,
 }
 
-impl World {
+impl TestWorld {
     pub async fn new(flags: &[&str]) -> Result<Self> {
         let mut spec = ClusterSpec::small(binary()?, 3);
         spec.flags = flags.iter().map(Into::into).collect();
         let world = Self::start(spec).await?;
         // Raising the level takes an entry, and some tests count entries.
-        risen(&world.cluster).await?;
+        wait_for_latest_level(&world.cluster).await?;
         Ok(world)
     }
 
     /// Starts three nodes whose clocks the test can skew.
-    pub async fn with_wrong_clocks() -> Result<Self> {
-        Self::start(ClusterSpec { wrong_clocks: true, ..ClusterSpec::small(binary()?, 3) }).await
+    pub async fn with_adjustable_clocks() -> Result<Self> {
+        Self::start(ClusterSpec { adjustable_clocks: true, ..ClusterSpec::small(binary()?, 3) })
+            .await
     }
 
     /// Starts the cluster that `spec` describes, and creates the tenant.
     pub async fn start(spec: ClusterSpec) -> Result<Self> {
         let mut cluster = Cluster::start(spec)?;
-        cluster.wait_ready(COME_UP).await?;
+        cluster.wait_ready(STARTUP_TIMEOUT).await?;
         let clients = cluster.callers().await?;
         let no_limit = SettingsChange::new().rotations_per_s(0);
-        clients[0].admin().create_tenant(TENANT, no_limit, PATIENCE).await?;
+        clients[0].admin().create_tenant(TENANT, no_limit, CALL_TIMEOUT).await?;
         Ok(Self { cluster, clients })
     }
 
@@ -76,22 +77,22 @@ impl World {
     }
 
     /// Creates `count` families for `subject`.
-    pub async fn families(&self, subject: &str, count: usize) -> Result<Vec<Issued>> {
+    pub async fn create_families(&self, subject: &str, count: usize) -> Result<Vec<Issued>> {
         let tenant = self.tenant()?;
-        let mut made = Vec::with_capacity(count);
-        while made.len() < count {
-            let some = (count - made.len()).min(2_000);
-            let calls =
-                (0..some).map(|_| tenant.create_family(NewFamily::new(subject, CLIENT), PATIENCE));
+        let mut created = Vec::with_capacity(count);
+        while created.len() < count {
+            let batch_size = (count - created.len()).min(2_000);
+            let calls = (0..batch_size)
+                .map(|_| tenant.create_family(NewFamily::new(subject, CLIENT), CALL_TIMEOUT));
             for issued in join_all(calls).await {
-                made.push(issued?);
+                created.push(issued?);
             }
         }
-        Ok(made)
+        Ok(created)
     }
 
     /// Returns the number of commands that the leader has applied since it started.
-    pub async fn commands(&self, leader: usize) -> Result<u64> {
+    pub async fn applied_commands(&self, leader: usize) -> Result<u64> {
         let mut applied = None;
         loop {
             let now = self.cluster.status(leader).await?.commands_applied;
@@ -113,22 +114,22 @@ pub async fn levels(cluster: &Cluster) -> Result<Vec<u32>> {
 }
 
 /// Waits until the level of this release is in force on every node.
-pub async fn risen(cluster: &Cluster) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+pub async fn wait_for_latest_level(cluster: &Cluster) -> Result<()> {
+    let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
         // A busy node may time out.
         let levels = levels(cluster).await;
-        if levels.as_ref().is_ok_and(|levels| levels.iter().all(|it| *it == Level::KNOWN.0)) {
+        if levels.as_ref().is_ok_and(|levels| levels.iter().all(|level| *level == Level::KNOWN.0)) {
             return Ok(());
         }
         if Instant::now() > deadline {
             bail!("the level has not risen: {levels:?}");
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the rotation context of [`CLIENT`], which owns all test families.
-pub fn own() -> RotateContext {
+pub fn rotate_context() -> RotateContext {
     RotateContext::new(CLIENT)
 }

@@ -29,7 +29,7 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the inline code spans outside code blocks.
-fn quoted(text: &str) -> Vec<String> {
+fn code_spans(text: &str) -> Vec<String> {
     let words = prose(text).flat_map(|line| line.split('`').skip(1).step_by(2));
     words.map(str::to_owned).collect()
 }
@@ -37,8 +37,8 @@ fn quoted(text: &str) -> Vec<String> {
 /// Returns a heading's link anchor: lower case, with hyphens for spaces.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
-    let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+    let allowed = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    allowed.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn paths_in_the_documents_exist() {
     documents.extend(super::files(&root.join("docs"), "md"));
     for document in documents {
         let text = std::fs::read_to_string(&document).expect("a readable document");
-        for name in quoted(&text) {
+        for name in code_spans(&text) {
             let is_path = FOLDERS.iter().any(|folder| name.starts_with(folder));
             if !is_path || name.contains(['*', '<', ' ', '{']) {
                 continue;
@@ -62,7 +62,7 @@ fn paths_in_the_documents_exist() {
             assert!(
                 root.join(path).exists(),
                 "{} names `{name}`, which does not exist",
-                super::shown(&document)
+                super::relative_path(&document)
             );
             checked += 1;
         }
@@ -72,7 +72,7 @@ fn paths_in_the_documents_exist() {
 
 /// Each "How to add" section ends with an example identifier and the files that contain it.
 #[test]
-fn what_lists_of_steps_name_as_examples_stands_in_each_of_their_files() {
+fn how_to_examples_appear_in_every_listed_file() {
     let root = super::root();
     let text = std::fs::read_to_string(root.join("docs/contributors/extending.md"))
         .expect("a readable document");
@@ -83,8 +83,8 @@ fn what_lists_of_steps_name_as_examples_stands_in_each_of_their_files() {
         let list = list.split("\n## ").next().unwrap_or_default();
         let example = list.split("\nExample: ").nth(1);
         let example = example.unwrap_or_else(|| panic!("\"How to add {title}\" has no example"));
-        let named = quoted(example.split("\n\n").next().unwrap_or_default());
-        let [word, files @ ..] = &named[..] else { panic!("the example of {title} is empty") };
+        let spans = code_spans(example.split("\n\n").next().unwrap_or_default());
+        let [word, files @ ..] = &spans[..] else { panic!("the example of {title} is empty") };
         assert!(files.len() >= 3, "{title}: {files:?}");
         for file in files {
             let source = std::fs::read_to_string(root.join(file)).expect("a readable file");
@@ -94,7 +94,7 @@ fn what_lists_of_steps_name_as_examples_stands_in_each_of_their_files() {
 }
 
 #[test]
-fn links_in_the_documents_lead_somewhere() {
+fn documentation_links_resolve() {
     let root = super::root();
     let read = |path: &Path| std::fs::read_to_string(path).expect("a readable document");
     let mut anchors = BTreeMap::new();
@@ -110,8 +110,8 @@ fn links_in_the_documents_lead_somewhere() {
                 "" => document.clone(),
                 _ => document.parent().unwrap_or(&root).join(target),
             };
-            let shown = super::shown(&document);
-            assert!(target.exists(), "{shown} links to {link}, which does not exist");
+            let display_name = super::relative_path(&document);
+            assert!(target.exists(), "{display_name} links to {link}, which does not exist");
             if heading.is_empty() || target.extension().is_none_or(|kind| kind != "md") {
                 continue;
             }
@@ -120,7 +120,7 @@ fn links_in_the_documents_lead_somewhere() {
             });
             assert!(
                 known.iter().any(|known| known == heading),
-                "{shown} links to {link}, but that page has no such heading"
+                "{display_name} links to {link}, but that page has no such heading"
             );
             checked += 1;
         }
@@ -132,21 +132,24 @@ fn links_in_the_documents_lead_somewhere() {
 const RELEASED_ADDRESSES: &str = include_str!("released_addresses.txt");
 
 #[test]
-fn pages_that_programs_name_can_be_found() {
+fn pages_referenced_from_code_exist() {
     let root = super::root();
     let read = |path: &Path| std::fs::read_to_string(path).expect("a readable text");
     let sources: String =
-        super::files(&root.join("crates"), "rs").iter().map(|it| read(it)).collect();
-    let is_part = |c: char| c.is_ascii_alphanumeric() || "/-_.#".contains(c);
-    let words = sources.split(|c| !is_part(c)).map(|word| word.trim_end_matches('.'));
+        super::files(&root.join("crates"), "rs").iter().map(|path| read(path)).collect();
+    let is_path_char = |c: char| c.is_ascii_alphanumeric() || "/-_.#".contains(c);
+    let words = sources.split(|c| !is_path_char(c)).map(|word| word.trim_end_matches('.'));
     let current = words.filter_map(|word| word.strip_prefix("docs/"));
-    for address in current.filter(|it| it.contains(".md")).chain(RELEASED_ADDRESSES.lines()) {
+    for address in current.filter(|path| path.contains(".md")).chain(RELEASED_ADDRESSES.lines()) {
         let (page, heading) = address.split_once('#').unwrap_or((address, ""));
         let page = root.join("docs").join(page);
         assert!(page.exists(), "a program names docs/{address}");
         let text = read(&page);
         let mut headings = prose(&text).filter(|line| line.starts_with('#')).map(anchor);
-        assert!(heading.is_empty() || headings.any(|it| it == heading), "docs/{address} is gone");
+        assert!(
+            heading.is_empty() || headings.any(|candidate| candidate == heading),
+            "docs/{address} is gone"
+        );
     }
 }
 
@@ -159,14 +162,19 @@ fn only_the_table_of_releases_names_commits() {
                 && word.chars().all(|c| c.is_ascii_hexdigit())
                 && word.parse::<u32>().is_err()
         };
-        let commits: Vec<String> = quoted(&text).into_iter().filter(is_commit).collect();
+        let commits: Vec<String> = code_spans(&text).into_iter().filter(is_commit).collect();
         let is_table = document.ends_with("docs/reference/releases.md");
-        assert_eq!(!commits.is_empty(), is_table, "{}: {commits:?}", super::shown(&document));
+        assert_eq!(
+            !commits.is_empty(),
+            is_table,
+            "{}: {commits:?}",
+            super::relative_path(&document)
+        );
     }
 }
 
 #[test]
-fn every_reason_of_a_failure_is_in_the_reference() {
+fn every_failure_reason_is_documented() {
     let root = super::root();
     let source = std::fs::read_to_string(root.join("crates/wire/src/failure.rs"));
     let source = source.expect("the reasons' source");
@@ -188,12 +196,12 @@ fn every_reason_of_a_failure_is_in_the_reference() {
 
 /// Words that hide who does what. "The leader sends the event to the receiver" is clearer than "the
 /// receiver is told".
-const VAGUE: &[&str] = &["told", "hears", "heard", "whoever", "somebody", "anybody"];
+const VAGUE_WORDS: &[&str] = &["told", "hears", "heard", "whoever", "somebody", "anybody"];
 
 #[test]
-fn texts_name_who_does_what() {
+fn documentation_contains_no_vague_words() {
     let root = super::root();
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     let apis = ["proto/jeton/v1", "proto/jeton/admin/v1"].map(|dir| root.join(dir));
     let texts = apis.iter().flat_map(|dir| super::files(dir, "proto"));
     for path in super::files(&root, "md").into_iter().chain(texts) {
@@ -204,9 +212,12 @@ fn texts_name_who_does_what() {
         };
         for line in prose(&text).filter(is_text) {
             let plain: String = line.split('`').step_by(2).collect();
-            let vague = plain.split(|c: char| !c.is_alphabetic()).find(|word| VAGUE.contains(word));
-            faults.extend(vague.map(|word| format!("{}: \"{word}\": {line}", super::shown(&path))));
+            let vague =
+                plain.split(|c: char| !c.is_alphabetic()).find(|word| VAGUE_WORDS.contains(word));
+            violations.extend(
+                vague.map(|word| format!("{}: \"{word}\": {line}", super::relative_path(&path))),
+            );
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// Each workspace crate, with the workspace crates that it may depend on. A new edge needs a
 /// decision record.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("jeton-types", &[]),
     ("jeton-core", &["jeton-types"]),
     ("jeton-wire", &["jeton-types"]),
@@ -87,7 +87,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 ];
 
 /// Heavy dependencies, with the only packages that may use them.
-const KNOWN_BY: &[(&str, &[&str])] = &[
+const RESTRICTED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("bincode", &["jeton-core"]),
     ("sled", &["jeton-storage"]),
     ("zstd", &["jeton-storage"]),
@@ -110,7 +110,7 @@ const KNOWN_BY: &[(&str, &[&str])] = &[
 ];
 
 /// Dependencies that the deterministic core must not have.
-const NEVER_IN_CORE: &[&str] = &["tokio", "rand", "getrandom", "prost", "tonic", "tracing"];
+const BANNED_IN_CORE: &[&str] = &["tokio", "rand", "getrandom", "prost", "tonic", "tracing"];
 
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let output = Command::new(env!("CARGO"))
@@ -138,15 +138,15 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn crates_import_only_what_the_table_allows() {
     let dependencies = dependencies();
-    let table: BTreeMap<_, _> = MAY_IMPORT.iter().copied().collect();
-    let ours: BTreeSet<&str> = table.keys().copied().collect();
+    let table: BTreeMap<_, _> = ALLOWED_IMPORTS.iter().copied().collect();
+    let workspace_crates: BTreeSet<&str> = table.keys().copied().collect();
     assert_eq!(
         dependencies.keys().map(String::as_str).collect::<BTreeSet<_>>(),
-        ours,
+        workspace_crates,
         "the table and the workspace name the same packages"
     );
     for (package, used) in &dependencies {
-        for import in used.iter().filter(|name| ours.contains(name.as_str())) {
+        for import in used.iter().filter(|name| workspace_crates.contains(name.as_str())) {
             assert!(
                 table[package.as_str()].contains(&import.as_str()),
                 "{package} must not import {import}: see the table in ARCHITECTURE.md"
@@ -156,16 +156,16 @@ fn crates_import_only_what_the_table_allows() {
 }
 
 #[test]
-fn each_heavy_dependency_is_known_to_one_crate() {
+fn heavy_dependencies_are_used_only_by_allowed_crates() {
     for (package, used) in dependencies() {
-        for (heavy, knowers) in KNOWN_BY {
+        for (heavy, allowed) in RESTRICTED_DEPENDENCIES {
             assert!(
-                !used.contains(*heavy) || knowers.contains(&package.as_str()),
-                "{package} imports {heavy}, which only {knowers:?} may know"
+                !used.contains(*heavy) || allowed.contains(&package.as_str()),
+                "{package} imports {heavy}, which only {allowed:?} may know"
             );
         }
         if package == "jeton-core" || package == "jeton-types" {
-            for banned in NEVER_IN_CORE {
+            for banned in BANNED_IN_CORE {
                 assert!(!used.contains(*banned), "{package} must be pure, but imports {banned}");
             }
         }
@@ -173,11 +173,11 @@ fn each_heavy_dependency_is_known_to_one_crate() {
 }
 
 #[test]
-fn only_the_codec_knows_bincode() {
+fn only_the_codec_uses_bincode() {
     for path in super::files(&super::root().join("crates"), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");
         if !path.to_string_lossy().contains("core/src/codec") {
-            assert!(!text.contains("bincode::"), "{} uses bincode", super::shown(&path));
+            assert!(!text.contains("bincode::"), "{} uses bincode", super::relative_path(&path));
         }
     }
 }
@@ -192,7 +192,7 @@ fn only_a_permit_proposes_commands_for_callers() {
     let mut found = Vec::new();
     for path in super::files(&super::root().join("crates"), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");
-        let name = super::shown(&path);
+        let name = super::relative_path(&path);
         let code = text.replace(char::is_whitespace, "");
         let calls = ["node.submit(", "node.propose(", "Node::submit", "Node::propose"];
         if name.starts_with("crates/server") && calls.iter().any(|call| code.contains(call)) {

@@ -41,9 +41,9 @@ fn each_crate_keeps_the_layers_that_it_declares() {
     assert!(libraries.len() >= 11, "only {libraries:?}: have the crates moved?");
     for folder in libraries.iter().filter_map(|library| library.parent()) {
         let name = folder.iter().nth_back(1).and_then(|name| name.to_str()).expect("a crate");
-        let faults = faults(name, &read_sources(folder));
-        if !faults.is_empty() {
-            report += &format!("\ncrates/{name}:\n  {}", faults.join("\n  "));
+        let violations = find_violations(name, &read_sources(folder));
+        if !violations.is_empty() {
+            report += &format!("\ncrates/{name}:\n  {}", violations.join("\n  "));
         }
     }
     assert!(report.is_empty(), "{report}");
@@ -58,34 +58,41 @@ fn read_sources(folder: &Path) -> Sources {
 }
 
 /// Returns all violations of the structure rules in a crate.
-fn faults(name: &str, sources: &Sources) -> Vec<String> {
-    let mut faults = Vec::new();
+fn find_violations(name: &str, sources: &Sources) -> Vec<String> {
+    let mut violations = Vec::new();
     let modules = sources.keys().filter(|file| *file != "lib.rs");
     let top_names: BTreeSet<_> = modules.map(|file| module_path(file)[0]).collect();
     if let Some(max) = top_names_max(name).filter(|max| top_names.len() > *max) {
-        faults.push(format!("src has {} names, and may have {max}", top_names.len()));
+        violations.push(format!("src has {} names, and may have {max}", top_names.len()));
     }
     let layers: Vec<&str> = sources["lib.rs"].split("\n\n").collect();
-    let layer_of: BTreeMap<&str, usize> = (layers.iter().enumerate())
-        .flat_map(|(at, layer)| layer.lines().filter_map(declared_module).map(move |m| (m, at)))
+    let layer_by_module: BTreeMap<&str, usize> = (layers.iter().enumerate())
+        .flat_map(|(index, layer)| {
+            layer.lines().filter_map(declared_module).map(move |m| (m, index))
+        })
         .collect();
     let mut imports = imports(name, sources);
     for (module, used) in &mut imports {
-        let layer = layer_of[module];
+        let layer = layer_by_module[module];
         for (other, file) in used.iter() {
-            match layer_of.get(other) {
+            match layer_by_module.get(other) {
                 Some(other_layer) if *other_layer <= layer => {}
-                Some(_) => faults.push(format!("{file} uses {other}, which is in a higher layer")),
-                None => faults.push(format!("{file} imports all of lib.rs: name what it needs")),
+                Some(_) => {
+                    violations.push(format!("{file} uses {other}, which is in a higher layer"))
+                }
+                None => {
+                    violations.push(format!("{file} imports all of lib.rs: name what it needs"))
+                }
             }
         }
         // Any other cycle contains an import that goes up, which is reported already.
         let may_be_circular = name == "core" && layers[layer].contains(CIRCULAR_LAYER);
-        used.retain(|other, _| layer_of.get(other) == Some(&layer) && !may_be_circular);
+        used.retain(|other, _| layer_by_module.get(other) == Some(&layer) && !may_be_circular);
     }
-    let circles: BTreeSet<_> = imports.keys().filter_map(|start| circle(&imports, start)).collect();
-    faults.extend(circles);
-    faults
+    let cycles: BTreeSet<_> =
+        imports.keys().filter_map(|start| shortest_cycle(&imports, start)).collect();
+    violations.extend(cycles);
+    violations
 }
 
 /// Returns the module that a line such as `pub mod a;` declares.
@@ -156,16 +163,16 @@ fn names_from_root<'a>(code: &[&'a str], depth: usize) -> Vec<&'a str> {
     let mut names = Vec::new();
     // For each open brace, whether it belongs to a module inside the file.
     let mut braces = Vec::new();
-    for (at, token) in code.iter().enumerate() {
+    for (index, token) in code.iter().enumerate() {
         match *token {
-            "{" => braces.push(at >= 2 && code[at - 2] == "mod"),
+            "{" => braces.push(index >= 2 && code[index - 2] == "mod"),
             "}" => drop(braces.pop()),
-            "crate" if code.get(at + 1) == Some(&"::") => {
-                names.extend(first_names(&code[at + 2..]));
+            "crate" if code.get(index + 1) == Some(&"::") => {
+                names.extend(first_names(&code[index + 2..]));
             }
             "super" => {
                 let depth = depth + braces.iter().filter(|is_module| **is_module).count();
-                if let Some(rest) = code[at..].strip_prefix(&["super", "::"].repeat(depth)[..]) {
+                if let Some(rest) = code[index..].strip_prefix(&["super", "::"].repeat(depth)[..]) {
                     names.extend(first_names(rest));
                 }
             }
@@ -192,19 +199,19 @@ fn first_names<'a>(path: &[&'a str]) -> Vec<&'a str> {
 }
 
 /// Describes the shortest import cycle through `start`. All modules of a cycle give the same text.
-fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
-    let mut ways = std::collections::VecDeque::from([(start, Vec::new())]);
+fn shortest_cycle(imports: &Imports<'_>, start: &str) -> Option<String> {
+    let mut queue = std::collections::VecDeque::from([(start, Vec::new())]);
     let mut reached = BTreeSet::new();
-    while let Some((module, steps)) = ways.pop_front() {
+    while let Some((module, steps)) = queue.pop_front() {
         for (other, file) in &imports[module] {
             let mut steps = [&steps[..], &[format!("{file} uses {other}")]].concat();
             if *other == start {
-                let first = (0..steps.len()).min_by_key(|at| &steps[*at]).unwrap_or(0);
+                let first = (0..steps.len()).min_by_key(|index| &steps[*index]).unwrap_or(0);
                 steps.rotate_left(first);
                 return Some(format!("a cycle: {}", steps.join(", ")));
             }
             if reached.insert(other) {
-                ways.push_back((other, steps));
+                queue.push_back((other, steps));
             }
         }
     }
@@ -215,30 +222,30 @@ fn circle(imports: &Imports<'_>, start: &str) -> Option<String> {
 fn production_tokens(text: &str) -> Vec<&str> {
     let all = tokens(text);
     let mut rest = &all[..];
-    let mut kept = Vec::new();
+    let mut retained = Vec::new();
     while let [token, after @ ..] = rest {
         rest = match rest.strip_prefix(&["#", "[", "cfg", "(", "test", ")", "]"]) {
             Some(marked) => &marked[item_length(marked)..],
             None => {
-                kept.push(*token);
+                retained.push(*token);
                 after
             }
         };
     }
-    kept
+    retained
 }
 
 /// Returns the number of tokens in the item, statement or field at the beginning of `code`.
 fn item_length(code: &[&str]) -> usize {
     let mut depth = 0;
     let mut has_generics = false;
-    for (at, token) in code.iter().enumerate() {
+    for (index, token) in code.iter().enumerate() {
         match (*token, depth) {
             ("fn" | "impl" | "struct" | "enum" | "type", 0) => has_generics = true,
             ("(" | "[" | "{", _) => depth += 1,
-            (")" | "]" | "}", 0) => return at,
-            ("}", 1) | (";", 0) => return at + 1,
-            (",", 0) if !has_generics => return at + 1,
+            (")" | "]" | "}", 0) => return index,
+            ("}", 1) | (";", 0) => return index + 1,
+            (",", 0) if !has_generics => return index + 1,
             (")" | "]" | "}", _) => depth -= 1,
             _ => {}
         }
@@ -269,24 +276,24 @@ fn is_word(token: &str) -> bool {
 
 /// Returns the length in bytes of the comment, string or character that `text` begins with.
 fn comment_or_literal_length(text: &str) -> Option<usize> {
-    let through = |from: usize, end: &str| {
-        text[from..].find(end).map_or(text.len(), |at| from + at + end.len())
+    let offset_after = |from: usize, end: &str| {
+        text[from..].find(end).map_or(text.len(), |index| from + index + end.len())
     };
     if let Some(raw) = text.strip_prefix("br").or_else(|| text.strip_prefix('r')) {
         let content = raw.trim_start_matches('#').strip_prefix('"')?;
         let hashes = &raw[..raw.len() - content.len() - 1];
-        return Some(through(text.len() - content.len(), &format!("\"{hashes}")));
+        return Some(offset_after(text.len() - content.len(), &format!("\"{hashes}")));
     }
     let mut chars = text.char_indices();
     match (chars.next()?.1, chars.clone().next()?.1) {
-        ('/', '/') => Some(through(0, "\n")),
-        ('/', '*') => Some(through(2, "*/")),
-        ('\'', '\\') => Some(through(3, "'")),
+        ('/', '/') => Some(offset_after(0, "\n")),
+        ('/', '*') => Some(offset_after(2, "*/")),
+        ('\'', '\\') => Some(offset_after(3, "'")),
         // Without a second quote, it is a lifetime.
-        ('\'', _) => chars.nth(1).filter(|(_, c)| *c == '\'').map(|(at, _)| at + 1),
+        ('\'', _) => chars.nth(1).filter(|(_, c)| *c == '\'').map(|(index, _)| index + 1),
         ('"', _) => loop {
             match chars.next()? {
-                (at, '"') => break Some(at + 1),
+                (index, '"') => break Some(index + 1),
                 (_, '\\') => drop(chars.next()),
                 _ => {}
             }
@@ -297,17 +304,17 @@ fn comment_or_literal_length(text: &str) -> Option<usize> {
 
 /// Returns the violations in an example crate with `files` and three layers: `low`, `a` and `b`,
 /// and `high`.
-fn faults_of_example(name: &str, files: &[(&str, &str)]) -> Vec<String> {
+fn example_violations(name: &str, files: &[(&str, &str)]) -> Vec<String> {
     let library = format!(
         "mod low;\n\n{CIRCULAR_LAYER}\nmod a;\npub mod b;\n\nmod high;\n\npub use high::{{X as Y}};"
     );
     let empty = ["low.rs", "a.rs", "b.rs", "high.rs"].map(|file| (file, ""));
     let files = empty.iter().chain(files).copied().chain([("lib.rs", library.as_str())]);
-    faults(name, &files.map(|(file, text)| (file.to_owned(), text.to_owned())).collect())
+    find_violations(name, &files.map(|(file, text)| (file.to_owned(), text.to_owned())).collect())
 }
 
 #[test]
-fn an_import_from_a_higher_layer_is_found_however_it_is_written() {
+fn upward_import_is_detected_in_every_syntax() {
     for code in [
         "use crate::high;",
         "use crate::{low::{b, c}, high::X};",
@@ -317,31 +324,31 @@ fn an_import_from_a_higher_layer_is_found_however_it_is_written() {
         "fn f<'a>() { g('\"', \"//\\\"\", crate::high::h()) }",
         "#[cfg(test)]\nuse x::{y, z};\nuse crate::high;",
     ] {
-        let faults = faults_of_example("x", &[("a.rs", "mod child;"), ("a/child.rs", code)]);
-        assert_eq!(faults, ["a/child.rs uses high, which is in a higher layer"], "{code}");
+        let violations = example_violations("x", &[("a.rs", "mod child;"), ("a/child.rs", code)]);
+        assert_eq!(violations, ["a/child.rs uses high, which is in a higher layer"], "{code}");
     }
 }
 
 #[test]
-fn comments_texts_and_tests_import_nothing() {
+fn comments_strings_and_test_code_are_not_imports() {
     let code = "//! See [`crate::high`].\nconst A: &str = r#\"\" crate::high\"#;\n\
         mod inner { use super::high; }\n#[cfg(test)]\nmod tests;\n\
         #[cfg(test)]\nfn f<A, B>() { crate::high::g(); }\nuse crate::{b, low};";
-    let faults = faults_of_example("x", &[("a.rs", code), ("a/tests.rs", "use crate::high;")]);
-    assert_eq!(faults, [""; 0]);
+    let violations = example_violations("x", &[("a.rs", code), ("a/tests.rs", "use crate::high;")]);
+    assert_eq!(violations, [""; 0]);
 }
 
 #[test]
-fn only_the_rules_of_core_may_form_a_circle() {
+fn only_the_rules_layer_of_core_may_have_a_cycle() {
     let files = [("a.rs", "use crate::b::B;"), ("b.rs", "use super::a::A;")];
-    assert_eq!(faults_of_example("x", &files), ["a cycle: a.rs uses b, b.rs uses a"]);
-    assert_eq!(faults_of_example("core", &files), [""; 0]);
+    assert_eq!(example_violations("x", &files), ["a cycle: a.rs uses b, b.rs uses a"]);
+    assert_eq!(example_violations("core", &files), [""; 0]);
 }
 
 #[test]
-fn too_many_names_at_the_top_are_found() {
+fn too_many_top_level_modules_are_reported() {
     let names: Vec<_> = (0..13).map(|number| format!("folder{number}/mod.rs")).collect();
     let files: Vec<_> = names.iter().map(|name| (name.as_str(), "")).collect();
-    assert_eq!(faults_of_example("server-api", &files), ["src has 17 names, and may have 16"]);
-    assert_eq!(faults_of_example("server-api", &files[1..]), [""; 0]);
+    assert_eq!(example_violations("server-api", &files), ["src has 17 names, and may have 16"]);
+    assert_eq!(example_violations("server-api", &files[1..]), [""; 0]);
 }

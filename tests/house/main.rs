@@ -39,6 +39,6 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Formats a path relative to the project root.
-fn shown(path: &Path) -> String {
+fn relative_path(path: &Path) -> String {
     path.strip_prefix(root()).unwrap_or(path).display().to_string()
 }

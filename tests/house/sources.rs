@@ -3,49 +3,49 @@
 const COLUMNS_MAX: usize = 100;
 
 #[test]
-fn files_open_with_what_they_are_and_lines_are_short() {
-    let mut faults = Vec::new();
+fn source_files_have_module_docs_and_short_lines() {
+    let mut violations = Vec::new();
     for folder in ["crates", "fuzz", "tests"] {
         for path in super::files(&super::root().join(folder), "rs") {
             let text = std::fs::read_to_string(&path).expect("source is text");
-            let shown = super::shown(&path);
+            let name = super::relative_path(&path);
             if !text.starts_with("//!") {
-                faults.push(format!("{shown}: does not open with //! and what it is"));
+                violations.push(format!("{name}: does not open with //! and what it is"));
             }
             for (number, line) in text.lines().enumerate() {
                 if line.chars().count() > COLUMNS_MAX {
-                    faults.push(format!("{shown}:{}: over {COLUMNS_MAX} columns", number + 1));
+                    violations.push(format!("{name}:{}: over {COLUMNS_MAX} columns", number + 1));
                 }
             }
         }
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
-fn no_file_is_a_drawer_for_everything() {
+fn no_file_has_a_generic_name() {
     for path in super::files(&super::root(), "rs") {
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         assert!(
             !["util", "utils", "common", "helpers", "misc"].contains(&stem.as_str()),
             "{}: name it for what it holds",
-            super::shown(&path)
+            super::relative_path(&path)
         );
     }
 }
 
 #[test]
-fn nothing_is_left_for_later_in_the_source() {
+fn sources_contain_no_unfinished_work_markers() {
     // The markers are split, so that this file doesn't match itself.
-    let marks = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["unimple", "mented!"].concat()];
+    let markers = [["TO", "DO"].concat(), ["FIX", "ME"].concat(), ["unimple", "mented!"].concat()];
     for path in super::files(&super::root(), "rs") {
         let text = std::fs::read_to_string(&path).expect("source is text");
         for (number, line) in text.lines().enumerate() {
-            for mark in &marks {
+            for marker in &markers {
                 assert!(
-                    !line.contains(mark.as_str()),
-                    "{}:{}: {mark}",
-                    super::shown(&path),
+                    !line.contains(marker.as_str()),
+                    "{}:{}: {marker}",
+                    super::relative_path(&path),
                     number + 1
                 );
             }
@@ -55,7 +55,7 @@ fn nothing_is_left_for_later_in_the_source() {
 
 #[test]
 fn every_field_of_the_api_is_described() {
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     // The peer protocol is internal, so only its messages need comments.
     let public = ["proto/jeton/v1", "proto/jeton/admin/v1"];
     for path in public.iter().flat_map(|dir| super::files(&super::root().join(dir), "proto")) {
@@ -69,15 +69,15 @@ fn every_field_of_the_api_is_described() {
             let is_field = line.ends_with(';')
                 && line.contains(" = ")
                 && !["syntax", "option", "reserved"].iter().any(|word| line.starts_with(word));
-            let is_named =
+            let is_declaration =
                 ["message ", "service ", "rpc ", "enum "].iter().any(|word| line.starts_with(word));
-            if (is_field || is_named) && !described {
-                faults.push(format!("{}:{}: {line}", super::shown(&path), number + 1));
+            if (is_field || is_declaration) && !described {
+                violations.push(format!("{}:{}: {line}", super::relative_path(&path), number + 1));
             }
             described = false;
         }
     }
-    assert!(faults.is_empty(), "without a comment:\n{}", faults.join("\n"));
+    assert!(violations.is_empty(), "without a comment:\n{}", violations.join("\n"));
 }
 
 /// The codec recognises some types by name. A type that didn't pin its name would be stored

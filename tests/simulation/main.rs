@@ -16,13 +16,13 @@
 #![allow(clippy::disallowed_methods)] // tests read their own files
 
 mod callers;
+mod control;
 mod faults;
 mod invariants;
 mod network;
 mod node;
 mod regions;
 mod seed;
-mod stage;
 mod work;
 mod world;
 
@@ -37,9 +37,9 @@ use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 
 /// The environment variable that selects a single seed to simulate in this process.
-const SEED: &str = "JETON_SIMULATION_SEED";
+const SEED_ENV: &str = "JETON_SIMULATION_SEED";
 /// The environment variable that selects a fault to plant.
-const FAULT: &str = "JETON_SIMULATION_FAULT";
+const FAULT_ENV: &str = "JETON_SIMULATION_FAULT";
 /// Short seeds that the tests always run. Each planted fault must fail one of them.
 const SEEDS: [u64; 6] = [12, 1, 6, 11, 10, 2];
 /// Seeds that the tests run for local checks and their planted faults.
@@ -57,9 +57,9 @@ const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::WallTimeLease, 6),
 ];
 /// The number of short seeds that run twice, to check determinism.
-const REPEATED: usize = 2;
+const REPEATED_SEED_COUNT: usize = 2;
 /// The number of seeds at the end of `seeds.txt` that always run.
-const LATEST_FOUND: usize = 2;
+const RECENT_REGRESSION_COUNT: usize = 2;
 const NOT_PLANTABLE: &str = "a release build needs --features jeton-core/planted-faults for this";
 
 /// A test case, listed and filtered as in Rust's standard test harness.
@@ -79,51 +79,51 @@ enum Check {
 
 /// Runs one seed, or the tests that are named.
 fn main() -> Result<()> {
-    if let Ok(seed) = std::env::var(SEED) {
-        println!("{}", seed::run(seed.parse().context(SEED)?, planted()?)?);
+    if let Ok(seed) = std::env::var(SEED_ENV) {
+        println!("{}", seed::run(seed.parse().context(SEED_ENV)?, planted()?)?);
         return Ok(());
     }
-    let asked: Vec<String> = std::env::args().skip(1).collect();
-    let has = |word: &str| asked.iter().any(|asked| asked == word);
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let has_flag = |arg: &str| args.iter().any(|given| given == arg);
     let mut names: Vec<&String> = Vec::new();
     let mut skipped: Vec<&String> = Vec::new();
-    let mut words = asked.iter();
-    while let Some(word) = words.next() {
-        match word.as_str() {
+    let mut remaining = args.iter();
+    while let Some(arg) = remaining.next() {
+        match arg.as_str() {
             // These flags take a value.
-            "--format" | "--color" | "--test-threads" => drop(words.next()),
-            "--skip" => skipped.extend(words.next()),
+            "--format" | "--color" | "--test-threads" => drop(remaining.next()),
+            "--skip" => skipped.extend(remaining.next()),
             flag if flag.starts_with('-') => {}
-            _ => names.push(word),
+            _ => names.push(arg),
         }
     }
-    let exact = has("--exact");
-    let is_named = |test: &Test| {
+    let exact = has_flag("--exact");
+    let is_selected = |test: &Test| {
         let name = test.to_string();
-        let fits = |part: &&String| if exact { name == **part } else { name.contains(*part) };
-        (names.is_empty() || names.iter().any(fits)) && !skipped.iter().any(fits)
+        let is_match = |part: &&String| if exact { name == **part } else { name.contains(*part) };
+        (names.is_empty() || names.iter().any(is_match)) && !skipped.iter().any(is_match)
     };
     let mut tests = tests()?;
-    tests.retain(|test| is_named(test) && (test.is_scheduled || !has("--ignored")));
-    if has("--list") {
+    tests.retain(|test| is_selected(test) && (test.is_scheduled || !has_flag("--ignored")));
+    if has_flag("--list") {
         tests.iter().for_each(|test| println!("{test}: test"));
         return Ok(());
     }
-    if !has("--ignored") && !has("--include-ignored") {
+    if !has_flag("--ignored") && !has_flag("--include-ignored") {
         for test in tests.extract_if(.., |test| test.is_scheduled) {
             println!("{test}: ignored: it takes long, and runs with --ignored");
         }
     }
-    let left = Mutex::new(tests.into_iter());
+    let queue = Mutex::new(tests.into_iter());
     let failed = AtomicBool::new(false);
     let work = || {
         loop {
-            let next = left.lock().next();
+            let next = queue.lock().next();
             let Some(test) = next else { return };
             match test.check.run() {
-                Ok(how) => println!("{test}: ok: {how}"),
-                Err(why) => {
-                    println!("{test}: FAILED: {why:#}");
+                Ok(summary) => println!("{test}: ok: {summary}"),
+                Err(error) => {
+                    println!("{test}: FAILED: {error:#}");
                     failed.store(true, Ordering::Relaxed);
                 }
             }
@@ -142,18 +142,21 @@ fn tests() -> Result<Vec<Test>> {
     // Regression seeds, which have exposed a bug before.
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).join("simulation/seeds.txt");
     let list = std::fs::read_to_string(list)?;
-    let found = list.lines().filter(|line| !line.starts_with('#'));
-    let found = found.map(|line| line.parse().with_context(|| format!("no seed: {line}")));
-    let found: Vec<u64> = found.collect::<Result<_>>()?;
-    let earlier_found = &found[..found.len().saturating_sub(LATEST_FOUND)];
+    let regressions = list.lines().filter(|line| !line.starts_with('#'));
+    let regressions =
+        regressions.map(|line| line.parse().with_context(|| format!("no seed: {line}")));
+    let regressions: Vec<u64> = regressions.collect::<Result<_>>()?;
+    let older_regressions =
+        &regressions[..regressions.len().saturating_sub(RECENT_REGRESSION_COUNT)];
     let planted = Fault::ALL.iter().map(|fault| Test {
         check: Check::Planted(*fault),
         is_scheduled: LIKELY_SEEDS.iter().any(|(slow, _)| slow == fault),
     });
-    let seeds = SEEDS.iter().chain(&found).chain(&LOCAL_SEEDS).chain(&OUTAGE_SEEDS).enumerate();
-    let seeds = seeds.map(|(at, &seed)| Test {
-        check: Check::Seed { seed, repeat: at < REPEATED },
-        is_scheduled: earlier_found.contains(&seed),
+    let seeds =
+        SEEDS.iter().chain(&regressions).chain(&LOCAL_SEEDS).chain(&OUTAGE_SEEDS).enumerate();
+    let seeds = seeds.map(|(index, &seed)| Test {
+        check: Check::Seed { seed, repeat: index < REPEATED_SEED_COUNT },
+        is_scheduled: older_regressions.contains(&seed),
     });
     Ok(planted.chain(seeds).collect())
 }
@@ -176,8 +179,11 @@ impl Check {
     fn run(&self) -> Result<String> {
         match *self {
             Self::Seed { seed, repeat } => {
-                let report = passes(seed)?;
-                ensure!(!repeat || report == passes(seed)?, "another run differs from {report}");
+                let report = expect_pass(seed)?;
+                ensure!(
+                    !repeat || report == expect_pass(seed)?,
+                    "another run differs from {report}"
+                );
                 Ok(report)
             }
             Self::Planted(fault) => {
@@ -193,8 +199,8 @@ impl Check {
                 let mut seeds = seeds.to_vec();
                 seeds.sort_by_key(|seed| !LIKELY_SEEDS.contains(&(fault, *seed)));
                 for &seed in &seeds {
-                    if let Err(why) = simulate(seed, Some(fault))? {
-                        return Ok(format!("seed {seed}: {}", reason(&why)));
+                    if let Err(error) = simulate(seed, Some(fault))? {
+                        return Ok(format!("seed {seed}: {}", reason(&error)));
                     }
                 }
                 bail!("the seeds {seeds:?} don't find it")
@@ -211,7 +217,7 @@ fn reason(output: &str) -> &str {
 }
 
 fn planted() -> Result<Option<Fault>> {
-    let Ok(name) = std::env::var(FAULT) else { return Ok(None) };
+    let Ok(name) = std::env::var(FAULT_ENV) else { return Ok(None) };
     ensure!(Fault::CAN_BE_PLANTED, NOT_PLANTABLE);
     let fault = Fault::ALL.iter().find(|fault| format!("{fault:?}") == name);
     Ok(Some(*fault.with_context(|| format!("no fault {name}"))?))
@@ -221,9 +227,9 @@ fn planted() -> Result<Option<Fault>> {
 fn simulate(seed: u64, fault: Option<Fault>) -> Result<Result<String, String>> {
     let mut run = Command::new(std::env::current_exe()?);
     // The gate rechecks the saved histories of real clusters. Simulations would add too many.
-    run.env(SEED, seed.to_string()).env_remove("JETON_LINEAR_HISTORIES");
+    run.env(SEED_ENV, seed.to_string()).env_remove("JETON_LINEAR_HISTORIES");
     if let Some(fault) = fault {
-        run.env(FAULT, format!("{fault:?}"));
+        run.env(FAULT_ENV, format!("{fault:?}"));
     }
     let output = run.output()?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -233,7 +239,7 @@ fn simulate(seed: u64, fault: Option<Fault>) -> Result<Result<String, String>> {
     })
 }
 
-fn passes(seed: u64) -> Result<String> {
+fn expect_pass(seed: u64) -> Result<String> {
     let report = simulate(seed, None)?;
-    report.map_err(|why| anyhow!("seed {seed} fails: scripts/simulate {seed}\n{why}"))
+    report.map_err(|error| anyhow!("seed {seed} fails: scripts/simulate {seed}\n{error}"))
 }

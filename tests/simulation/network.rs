@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use jeton_raft::Incoming;
 use jeton_raft::peer::Connector;
-use jeton_tls::{Accepted, Dial, Network, Stream};
+use jeton_tls::{Dialer, IncomingConnection, Network, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tonic::codegen::BoxFuture;
@@ -18,36 +18,37 @@ use turmoil::net::{TcpListener, TcpStream};
 use crate::world::trace;
 
 /// The maximum number of connections that wait to be accepted.
-const WAITING_MAX: usize = 64;
+const ACCEPT_BACKLOG: usize = 64;
 
 /// The simulated network, for both clients and peers.
 #[derive(Clone, Copy)]
-pub struct Simulated;
+pub struct SimulatedNetwork;
 
-impl Network for Simulated {
+impl Network for SimulatedNetwork {
     fn connect(&self, host: String, port: u16) -> BoxFuture<Box<dyn Stream>, io::Error> {
         Box::pin(async move {
             let host: IpAddr = host.parse().map_err(io::Error::other)?;
             let stream = TcpStream::connect((host, port)).await?;
-            Ok(Box::new(Traced(stream)) as Box<dyn Stream>)
+            Ok(Box::new(TracedStream(stream)) as Box<dyn Stream>)
         })
     }
 }
 
-impl Connector for Simulated {
+impl Connector for SimulatedNetwork {
     fn connect(&self, endpoint: Endpoint) -> Channel {
-        endpoint.connect_with_connector_lazy(Dial::simulated(Arc::new(*self)))
+        endpoint.connect_with_connector_lazy(Dialer::simulated(Arc::new(*self)))
     }
 }
 
 /// Accepts connections on a port of the current simulated host, until the node stops.
 pub async fn listen(port: u16) -> io::Result<Incoming> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-    let (accepted, incoming) = mpsc::channel(WAITING_MAX);
+    let (accepted, incoming) = mpsc::channel(ACCEPT_BACKLOG);
     tokio::spawn(async move {
         loop {
             let next = listener.accept().await;
-            let next = next.map(|(stream, _)| Accepted::simulated(Box::new(Traced(stream))));
+            let next = next
+                .map(|(stream, _)| IncomingConnection::simulated(Box::new(TracedStream(stream))));
             if accepted.send(next).await.is_err() {
                 return;
             }
@@ -56,9 +57,9 @@ pub async fn listen(port: u16) -> io::Result<Incoming> {
     Ok(incoming)
 }
 
-struct Traced(TcpStream);
+struct TracedStream(TcpStream);
 
-impl AsyncRead for Traced {
+impl AsyncRead for TracedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -68,7 +69,7 @@ impl AsyncRead for Traced {
     }
 }
 
-impl AsyncWrite for Traced {
+impl AsyncWrite for TracedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -12,44 +12,45 @@ use tokio::runtime::{Handle, Id};
 use crate::world::{chance, choose};
 
 /// The fsync delay of a stalled disk. Unlike other delays, it applies in full to every fsync.
-pub const STALLED_MS: u64 = 1_000;
+pub const STALLED_FSYNC_MS: u64 = 1_000;
 
 thread_local! {
     /// The maximum fsync delay in milliseconds, keyed by each node's runtime.
-    static SLOW_MS: RefCell<HashMap<Id, Rc<Cell<u64>>>> = RefCell::default();
+    static FSYNC_DELAYS_MS: RefCell<HashMap<Id, Rc<Cell<u64>>>> = RefCell::default();
 }
 
 /// Routes this thread's background jobs through the simulated scheduler.
-pub fn begin() {
-    background::simulate(later);
+pub fn install() {
+    background::simulate(schedule);
 }
 
 /// Registers the fsync delay of the current node.
-pub fn with_disk(slow_ms: Rc<Cell<u64>>) {
-    SLOW_MS.with_borrow_mut(|all| all.insert(Handle::current().id(), slow_ms));
+pub fn register_fsync_delay(fsync_delay_ms: Rc<Cell<u64>>) {
+    FSYNC_DELAYS_MS.with_borrow_mut(|delays| delays.insert(Handle::current().id(), fsync_delay_ms));
 }
 
-fn later(name: &str, work: Work) {
+fn schedule(name: &str, work: Work) {
     // Without a runtime the node has just crashed.
     let Ok(runtime) = Handle::try_current() else { return };
-    let slow_ms = SLOW_MS.with_borrow(|all| all.get(&runtime.id()).map_or(0, |slow| slow.get()));
-    let at_most_ms = match name {
-        "jeton-log" => slow_ms.max(3),
+    let fsync_delay_ms = FSYNC_DELAYS_MS
+        .with_borrow(|delays| delays.get(&runtime.id()).map_or(0, |slow| slow.get()));
+    let delay_max_ms = match name {
+        "jeton-log" => fsync_delay_ms.max(3),
         // This job polls a full disk at intervals.
-        "jeton-log-spare" => slow_ms.max(50),
+        "jeton-log-spare" => fsync_delay_ms.max(50),
         _ => 2,
     };
     // Draw for a stalled disk, too, so that existing seeds keep their random sequence.
     let is_immediate = chance(60);
-    let pause_ms = if at_most_ms == STALLED_MS {
-        STALLED_MS
+    let delay_ms = if delay_max_ms == STALLED_FSYNC_MS {
+        STALLED_FSYNC_MS
     } else if is_immediate {
         0
     } else {
-        choose(|rng| rng.random_range(0..=at_most_ms))
+        choose(|rng| rng.random_range(0..=delay_max_ms))
     };
     runtime.spawn(async move {
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         work();
     });
 }

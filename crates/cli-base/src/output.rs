@@ -21,7 +21,7 @@ use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
 pub use printout::{Json, Printout, or_dash};
-use terminal::{BAD, DOUBTFUL, Screen, without_progress};
+use terminal::{BAD, CAUTION, Screen, without_progress};
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -41,16 +41,16 @@ impl Format {
 
     /// Prints one result of a stream. Returns `false` if the reader has closed the pipe.
     pub fn print_next(self, printout: &Printout) -> anyhow::Result<bool> {
-        write(&self.text_on(printout, Screen::of(io::stdout()))?)
+        write(&self.render_for(printout, Screen::detect(io::stdout()))?)
     }
 
     /// Formats a result for a file.
     pub fn text(self, printout: &Printout) -> anyhow::Result<String> {
-        self.text_on(printout, Screen::default())
+        self.render_for(printout, Screen::default())
     }
 
     /// Formats a result for a screen.
-    pub fn text_on(self, printout: &Printout, screen: Screen) -> anyhow::Result<String> {
+    pub fn render_for(self, printout: &Printout, screen: Screen) -> anyhow::Result<String> {
         Ok(match self {
             Self::Table => printout.render(screen),
             Self::Json => escape::json(&serde_json::to_string(printout)?).into_owned() + "\n",
@@ -69,24 +69,25 @@ pub fn write(text: &str) -> anyhow::Result<bool> {
 }
 
 /// Waits until the reader closes standard output. Never returns if the output is not a pipe.
-pub async fn reader_gone() {
+pub async fn stdout_closed() {
     let pipe = io::stdout().as_fd().try_clone_to_owned();
-    let ended = async {
+    let closed = async {
         // The pipe is only polled, never written to, so it stays blocking for code that prints.
         let pipe = pipe::Sender::from_owned_fd_unchecked(pipe?)?;
         pipe.ready(Interest::ERROR).await
     };
-    if ended.await.is_err() {
+    if closed.await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
 /// Writes a line to standard error. Ignores write errors, such as a closed terminal.
-pub fn say(line: &str) {
+pub fn print_stderr(line: &str) {
     // JSON stays on one line.
-    let screen = if line.starts_with('{') { Screen::default() } else { Screen::of(io::stderr()) };
+    let screen =
+        if line.starts_with('{') { Screen::default() } else { Screen::detect(io::stderr()) };
     let mut text = screen.fit(&escape::lines(line));
-    for (label, style) in [("error:", BAD.bold()), ("warning:", DOUBTFUL.bold())] {
+    for (label, style) in [("error:", BAD.bold()), ("warning:", CAUTION.bold())] {
         if let Some(rest) = text.strip_prefix(label) {
             text = screen.paint(style, label) + rest;
         }
@@ -97,6 +98,6 @@ pub fn say(line: &str) {
 /// Writes a progress message, but only if standard error is a terminal.
 pub fn progress(line: &str) {
     if io::stderr().is_terminal() {
-        say(line);
+        print_stderr(line);
     }
 }

@@ -36,31 +36,31 @@ use address::Address;
 use clock::ClusterClock;
 use copy::Copier;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, say, time};
+use jeton_cli_base::output::{Format, print_stderr, time};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 use journal::Journal;
 use overview::Overview;
 use owners::Owners;
-use report::Counts;
-use scan::{Scan, Selection};
-use server::Access;
+use report::PassCounts;
+use scan::{KeyFilter, Scan};
+use server::ConnectOptions;
 use source::RedisSource;
 use target::ClusterTarget;
 
 /// Delay between two passes.
-const PAUSE: Duration = Duration::from_secs(1);
+const PASS_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for finishing the current page after a signal, so that its copies reach the journal.
-const LAST_PAGE_TIME: Duration = Duration::from_secs(5);
+const LAST_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long follow mode waits out a cluster outage. Restarting would lose in-memory state.
-const OUTAGE_MAX: Duration = Duration::from_secs(10 * 60);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
-const STOPPED: &str = "the import has stopped, and Jeton keeps its copies for a new run";
+const STOPPED_MESSAGE: &str = "the import has stopped, and Jeton keeps its copies for a new run";
 
-const NOTES: &str = "\
+const AFTER_HELP: &str = "\
 1. Start it. It copies all keys, and then what changes in Redis, until you stop it.
 2. Change the REDIS_URL of your apps, one after the other. Nobody has to log in again.
 3. Press Ctrl-C when no app uses Redis any more. It copies the last changes, and compares counts.
@@ -79,7 +79,7 @@ pub enum ImportCommand {
 
 /// The arguments of `jeton redis import`.
 #[derive(Debug, Args)]
-#[command(after_help = NOTES)]
+#[command(after_help = AFTER_HELP)]
 pub struct RedisArgs {
     /// The Redis, as apps name it: redis://[[user]:password@]host[:port][/database]. Other users of
     /// this machine can read arguments: set the variable instead if it contains a password.
@@ -113,20 +113,20 @@ pub struct RedisArgs {
 }
 
 impl RedisArgs {
-    fn selection(&self) -> Selection<'_> {
-        Selection { prefixes: &self.prefix, excepted: &self.except_prefix }
+    fn selection(&self) -> KeyFilter<'_> {
+        KeyFilter { prefixes: &self.prefix, excluded: &self.except_prefix }
     }
 }
 
 /// Runs the command.
-pub fn run(args: InTenant<ImportCommand>, format: Format) -> CommandFuture<'static> {
+pub fn run(args: TenantScoped<ImportCommand>, format: Format) -> CommandFuture<'static> {
     Box::pin(import(args, format))
 }
 
-async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
-    let InTenant { connection, tenant, command: ImportCommand::Import(redis) } = args;
-    let address = Address::parse(&redis.url).map_err(|why| {
-        Usage::error(format!("the URL of Redis {why}: write redis://host:6379/0"))
+async fn import(args: TenantScoped<ImportCommand>, format: Format) -> anyhow::Result<Exit> {
+    let TenantScoped { connection, tenant, command: ImportCommand::Import(redis) } = args;
+    let address = Address::parse(&redis.url).map_err(|reason| {
+        Usage::error(format!("the URL of Redis {reason}: write redis://host:6379/0"))
     })?;
     let config = connect::config(&connection)?;
     let timeout = connection.timeout;
@@ -136,15 +136,15 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
     let tenant = client.tenant(&tenant.tenant)?;
     let clock = ClusterClock(client.admin().status(timeout).await?.clock, Instant::now());
     let db = address.db;
-    let place = format!("{}:{}", address.host, address.port);
+    let source_address = format!("{}:{}", address.host, address.port);
 
     let mut target = ClusterTarget::new(config, tenant.id().clone(), db, timeout);
-    let access = Access { authorities: redis.redis_ca.clone(), patience: timeout };
+    let access = ConnectOptions { authorities: redis.redis_ca.clone(), timeout };
     let follows = !redis.once && !redis.dry_run;
     let mut source = RedisSource::connect(address, &access, follows).await?;
-    let outage_max = if follows { timeout.max(OUTAGE_MAX) } else { timeout };
-    let owners = Owners::ask(&mut target, tenant.clone(), outage_max).await?;
-    target.outage_max = outage_max;
+    let outage_timeout = if follows { timeout.max(OUTAGE_TIMEOUT) } else { timeout };
+    let owners = Owners::fetch(&mut target, tenant.clone(), outage_timeout).await?;
+    target.outage_timeout = outage_timeout;
     let others = source.other_databases.iter().map(|(db, keys)| {
         format!("Database {db} has {keys} keys, too. It needs an import of its own.")
     });
@@ -159,18 +159,21 @@ async fn import(args: InTenant<ImportCommand>, format: Format) -> anyhow::Result
         (overview.printout(!owners.rules.is_empty(), notes), overview.is_success())
     } else {
         let mut journal =
-            Journal::read(tenant, db, &place, target.clock().await?, outage_max).await?;
+            Journal::load(tenant, db, &source_address, target.clock().await?, outage_timeout)
+                .await?;
         // An empty database means that the earlier runs were rehearsals.
-        if journal.has_unmet_keys() && !target.has_any_key().await? {
-            say("The database is empty, so what earlier runs have copied is copied again.");
+        if journal.has_unseen_keys() && !target.has_any_key().await? {
+            print_stderr(
+                "The database is empty, so what earlier runs have copied is copied again.",
+            );
             journal.clear().await?;
         }
         let mut copier = Copier::new(source, target, owners, journal, clock, &redis);
         let copied = copy(&mut copier, &redis, &notes, format).await;
         // Journal the copies of a failed pass too, but report the error of the pass.
         let _ = tokio::time::timeout(timeout, copier.save()).await;
-        let all = copied.context(STOPPED)?;
-        all.conclude(&copier.compare().await?, notes)
+        let totals = copied.context(STOPPED_MESSAGE)?;
+        totals.final_report(&copier.compare().await?, notes)
     };
     format.print(&printout)?;
     Ok(if is_success { Exit::Ok } else { Exit::Refused })
@@ -183,61 +186,63 @@ async fn copy(
     args: &RedisArgs,
     notes: &[String],
     format: Format,
-) -> anyhow::Result<Counts> {
-    let mut all = Counts::default();
-    let mut signals = UnixSignals::stopping()?;
+) -> anyhow::Result<PassCounts> {
+    let mut totals = PassCounts::default();
+    let mut signals = UnixSignals::shutdown()?;
     let has_restarted = copier.has_redis_restarted() && !args.again;
     if has_restarted {
-        say("Redis has restarted or failed over since the last run, so it may have lost data.");
+        print_stderr(
+            "Redis has restarted or failed over since the last run, so it may have lost data.",
+        );
     }
-    copy_all(copier, &mut all, &mut signals).await?;
-    all.after_restart = if has_restarted { all.copied } else { 0 };
-    copier.find_vanished(args.delete_vanished, &mut all).await?;
+    copy_all(copier, &mut totals, &mut signals).await?;
+    totals.after_restart = if has_restarted { totals.copied } else { 0 };
+    copier.find_vanished(args.delete_vanished, &mut totals).await?;
     if args.once {
-        return Ok(all);
+        return Ok(totals);
     }
-    format.print_next(&all.printout())?;
-    notes.iter().for_each(|note| say(note));
-    say("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
-    while timeout(PAUSE, signals.next()).await.is_err() {
-        let mut counts = copier.pass(&AtomicBool::new(false)).await?;
-        let is_repeated = counts.refused == all.refused;
-        all.add(&counts);
+    format.print_next(&totals.printout())?;
+    notes.iter().for_each(|note| print_stderr(note));
+    print_stderr("Following Redis. Change REDIS_URL of your apps now, then press Ctrl-C.");
+    while timeout(PASS_DELAY, signals.next()).await.is_err() {
+        let mut counts = copier.run_pass(&AtomicBool::new(false)).await?;
+        let is_repeated = counts.refused == totals.refused;
+        totals.add(&counts);
         // Every pass retries refused keys, so don't print the same refusals again.
         if is_repeated {
             counts.refused.0.clear();
         }
-        if counts != Counts::default() {
+        if counts != PassCounts::default() {
             format.print_next(&counts.printout())?;
         }
     }
-    say("Copying the last changes.");
-    copy_all(copier, &mut all, &mut signals).await?;
+    print_stderr("Copying the last changes.");
+    copy_all(copier, &mut totals, &mut signals).await?;
     // Check again: nodes before 0.4.0 hide a user's keys while the user is suspended.
-    copier.find_vanished(args.delete_vanished, &mut all).await?;
-    Ok(all)
+    copier.find_vanished(args.delete_vanished, &mut totals).await?;
+    Ok(totals)
 }
 
 /// Runs passes until one has seen all keys. Fails if a signal arrives first.
 async fn copy_all(
     copier: &mut Copier<'_>,
-    all: &mut Counts,
+    totals: &mut PassCounts,
     signals: &mut UnixSignals,
 ) -> anyhow::Result<()> {
     let is_stopped = AtomicBool::new(false);
     let mut passes = pin!(async {
-        all.add(&copier.pass(&is_stopped).await?);
-        let mut needs_repeat = copier.has_lapsed_keys;
+        totals.add(&copier.run_pass(&is_stopped).await?);
+        let mut needs_repeat = copier.has_expired_copies;
         while std::mem::take(&mut needs_repeat) || !copier.has_seen_all() {
-            all.add(&copier.pass(&is_stopped).await?);
+            totals.add(&copier.run_pass(&is_stopped).await?);
         }
         Ok(())
     });
     let signal = tokio::select! {
-        done = &mut passes => return done,
+        result = &mut passes => return result,
         signal = signals.next() => signal,
     };
     is_stopped.store(true, Ordering::Relaxed);
-    let _ = timeout(LAST_PAGE_TIME, passes).await;
+    let _ = timeout(LAST_PAGE_TIMEOUT, passes).await;
     bail!("{signal} came before all keys were copied")
 }

@@ -31,11 +31,11 @@ use tokio::time::Instant;
 mod columns;
 mod csv;
 mod dates;
+mod duplicates;
 mod entry;
 mod frameworks;
 mod lines;
 mod names;
-mod repeats;
 mod report;
 mod rows;
 mod source;
@@ -44,9 +44,10 @@ mod tests;
 mod transfer;
 mod values;
 
-use columns::{Choices, Survey};
+use columns::{ColumnOverrides, ColumnSurvey};
 use dates::DateOrder;
-use entry::{Reading, RowContent};
+use duplicates::{DuplicateFinder, Duplicates};
+use entry::{RowContent, RowParser};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::exit::{Exit, Usage};
@@ -55,18 +56,17 @@ use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::parallel;
 use jeton_cli_base::runtime::progress::Progress;
 use names::Field;
-use repeats::{Mentions, Repeats};
-use report::{Extent, ImportReport};
-use rows::{Problem, Row, Rows};
+use report::{ImportOutcome, ImportReport};
+use rows::{Row, RowError, Rows};
 use source::Source;
-use transfer::Transfer;
+use transfer::TokenImporter;
 
 /// The kind of records that store the digests of imported files.
-const TAKEN: &str = "jeton.import";
+const IMPORT_RECORD_KIND: &str = "jeton.import";
 /// The minimum timeout per request, which allows for queueing behind many concurrent requests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
-const NOTES: &str = "\
+const AFTER_HELP: &str = "\
 JSON Lines, a JSON array, or CSV with a header. Required, by any of their usual names:
   token or digest     the token's text; or its SHA-256, whole or the first 16 bytes
   subject, client     the user and the OAuth client; --client if all have the same one
@@ -81,7 +81,7 @@ Wrong lines are reported, and the others imported. You can import a file again."
 
 /// The arguments of `jeton token import`.
 #[derive(Debug, Args)]
-#[command(after_help = NOTES)]
+#[command(after_help = AFTER_HELP)]
 pub struct ImportArgs {
     /// The file with the tokens; - is standard input.
     #[arg(value_name = "FILE")]
@@ -136,9 +136,11 @@ fn parse_idle(text: &str) -> Result<Duration, String> {
 }
 
 fn parse_column(text: &str) -> Result<(Field, String), String> {
-    let named = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
-    let read = named.and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
-    read.ok_or_else(|| format!("write FIELD=COLUMN, with one of these fields: {}", Field::all()))
+    let parts = text.split_once('=').filter(|(_, column)| !column.trim().is_empty());
+    let parsed = parts.and_then(|(field, column)| Some((Field::parse(field)?, column.to_owned())));
+    parsed.ok_or_else(|| {
+        format!("write FIELD=COLUMN, with one of these fields: {}", Field::list_names())
+    })
 }
 
 /// Runs the command.
@@ -160,62 +162,64 @@ async fn import(
     let name = args.file.display();
     let source = Source::open(&args.file);
     let source = source.map_err(|error| Usage::error(format!("{name} can't be read: {error}")))?;
-    let mut file = ExportFile { args, source, repeats: Arc::default() };
-    let mut reading = file.survey()?;
+    let mut file = ExportFile { args, source, duplicates: Arc::default() };
+    let mut parser = file.survey()?;
 
     let client = connect::client(connection).await?;
     let timeout = connection.timeout;
     let admin = client.admin();
     let tenant = client.tenant(tenant)?;
     let settings = admin.get_tenant(tenant.id().as_str(), timeout).await?.settings;
-    let asked = Instant::now();
+    let requested_at = Instant::now();
     let status = admin.status(timeout).await?;
-    reading.now = status.clock;
-    file.find_repeats(&reading)?;
-    let end_max = reading.now.plus(settings.family_lifetime_max);
-    let mut report = file.check(&reading, end_max)?;
+    parser.now = status.clock;
+    file.find_duplicates(&parser)?;
+    let expiry_max = parser.now.plus(settings.family_lifetime_max);
+    let mut report = file.check(&parser, expiry_max)?;
     let key = file.key()?;
-    let transfer = |is_dry| {
-        Arc::new(Transfer {
+    let transfer = |is_dry_run| {
+        Arc::new(TokenImporter {
             tenant: tenant.clone(),
-            is_dry,
-            knows_issue_times: status.level >= Level::OF_ISSUE_TIMES.0,
-            clock: (status.clock, asked),
+            is_dry_run,
+            supports_issue_times: status.level >= Level::OF_ISSUE_TIMES.0,
+            clock: (status.clock, requested_at),
             lifetime_max: Duration::from_millis(settings.family_lifetime_max.0),
             idle: args.idle,
-            timeout: timeout.max(PATIENCE),
+            timeout: timeout.max(REQUEST_TIMEOUT_MIN),
         })
     };
-    let is_known = !args.again && report.wrong == 0 && was_imported(&tenant, key, timeout).await?;
-    if args.all_or_nothing && report.wrong == 0 && !is_known {
+    let is_already_imported =
+        !args.again && report.invalid == 0 && was_imported(&tenant, key, timeout).await?;
+    if args.all_or_nothing && report.invalid == 0 && !is_already_imported {
         // Only the cluster can detect some errors, such as a suspended user.
-        let mut rehearsal = file.check(&reading, end_max)?;
-        file.send(&reading, &transfer(true), Pass::Active, &mut rehearsal).await?;
-        if rehearsal.wrong > 0 {
-            report = rehearsal;
+        let mut dry_run_report = file.check(&parser, expiry_max)?;
+        file.send(&parser, &transfer(true), Pass::Active, &mut dry_run_report).await?;
+        if dry_run_report.invalid > 0 {
+            report = dry_run_report;
             report.active = report.imported;
         }
     }
-    let extent = if args.all_or_nothing && report.wrong > 0 {
-        Extent::Stopped
-    } else if is_known {
-        Extent::Already
+    let outcome = if args.all_or_nothing && report.invalid > 0 {
+        ImportOutcome::Stopped
+    } else if is_already_imported {
+        ImportOutcome::AlreadyImported
     } else {
         let transfer = transfer(args.dry_run);
         // Ended rows come first, so that their tokens stop working as early as possible.
-        file.send(&reading, &transfer, Pass::Ended, &mut report).await?;
-        file.send(&reading, &transfer, Pass::Active, &mut report).await?;
-        if args.dry_run { Extent::DryRun } else { Extent::Imported }
+        file.send(&parser, &transfer, Pass::Ended, &mut report).await?;
+        file.send(&parser, &transfer, Pass::Active, &mut report).await?;
+        if args.dry_run { ImportOutcome::DryRun } else { ImportOutcome::Imported }
     };
-    if extent == Extent::Imported && report.is_success() {
-        let taken = NewRecord::new(TAKEN, key).value(format!("{} tokens", report.imported));
-        tenant.put_record(taken, timeout).await?;
+    if outcome == ImportOutcome::Imported && report.is_success() {
+        let record =
+            NewRecord::new(IMPORT_RECORD_KIND, key).value(format!("{} tokens", report.imported));
+        tenant.put_record(record, timeout).await?;
     }
-    report.print(extent, &reading.columns, format)
+    report.print(outcome, &parser.columns, format)
 }
 
 async fn was_imported(tenant: &Tenant, key: KeyDigest, timeout: Duration) -> anyhow::Result<bool> {
-    match tenant.get_record(TAKEN, key, Consistency::Linearizable, timeout).await {
+    match tenant.get_record(IMPORT_RECORD_KIND, key, Consistency::Linearizable, timeout).await {
         Ok(_) => Ok(true),
         // Restoring a backup revokes these records.
         Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => Ok(false),
@@ -234,43 +238,45 @@ enum Pass {
 struct ExportFile<'a> {
     args: &'a ImportArgs,
     source: Source,
-    repeats: Arc<Repeats>,
+    duplicates: Arc<Duplicates>,
 }
 
 /// A line number, and the row's content or error message.
-type ReadRow = (usize, Result<RowContent, String>);
+type ParsedRow = (usize, Result<RowContent, String>);
 
 impl ImportArgs {
-    fn choices(&self) -> Choices<'_> {
-        Choices { columns: &self.column, ignored: &self.ignore }
+    fn overrides(&self) -> ColumnOverrides<'_> {
+        ColumnOverrides { columns: &self.column, ignored: &self.ignore }
     }
 
     /// Creates a usage error that concerns the whole file.
-    fn refuse(&self, why: impl std::fmt::Display) -> anyhow::Error {
-        Usage::error(format!("{}: {why}", self.file.display()))
+    fn file_error(&self, reason: impl std::fmt::Display) -> anyhow::Error {
+        Usage::error(format!("{}: {reason}", self.file.display()))
     }
 }
 
 impl ExportFile<'_> {
     fn rows(
         &mut self,
-    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Result<Row, Problem>>>> {
+    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Result<Row, RowError>>>> {
         let args = self.args;
-        let rows = Rows::open(self.source.read()?, &|names| args.choices().is_header(names));
-        Ok(rows.map_err(|why| args.refuse(why))?.map(|row| row.map_err(|why| args.refuse(why))))
+        let rows = Rows::open(self.source.read()?, &|names| args.overrides().is_header(names));
+        Ok(rows
+            .map_err(|reason| args.file_error(reason))?
+            .map(|row| row.map_err(|reason| args.file_error(reason))))
     }
 
     /// Scans the file to infer the meaning of its columns.
-    fn survey(&mut self) -> anyhow::Result<Reading> {
+    fn survey(&mut self) -> anyhow::Result<RowParser> {
         let args = self.args;
-        let mut survey = Survey::default();
+        let mut survey = ColumnSurvey::default();
         for row in self.rows()? {
             if let Ok(row) = row? {
-                survey.add(&row, &args.choices()).map_err(|why| args.refuse(why))?;
+                survey.add(&row, &args.overrides()).map_err(|reason| args.file_error(reason))?;
             }
         }
-        let reading = Reading {
-            columns: survey.decide(&args.choices()).map_err(|why| args.refuse(why))?,
+        let parser = RowParser {
+            columns: survey.resolve(&args.overrides()).map_err(|reason| args.file_error(reason))?,
             client: args.client.clone(),
             lifetime: args.lifetime,
             is_sliding: args.idle.is_some(),
@@ -279,43 +285,47 @@ impl ExportFile<'_> {
             date_order: args.date_order,
             now: time::now(),
         };
-        reading.check_lifetime().map_err(|why| args.refuse(why))?;
-        Ok(reading)
+        parser.check_lifetime().map_err(|reason| args.file_error(reason))?;
+        Ok(parser)
     }
 
     fn contents(
         &mut self,
-        reading: &Reading,
-    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<ReadRow>>> {
-        let repeats = Arc::clone(&self.repeats);
-        Ok(self.rows()?.enumerate().map(move |(place, row)| {
+        parser: &RowParser,
+    ) -> anyhow::Result<impl Iterator<Item = anyhow::Result<ParsedRow>>> {
+        let duplicates = Arc::clone(&self.duplicates);
+        Ok(self.rows()?.enumerate().map(move |(index, row)| {
             Ok(match row? {
-                Ok(row) => (row.line, reading.read(&row).and_then(|it| repeats.apply(place, it))),
-                Err(Problem { line, why }) => (line, Err(why)),
+                Ok(row) => (
+                    row.line,
+                    parser.parse(&row).and_then(|content| duplicates.apply(index, content)),
+                ),
+                Err(RowError { line, reason }) => (line, Err(reason)),
             })
         }))
     }
 
-    fn find_repeats(&mut self, reading: &Reading) -> anyhow::Result<()> {
+    fn find_duplicates(&mut self, parser: &RowParser) -> anyhow::Result<()> {
         let advice = "a large file needs temporary files: set TMPDIR to a directory with room";
-        let mut mentions = Mentions::new();
-        for (place, row) in self.contents(reading)?.enumerate() {
+        let mut finder = DuplicateFinder::new();
+        for (index, row) in self.contents(parser)?.enumerate() {
             if let (_, Ok(content)) = row? {
-                mentions.add(place, &content).context(advice)?;
+                finder.add(index, &content).context(advice)?;
             }
         }
-        self.repeats = Arc::new(mentions.compare().context(advice)?);
+        self.duplicates = Arc::new(finder.finish().context(advice)?);
         Ok(())
     }
 
     /// Validates and counts the rows. `expiry_max` is the latest expiry that the tenant allows.
-    fn check(&mut self, reading: &Reading, end_max: UnixMs) -> anyhow::Result<ImportReport> {
+    fn check(&mut self, parser: &RowParser, expiry_max: UnixMs) -> anyhow::Result<ImportReport> {
         let mut report = ImportReport::default();
-        for row in self.contents(reading)? {
+        for row in self.contents(parser)? {
             let (line, content) = row?;
             if let Ok(RowContent::Active(entry)) = &content {
-                report.shortened += usize::from(entry.expires_at.is_some_and(|end| end > end_max));
-                report.ends_successors |= !reading.is_sliding && entry.expires_at.is_some();
+                report.shortened +=
+                    usize::from(entry.expires_at.is_some_and(|end| end > expiry_max));
+                report.ends_successors |= !parser.is_sliding && entry.expires_at.is_some();
             }
             report.add_row(line, content.as_ref().map_err(String::clone));
         }
@@ -343,42 +353,42 @@ impl ExportFile<'_> {
     /// Sends the rows that `pass` selects to the cluster, concurrently.
     async fn send(
         &mut self,
-        reading: &Reading,
-        transfer: &Arc<Transfer>,
+        parser: &RowParser,
+        transfer: &Arc<TokenImporter>,
         pass: Pass,
         report: &mut ImportReport,
     ) -> anyhow::Result<()> {
-        let (count, doing) = match pass {
-            Pass::Active if transfer.is_dry => (report.active, "checking tokens"),
+        let (count, label) = match pass {
+            Pass::Active if transfer.is_dry_run => (report.active, "checking tokens"),
             Pass::Active => (report.active, "importing tokens"),
-            Pass::Ended => (report.ending, "checking ended tokens"),
+            Pass::Ended => (report.revocation_candidates, "checking ended tokens"),
         };
         if count == 0 {
             return Ok(());
         }
         let progress = Progress::new(u32::try_from(count).unwrap_or(u32::MAX), None);
         let rows = self
-            .contents(reading)?
+            .contents(parser)?
             .filter_map(|row| row.map(|(line, content)| Some((line, content.ok()?))).transpose());
         let rows = rows.filter(|row| match row {
             Ok((_, RowContent::Active(_))) => pass == Pass::Active,
-            Ok((_, RowContent::LeftOut(_, digest))) => pass == Pass::Ended && digest.is_some(),
+            Ok((_, RowContent::Skipped(_, digest))) => pass == Pass::Ended && digest.is_some(),
             Err(_) => true,
         });
         let tasks = rows.map(|row| tokio::spawn(Arc::clone(transfer).send_row(row)));
-        let mut answers = stream::iter(tasks).buffer_unordered(parallel::MANY as usize);
-        let all = async {
-            while let Some(answer) = answers.next().await {
-                if let (line, Some(outcome)) = answer?? {
+        let mut responses = stream::iter(tasks).buffer_unordered(parallel::BULK_CALLERS as usize);
+        let collect = async {
+            while let Some(response) = responses.next().await {
+                if let (line, Some(outcome)) = response?? {
                     report.add_outcome(line, outcome);
                 }
-                progress.done();
+                progress.complete_part();
             }
             Ok(())
         };
         tokio::select! {
-            all = all => all,
-            never = progress.print(doing) => match never {},
+            result = collect => result,
+            never = progress.print(label) => match never {},
         }
     }
 }

@@ -1,7 +1,6 @@
 //! `jeton bench`: benchmarks local node processes and their client, or an existing cluster.
 
 mod check;
-mod clock;
 mod cluster;
 mod create;
 mod fill;
@@ -9,6 +8,7 @@ mod flood;
 mod footprint;
 mod load;
 mod local_checks;
+mod meter;
 mod nodes;
 mod operations;
 mod order;
@@ -22,18 +22,18 @@ mod status_list;
 
 use clap::{Args, Subcommand};
 
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use operations::{FamiliesArgs, LoadArgs, consume, lock, mixed, read, rotate, validate};
 
-const NOTES: &str = "\
+const AFTER_HELP: &str = "\
 Nodes and callers share this machine: compare ratios of runs in turn, not absolute figures.
 SIGINT, SIGTERM and SIGHUP also stop the nodes, and delete their temporary data.";
 
 /// The arguments of `jeton bench`.
 #[derive(Debug, Args)]
-#[command(after_help = NOTES)]
+#[command(after_help = AFTER_HELP)]
 pub struct BenchArgs {
     /// What to measure.
     #[command(subcommand)]
@@ -87,7 +87,7 @@ pub enum BenchCommand {
 /// Runs the benchmark.
 pub fn run(args: BenchArgs, format: Format) -> CommandFuture<'static> {
     if cfg!(debug_assertions) && format == Format::Table {
-        say("warning: this build is not optimized; measure with cargo build --release");
+        print_stderr("warning: this build is not optimized; measure with cargo build --release");
     }
     Box::pin(unless_interrupted(async move {
         match args.command {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use jeton_core::ids::millis;
-use jeton_harness::chaos::{self, Count, Fault, Plan, Report};
+use jeton_harness::chaos::{self, Fault, FaultCount, Plan, Report};
 use jeton_harness::distances::RoundTrips;
 use parking_lot::Mutex;
 
@@ -20,15 +20,15 @@ use crate::demo::random_seed;
 use crate::demo::view::View;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, say};
+use jeton_cli_base::output::{Format, Printout, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
-use jeton_cli_base::runtime::progress::timed;
+use jeton_cli_base::runtime::progress::with_timer_bar;
 
 /// The symlink that identifies this process's network namespace.
-const NETWORK: &str = "/proc/self/ns/net";
+const NETWORK_NAMESPACE_PATH: &str = "/proc/self/ns/net";
 /// The maximum number of violations to print.
-const PRINTED_MAX: usize = 20;
+const PRINTED_VIOLATIONS_MAX: usize = 20;
 
 const HELP: &str = "\
 While callers rotate tokens, redeem codes, hold locks, save sessions, log users out, erase them, and
@@ -79,7 +79,7 @@ pub struct ChaosArgs {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub callers: u32,
     /// Only these faults.
-    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = Fault::named)]
+    #[arg(long, value_name = "FAULT,…", value_delimiter = ',', value_parser = Fault::from_name)]
     pub faults: Vec<Fault>,
     /// The `jeton` program to attack. Default: this one.
     #[arg(long, value_name = "FILE")]
@@ -102,12 +102,13 @@ pub struct ChaosArgs {
 
 /// Runs the command.
 pub fn run(args: ChaosArgs, format: Format) -> CommandFuture<'static> {
-    Box::pin(test(args, format))
+    Box::pin(run_chaos(args, format))
 }
 
-async fn test(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
-    let own_network = std::fs::read_link(NETWORK).ok();
-    let isolated = args.isolated.is_some_and(|former| own_network.is_some_and(|it| it != former));
+async fn run_chaos(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
+    let namespace = std::fs::read_link(NETWORK_NAMESPACE_PATH).ok();
+    let isolated =
+        args.isolated.is_some_and(|former| namespace.is_some_and(|current| current != former));
     if !isolated && rustix::process::geteuid().is_root() {
         isolate()?;
     }
@@ -135,11 +136,11 @@ async fn test(args: ChaosArgs, format: Format) -> anyhow::Result<Exit> {
         settings: args.settings,
     };
     let view = Mutex::new(View::new());
-    let run = chaos::run(&plan, |what| view.lock().say(what));
-    let result = unless_interrupted(timed("attacking", plan.duration, run)).await;
+    let run = chaos::run(&plan, |message| view.lock().print_event(message));
+    let result = unless_interrupted(with_timer_bar("attacking", plan.duration, run)).await;
     let report = result.with_context(|| format!("the run failed (--seed {seed})"))?;
-    for violation in report.violations.iter().take(PRINTED_MAX) {
-        say(violation);
+    for violation in report.violations.iter().take(PRINTED_VIOLATIONS_MAX) {
+        print_stderr(violation);
     }
     format.print(&printout(&report, &plan))?;
     Ok(if report.ok() { Exit::Ok } else { Exit::Refused })
@@ -154,41 +155,42 @@ fn isolate() -> anyhow::Result<()> {
         command
     };
     match unshare().args(["ip", "link", "set", "lo", "up"]).output() {
-        Ok(tried) if tried.status.success() => {
+        Ok(probe) if probe.status.success() => {
             let program = std::env::current_exe().context("can't find this program")?;
-            let words = std::env::args_os().skip(1);
-            let former = std::fs::read_link(NETWORK)?;
-            let mut again = unshare();
-            again.arg(program).args(words).arg("--isolated").arg(former);
-            Err(again.exec().into())
+            let arguments = std::env::args_os().skip(1);
+            let former = std::fs::read_link(NETWORK_NAMESPACE_PATH)?;
+            let mut reexec = unshare();
+            reexec.arg(program).args(arguments).arg("--isolated").arg(former);
+            Err(reexec.exec().into())
         }
         _ => Ok(()),
     }
 }
 
 fn printout(report: &Report, plan: &Plan) -> Printout {
-    let Report { operations, objects, faults, left_out, violations, .. } = report;
+    let Report { operations, objects, faults, skipped, violations, .. } = report;
     let mut printout = Printout::default()
-        .fact("seed", plan.seed)
-        .fact("nodes", plan.nodes)
-        .fact("operations", *operations)
+        .field("seed", plan.seed)
+        .field("nodes", plan.nodes)
+        .field("operations", *operations)
         .labelled("objects", "histories judged", *objects);
-    let mut happened = Printout::default();
-    for (fault, Count { times, on_all_nodes }) in faults {
-        let all = match on_all_nodes {
+    let mut injected = Printout::default();
+    for (fault, FaultCount { times, on_all_nodes }) in faults {
+        let suffix = match on_all_nodes {
             0 => String::new(),
             count => format!(", {count} on all nodes at once"),
         };
-        happened = happened.row(fault.name(), format!("{times} ×{all}")).json(
+        injected = injected.row(fault.name(), format!("{times} ×{suffix}")).json(
             fault.name(),
             Printout::default().json("times", *times).json("on_all_nodes", *on_all_nodes),
         );
     }
-    let mut missing = Printout::default();
-    for (fault, why) in left_out {
-        missing = missing.labelled(fault.name(), fault.name(), format!("left out: {why}"));
+    let mut skipped_part = Printout::default();
+    for (fault, reason) in skipped {
+        skipped_part =
+            skipped_part.labelled(fault.name(), fault.name(), format!("left out: {reason}"));
     }
-    printout = printout.part("faults", happened).part("left_out", missing);
+    printout = printout.part("faults", injected).part("left_out", skipped_part);
     if let Some((gap, after)) = report.longest_gap {
         let gap = millis(gap);
         printout = printout
@@ -196,11 +198,11 @@ fn printout(report: &Report, plan: &Plan) -> Printout {
             .json("longest_gap_ms", gap)
             .json("longest_gap_after", after.name());
     }
-    let kept = if plan.keep { "data and logs" } else { "history and logs" };
+    let artifacts = if plan.keep { "data and logs" } else { "history and logs" };
     printout
-        .fact("violations", violations.len())
-        .json_if("kept", report.kept.as_ref().map(|dir| dir.display().to_string()))
-        .notes(report.kept.as_ref().map(|dir| format!("{kept}: {}", dir.display())))
+        .field("violations", violations.len())
+        .json_if("kept", report.evidence_dir.as_ref().map(|dir| dir.display().to_string()))
+        .notes(report.evidence_dir.as_ref().map(|dir| format!("{artifacts}: {}", dir.display())))
         .json("ok", report.ok())
         .note(if report.ok() {
             "ok: every promise was kept"
@@ -214,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_result_names_what_happened_and_what_did_not() {
+    fn report_lists_injected_and_skipped_faults() {
         let plan = Plan {
             binary: "jeton".into(),
             from: None,
@@ -232,8 +234,8 @@ mod tests {
         let mut report = Report {
             operations: 9,
             objects: 1,
-            faults: [(Fault::Kill, Count { times: 4, on_all_nodes: 1 })].into(),
-            left_out: [(Fault::Power, "needs root".to_owned())].into(),
+            faults: [(Fault::Kill, FaultCount { times: 4, on_all_nodes: 1 })].into(),
+            skipped: [(Fault::Power, "needs root".to_owned())].into(),
             longest_gap: Some((Duration::from_millis(812), Fault::Kill)),
             ..Report::default()
         };

@@ -13,25 +13,25 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use jeton_client::Client;
-use jeton_harness::cluster::{Cluster, ClusterSpec, status_of};
+use jeton_harness::cluster::{Cluster, ClusterSpec, fetch_status};
 use jeton_harness::recorder::Recorder;
-use jeton_harness::workload::{Drill, Moment, Plan};
+use jeton_harness::workload::{Drill, DrillProgress, Plan};
 use parking_lot::Mutex;
 
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::CommandFuture;
 use jeton_cli_base::runtime::interrupt::unless_interrupted;
 use report::{is_ok, printout};
 use view::{NodeLine, View};
 
 /// Timeout for the three nodes to form a cluster.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The extra time that a slow machine gets for every kind of event to happen once.
-const SLOW_MACHINE: Duration = Duration::from_secs(60);
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of violations to print.
-const PRINTED_MAX: usize = 20;
+const PRINTED_VIOLATIONS_MAX: usize = 20;
 
 const HELP: &str = "\
 Users of two tenants rotate refresh tokens through all three nodes. Now and then, 100 callers
@@ -98,12 +98,12 @@ async fn demonstrate(args: DemoArgs, format: Format) -> anyhow::Result<Exit> {
     let drill = result.with_context(|| format!("the demo failed (--seed {seed})"))?;
     let ok = is_ok(&drill);
     if !ok {
-        for violation in drill.verdict.violations.iter().take(PRINTED_MAX) {
-            say(&violation.to_string());
+        for violation in drill.verdict.violations.iter().take(PRINTED_VIOLATIONS_MAX) {
+            print_stderr(&violation.to_string());
         }
         match drill.verdict.violations.len() {
-            0 => say("the run was too short for all situations: give it more --seconds"),
-            count => say(&format!("{count} violations; run it again with --seed {seed}")),
+            0 => print_stderr("the run was too short for all situations: give it more --seconds"),
+            count => print_stderr(&format!("{count} violations; run it again with --seed {seed}")),
         }
     }
     format.print(&printout(&drill))?;
@@ -119,12 +119,13 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
         cluster.keep()?;
     }
     if cfg!(debug_assertions) {
-        view.lock().say("this build is not optimized; for speed: cargo run --release -- demo");
+        view.lock()
+            .print_event("this build is not optimized; for speed: cargo run --release -- demo");
     }
-    view.lock().say(&format!("three nodes start, data in {}", cluster.dir().display()));
-    cluster.wait_ready(READY_WITHIN).await?;
-    let leader = cluster.leader(READY_WITHIN).await?;
-    view.lock().say(&format!("the cluster is formed, {} leads", cluster.name(leader)));
+    view.lock().print_event(&format!("three nodes start, data in {}", cluster.dir().display()));
+    cluster.wait_ready(READY_TIMEOUT).await?;
+    let leader = cluster.leader(READY_TIMEOUT).await?;
+    view.lock().print_event(&format!("the cluster is formed, {} leads", cluster.name(leader)));
 
     let recorder = Recorder::default();
     let names = (0..cluster.len()).map(|node| cluster.name(node).to_owned()).collect();
@@ -132,20 +133,22 @@ async fn run_drill(args: &DemoArgs, seed: u64, view: &Arc<Mutex<View>>) -> anyho
     let plan = Plan {
         seed,
         duration: Duration::from_secs(args.seconds),
-        patience: SLOW_MACHINE,
+        coverage_timeout: EXTRA_TIME_MAX,
         users: args.users as usize,
         families: args.families as usize,
         callers: args.callers as usize,
         ..Plan::default()
     };
-    let drill =
-        Drill::run(plan, &mut cluster, recorder, |event| view.lock().say(&describe(&event))).await;
+    let drill = Drill::run(plan, &mut cluster, recorder, |event| {
+        view.lock().print_event(&describe(&event))
+    })
+    .await;
     watch.abort();
     view.lock().finish();
     let drill = drill?;
     cluster.stop_all(Duration::from_secs(20)).await?;
     if args.keep {
-        view.lock().say(&format!("kept: {}", cluster.dir().display()));
+        view.lock().print_event(&format!("kept: {}", cluster.dir().display()));
     }
     Ok(drill)
 }
@@ -157,10 +160,10 @@ async fn watch(
     names: Vec<String>,
     clients: Vec<Client>,
 ) {
-    let mut tick = tokio::time::interval(view.lock().tick());
+    let mut tick = tokio::time::interval(view.lock().update_interval());
     loop {
         tick.tick().await;
-        let statuses = futures::future::join_all(clients.iter().map(status_of)).await;
+        let statuses = futures::future::join_all(clients.iter().map(fetch_status)).await;
         let nodes: Vec<NodeLine> = names
             .iter()
             .zip(statuses)
@@ -181,17 +184,17 @@ async fn watch(
     }
 }
 
-fn describe(event: &Moment) -> String {
+fn describe(event: &DrillProgress) -> String {
     match event {
-        Moment::Ready { families, took } => {
+        DrillProgress::Ready { families, took } => {
             format!("{families} families were created in {:.1} s", took.as_secs_f64())
         }
-        Moment::Killed { node } => format!("{node} leads: SIGKILL"),
-        Moment::Back { node, unavailable } => format!(
+        DrillProgress::Killed { node } => format!("{node} leads: SIGKILL"),
+        DrillProgress::Recovered { node, unavailable } => format!(
             "{node} serves again; the longest time without a successful write was {} ms",
             unavailable.as_millis()
         ),
-        Moment::Surveying { families } => {
+        DrillProgress::Surveying { families } => {
             format!("the load has ended: checking {families} families on every node")
         }
     }

@@ -19,7 +19,7 @@ use crate::data::{
     check, family, lock, record, revocation, revoke, session, subject, suspend, token, watch, why,
 };
 use crate::node::{backup, config, dev, inspect, recover, server};
-use jeton_cli_base::input::flags::{InTenant, OfCluster};
+use jeton_cli_base::input::flags::{ClusterScoped, TenantScoped};
 use jeton_cli_base::output::Format;
 use jeton_cli_import::redis;
 use jeton_cli_lab::{bench, chaos, demo};
@@ -62,50 +62,50 @@ pub enum Command {
     #[command(subcommand)]
     Profile(profile::ProfileCommand),
     /// Show the cluster's status and change its members.
-    Cluster(OfCluster<cluster::ClusterCommand>),
+    Cluster(ClusterScoped<cluster::ClusterCommand>),
     /// Check whether one node serves, as containers do.
     ///
     /// The exit code is 0 if it does.
     Health(health::HealthArgs),
     /// Manage tenants, their settings and keys.
-    Tenant(OfCluster<tenant::TenantCommand>),
+    Tenant(ClusterScoped<tenant::TenantCommand>),
     /// Manage identities and their permissions.
-    Access(OfCluster<access::AccessCommand>),
+    Access(ClusterScoped<access::AccessCommand>),
     /// Export or erase the personal data of a user.
-    Subject(OfCluster<subject::SubjectCommand>),
+    Subject(ClusterScoped<subject::SubjectCommand>),
     /// Manage the clients of the OAuth endpoints.
     ///
     /// These are POST /oauth2/revoke and /oauth2/introspect.
-    OauthClient(OfCluster<oauth_client::OauthClientCommand>),
+    OauthClient(ClusterScoped<oauth_client::OauthClientCommand>),
     /// Manage the keys that sign a tenant's events and lists.
-    Issuer(OfCluster<issuer::IssuerCommand>),
+    Issuer(ClusterScoped<issuer::IssuerCommand>),
     /// Manage the receivers of logouts and security events.
     ///
     /// Receivers use OpenID Shared Signals or Back-Channel Logout.
-    Stream(InTenant<stream::StreamCommand>),
+    Stream(TenantScoped<stream::StreamCommand>),
     /// Search and verify the nodes' audit logs.
-    Audit(OfCluster<audit::AuditCommand>),
+    Audit(ClusterScoped<audit::AuditCommand>),
     /// Create certificates for nodes and callers.
     Pki(pki::PkiArgs),
     /// Create, rotate, check and revoke refresh tokens.
-    Token(InTenant<token::TokenCommand>),
+    Token(TenantScoped<token::TokenCommand>),
     /// List and show logins: families of refresh tokens.
-    Family(InTenant<family::FamilyCommand>),
+    Family(TenantScoped<family::FamilyCommand>),
     /// Manage codes, consents and other keyed records.
-    Record(InTenant<record::RecordCommand>),
+    Record(TenantScoped<record::RecordCommand>),
     /// Move sessions and other keys in from a running Redis.
     #[command(alias = "import")]
-    Redis(InTenant<redis::ImportCommand>),
+    Redis(TenantScoped<redis::ImportCommand>),
     /// Log out a user, an app, or everything that matches.
     Revoke(revoke::RevokeArgs),
     /// List recent revocations, thefts and suspensions.
-    Revocation(InTenant<revocation::RevocationCommand>),
+    Revocation(TenantScoped<revocation::RevocationCommand>),
     /// Explain why a user was logged out.
     Why(why::WhyArgs),
     /// Check whether an access token may still be used.
     Check(check::CheckArgs),
     /// Create, renew and end single sign-on sessions.
-    Session(InTenant<session::SessionCommand>),
+    Session(TenantScoped<session::SessionCommand>),
     /// Block a user, client, login or tenant for now.
     Suspend(suspend::SuspendArgs),
     /// End a suspension.
@@ -118,11 +118,11 @@ pub enum Command {
     /// active: to end those, too, use `jeton revoke --subject`.
     Reauthenticate(suspend::ReauthenticateArgs),
     /// Use locks that expire by themselves.
-    Lock(InTenant<lock::LockCommand>),
+    Lock(TenantScoped<lock::LockCommand>),
     /// Print revocations as they happen.
     Watch(watch::WatchArgs),
     /// Create, verify and restore backups.
-    Backup(OfCluster<backup::BackupCommand>),
+    Backup(ClusterScoped<backup::BackupCommand>),
     /// Make a new cluster from one surviving data directory.
     Recover(recover::RecoverArgs),
     /// Look into the data directory of a stopped node.
@@ -140,7 +140,7 @@ pub enum Command {
 impl Command {
     /// Returns the spinner's label. Returns `None` for commands that run until stopped, show their
     /// own progress, or may wait for input.
-    pub fn doing(&self) -> Option<&'static str> {
+    pub fn spinner_label(&self) -> Option<&'static str> {
         match self {
             Self::Backup(_) => Some("working on the backup"),
             Self::Recover(_) | Self::Inspect(_) => Some("reading the data directory"),
@@ -168,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn every_command_explains_itself() {
+    fn every_command_and_argument_has_help() {
         fn visit(command: &clap::Command, path: &str) {
             let path = format!("{path} {}", command.get_name());
             assert!(command.get_about().is_some(), "{path} says nothing about itself");
@@ -187,8 +187,8 @@ mod tests {
 
     /// Every command that the reference pages of operations name must exist.
     #[test]
-    fn the_commands_that_the_reference_names_are_there() {
-        let mut named = 0;
+    fn commands_in_api_reference_exist() {
+        let mut checked = 0;
         let folder =
             concat!(env!("CARGO_MANIFEST_DIR"), "/../server/examples/reference/operations");
         for file in std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()) {
@@ -202,8 +202,10 @@ mod tests {
                 // Global flags also apply to subcommands.
                 command.build();
                 for word in words {
-                    let there = match word.strip_prefix("--") {
-                        Some(flag) => command.get_arguments().any(|it| it.get_long() == Some(flag)),
+                    let exists = match word.strip_prefix("--") {
+                        Some(flag) => {
+                            command.get_arguments().any(|arg| arg.get_long() == Some(flag))
+                        }
                         None => match command.find_subcommand(word).cloned() {
                             Some(next) => {
                                 command = next;
@@ -212,17 +214,17 @@ mod tests {
                             None => false,
                         },
                     };
-                    assert!(there, "{}: `{line}` is not a command: {word}?", file.display());
+                    assert!(exists, "{}: `{line}` is not a command: {word}?", file.display());
                 }
                 assert!(!command.is_subcommand_required_set(), "{line} is only half a command");
-                named += 1;
+                checked += 1;
             }
         }
-        assert!(named > 40, "the reference names {named} commands only");
+        assert!(checked > 40, "the reference names {checked} commands only");
     }
 
     #[test]
-    fn the_format_may_stand_anywhere() {
+    fn output_flag_is_accepted_before_or_after_subcommand() {
         for line in ["jeton -o json cluster status", "jeton cluster status -o json"] {
             assert_eq!(parse(line).unwrap().output, Format::Json, "{line}");
         }
@@ -230,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_written_alike_wherever_its_flag_is() {
+    fn time_flags_accept_the_same_formats() {
         let revoke = "jeton revoke --jti a --client web --expires-at";
         let seen = "jeton record seen-once dpop --issuer web --id a --expires-at";
         for time in ["1800000000", "1800000000000", "2027-01-15T08:00:00Z"] {
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_others_could_not_use_is_refused_with_the_right_form() {
+    fn unbracketed_ipv6_address_is_rejected_with_hint() {
         for command in ["backup restore b", "recover d"] {
             let line = format!("jeton {command} --data-dir e --peer-address ::1:7402");
             let error = parse(&line).unwrap_err().to_string();
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn the_issue_s_command_lines_parse() {
+    fn typical_command_lines_parse() {
         for line in [
             "jeton demo --seconds 20 -o json",
             "jeton demo --seed 7 --keep",
@@ -369,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_of_nothing_and_of_everything_by_accident_are_refused() {
+    fn missing_or_conflicting_criteria_are_rejected() {
         assert!(parse("jeton revoke --jti abc").is_err(), "an access token has a client");
         assert!(parse("jeton revoke --jti abc --client web --subject alice").is_err());
         assert!(parse("jeton check").is_err());
@@ -380,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_exit_with_the_code_for_usage() {
+    fn invalid_arguments_exit_with_usage_code() {
         for line in ["jeton nonsense", "jeton demo --seconds x", "jeton cluster remove"] {
             let usage = i32::from(exit::Exit::Usage.code());
             assert_eq!(parse(line).unwrap_err().exit_code(), usage, "{line}");

@@ -13,12 +13,12 @@ use crate::args::{Cli, Command};
 use crate::data::revoke::{self, RevokeArgs};
 use crate::data::subject::SubjectCommand;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, OfCluster};
-use jeton_cli_base::output::numbers::counted;
-use jeton_cli_base::output::{escape, say};
+use jeton_cli_base::input::flags::{ClusterScoped, Connection};
+use jeton_cli_base::output::numbers::format_count;
+use jeton_cli_base::output::{escape, print_stderr};
 
 /// The number of logins from which revoking a single user, session or grant needs confirmation.
-const MANY: u64 = 25;
+const CONFIRMATION_THRESHOLD: u64 = 25;
 
 /// Warning templates for commands that need no login count. A name in braces is replaced by that
 /// argument's value. If the argument is absent, there is no prompt.
@@ -36,47 +36,57 @@ const WARNINGS: [(&str, &str); 10] = [
 ];
 
 /// Prompts the user if necessary, and returns whether the command may run.
-pub async fn is_granted(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
+pub async fn confirm(cli: &Cli, matches: &ArgMatches) -> Result<bool> {
     if cli.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(true);
     }
     let warning = match &cli.command {
-        Command::Tenant(OfCluster { connection, command: TenantCommand::Delete { tenant } }) => {
-            say(&escape::line(&of_deletion(connection, tenant).await?));
-            return Ok(answer("Type the tenant's name to go on: ")? == *tenant);
+        Command::Tenant(ClusterScoped {
+            connection,
+            command: TenantCommand::Delete { tenant },
+        }) => {
+            print_stderr(&escape::line(&tenant_deletion_warning(connection, tenant).await?));
+            return Ok(prompt("Type the tenant's name to go on: ")? == *tenant);
         }
-        Command::Cluster(OfCluster { connection, command: ClusterCommand::Remove { node } }) => {
-            Some(of_removal(connection, *node).await?)
-        }
-        Command::Revoke(args) => of_revocation(args).await?,
-        Command::Suspend(it) if it.what.is_wide() => {
-            let cut = it.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
-            let (_, what) = count(&it.connection, &it.tenant.tenant, &cut).await?;
-            let whom = it.what.client.as_ref().map(|client| format!("the client {client}"));
+        Command::Cluster(ClusterScoped {
+            connection,
+            command: ClusterCommand::Remove { node },
+        }) => Some(node_removal_warning(connection, *node).await?),
+        Command::Revoke(args) => revocation_warning(args).await?,
+        Command::Suspend(args) if args.what.affects_many_users() => {
+            let cut = args.what.client.as_ref().map_or_else(Cut::of_whole_tenant, Cut::of_client);
+            let (_, affected) = count_logins(&args.connection, &args.tenant.tenant, &cut).await?;
+            let target = args.what.client.as_ref().map(|client| format!("the client {client}"));
             Some(format!(
                 "This suspends {} until you run jeton resume. It prevents new logins, and \
-                 blocks {what}.",
-                whom.as_deref().unwrap_or("all users")
+                 blocks {affected}.",
+                target.as_deref().unwrap_or("all users")
             ))
         }
-        Command::Resume(args) if args.log_out && args.what.is_wide() => {
-            let (_, what) = count(&args.connection, &args.tenant.tenant, &args.what.cut()).await?;
-            Some(format!("This ends {what} before it resumes. It can't be undone."))
+        Command::Resume(args) if args.log_out && args.what.affects_many_users() => {
+            let (_, affected) =
+                count_logins(&args.connection, &args.tenant.tenant, &args.what.to_cut()).await?;
+            Some(format!("This ends {affected} before it resumes. It can't be undone."))
         }
-        Command::Subject(OfCluster { connection, command: SubjectCommand::Erase { named } }) => {
-            let (_, what) =
-                count(connection, &named.tenant, &Cut::of_subject(&named.subject)).await?;
+        Command::Subject(ClusterScoped {
+            connection,
+            command: SubjectCommand::Erase { named },
+        }) => {
+            let (_, affected) =
+                count_logins(connection, &named.tenant, &Cut::of_subject(&named.subject)).await?;
             let subject = &named.subject;
-            Some(format!("This erases the data of {subject}, and ends {what}. It can't be undone."))
+            Some(format!(
+                "This erases the data of {subject}, and ends {affected}. It can't be undone."
+            ))
         }
-        _ => of_table(matches),
+        _ => templated_warning(matches),
     };
     let Some(warning) = warning else { return Ok(true) };
-    say(&escape::line(&warning));
-    Ok(matches!(answer("Go on? [y/N] ")?.to_lowercase().as_str(), "y" | "yes"))
+    print_stderr(&escape::line(&warning));
+    Ok(matches!(prompt("Go on? [y/N] ")?.to_lowercase().as_str(), "y" | "yes"))
 }
 
-fn answer(question: &str) -> Result<String> {
+fn prompt(question: &str) -> Result<String> {
     write!(io::stderr(), "{question}")?;
     let mut line = String::new();
     io::stdin().read_line(&mut line)?;
@@ -84,53 +94,59 @@ fn answer(question: &str) -> Result<String> {
 }
 
 /// Returns the number of matching logins, and a description that names the tenant and cluster.
-async fn count(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64, String)> {
-    let of = connect::client(connection).await?.tenant(tenant)?;
-    let (logins, words) = match of.count_all_matching(cut, connection.timeout).await {
-        Ok(found) => (found.families + found.sessions, revoke::in_words(&found)),
-        // A busy cluster may still accept the command itself.
-        Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
-            say("warning: the cluster has not counted the logins in time: see jeton status");
-            (u64::MAX, "an unknown number of logins".to_owned())
-        }
-        Err(error) => return Err(error.into()),
-    };
-    Ok((logins, format!("{words} in {}", place(connection, tenant))))
+async fn count_logins(connection: &Connection, tenant: &str, cut: &Cut) -> Result<(u64, String)> {
+    let tenant_client = connect::client(connection).await?.tenant(tenant)?;
+    let (logins, description) =
+        match tenant_client.count_all_matching(cut, connection.timeout).await {
+            Ok(found) => (found.families + found.sessions, revoke::describe_matches(&found)),
+            // A busy cluster may still accept the command itself.
+            Err(Error::DeadlineExceeded { .. } | Error::RateLimited { .. }) => {
+                print_stderr(
+                    "warning: the cluster has not counted the logins in time: see jeton status",
+                );
+                (u64::MAX, "an unknown number of logins".to_owned())
+            }
+            Err(error) => return Err(error.into()),
+        };
+    Ok((logins, format!("{description} in {}", describe_tenant(connection, tenant))))
 }
 
-fn place(connection: &Connection, tenant: &str) -> String {
+fn describe_tenant(connection: &Connection, tenant: &str) -> String {
     format!(
         "the tenant {tenant} of the cluster at {}",
         connection.endpoints.first().map_or("", String::as_str)
     )
 }
 
-async fn of_revocation(args: &RevokeArgs) -> Result<Option<String>> {
-    let what = &args.what;
-    if args.dry_run || what.family.is_some() || what.jti.is_some() {
+async fn revocation_warning(args: &RevokeArgs) -> Result<Option<String>> {
+    let criteria = &args.what;
+    if args.dry_run || criteria.family.is_some() || criteria.jti.is_some() {
         return Ok(None);
     }
-    revoke::check(what)?;
-    let (found, words) = count(&args.connection, &args.tenant.tenant, &revoke::cut(args)).await?;
+    revoke::validate_criteria(criteria)?;
+    let (found, description) =
+        count_logins(&args.connection, &args.tenant.tenant, &revoke::build_cut(args)).await?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
-    let mut sentences = revoke::exceptions::doubts(&tenant, args).await;
-    if what.is_narrow() && found < MANY && sentences.is_empty() {
+    let mut sentences = revoke::exceptions::collect_warnings(&tenant, args).await;
+    if criteria.is_narrow() && found < CONFIRMATION_THRESHOLD && sentences.is_empty() {
         return Ok(None);
     }
     sentences.push(format!(
-        "You are revoking {}. This ends {words}, counting suspended ones. It can't be undone.",
-        what.in_words()
+        "You are revoking {}. This ends {description}, counting suspended ones. It can't be \
+         undone.",
+        criteria.describe()
     ));
-    sentences.extend(what.tenant_wide.then(|| revoke::TENANT_WIDE_WARNING.to_owned()));
+    sentences.extend(criteria.tenant_wide.then(|| revoke::TENANT_WIDE_WARNING.to_owned()));
     Ok(Some(sentences.join(" ")))
 }
 
-async fn of_removal(connection: &Connection, node: u64) -> Result<String> {
+async fn node_removal_warning(connection: &Connection, node: u64) -> Result<String> {
     let status = connect::client(connection).await?.admin().status(connection.timeout).await?;
-    let Some(removed) = status.members.iter().find(|it| it.node_id == node) else {
+    let Some(removed) = status.members.iter().find(|member| member.node_id == node) else {
         return Ok(format!("jeton status lists no node {node}. A removal can't be undone."));
     };
-    let voters = status.members.iter().filter(|it| it.voter && it.node_id != node).count();
+    let voters =
+        status.members.iter().filter(|member| member.voter && member.node_id != node).count();
     let margin = match voters.saturating_sub(1) / 2 {
         0 => "the cluster stops if one fails".to_owned(),
         spare => format!("the cluster survives the loss of {spare}"),
@@ -139,27 +155,27 @@ async fn of_removal(connection: &Connection, node: u64) -> Result<String> {
         "This removes node {node} at {} from its cluster. With {} left, {margin}. It can't be \
          undone.",
         removed.client_address,
-        counted(voters as u64, "voter")
+        format_count(voters as u64, "voter")
     ))
 }
 
-async fn of_deletion(connection: &Connection, tenant: &str) -> Result<String> {
+async fn tenant_deletion_warning(connection: &Connection, tenant: &str) -> Result<String> {
     let admin = connect::client(connection).await?.admin();
-    let logins = admin.get_tenant(tenant, connection.timeout).await?.logins.map(|it| {
+    let logins = admin.get_tenant(tenant, connection.timeout).await?.logins.map(|active| {
         format!(
             "{}, {} and ",
-            counted(it.families, "active login"),
-            counted(it.sessions, "session")
+            format_count(active.families, "active login"),
+            format_count(active.sessions, "session")
         )
     });
     Ok(format!(
         "This deletes {}, with {}all of its data. It can't be undone.",
-        place(connection, tenant),
+        describe_tenant(connection, tenant),
         logins.unwrap_or_default()
     ))
 }
 
-fn of_table(mut matches: &ArgMatches) -> Option<String> {
+fn templated_warning(mut matches: &ArgMatches) -> Option<String> {
     let mut path = Vec::new();
     while let Some((name, next)) = matches.subcommand() {
         path.push(name);
@@ -171,7 +187,8 @@ fn of_table(mut matches: &ArgMatches) -> Option<String> {
         Some(values.collect::<Vec<_>>().join(", "))
     };
     let parts = warning.split(['{', '}']).enumerate();
-    let parts = parts.map(|(nth, it)| if nth % 2 == 0 { Some(it.to_owned()) } else { value(it) });
+    let parts =
+        parts.map(|(index, part)| if index % 2 == 0 { Some(part.to_owned()) } else { value(part) });
     Some(parts.collect::<Option<String>>()? + " It can't be undone.")
 }
 
@@ -181,18 +198,23 @@ mod tests {
     use crate::args::help;
 
     #[test]
-    fn each_warning_fits_its_command() {
+    fn warning_placeholders_match_command_arguments() {
         let mut root = help::command();
         root.build();
         for (path, warning) in WARNINGS {
-            let find = |at: clap::Command, name| at.find_subcommand(name).expect(path).clone();
+            let find =
+                |parent: clap::Command, name| parent.find_subcommand(name).expect(path).clone();
             let command = path.split(' ').fold(root.clone(), find);
             for id in warning.split(['{', '}']).skip(1).step_by(2) {
-                assert!(command.get_arguments().any(|it| it.get_id() == id), "{path} has no {id}");
+                assert!(
+                    command.get_arguments().any(|arg| arg.get_id() == id),
+                    "{path} has no {id}"
+                );
             }
         }
-        let of = |line: &str| of_table(&help::command().get_matches_from(line.split(' ')));
-        assert!(of("jeton access remove web").unwrap().contains("the identity web,"));
-        assert_eq!(of("jeton record delete code one"), None);
+        let warning_for =
+            |line: &str| templated_warning(&help::command().get_matches_from(line.split(' ')));
+        assert!(warning_for("jeton access remove web").unwrap().contains("the identity web,"));
+        assert_eq!(warning_for("jeton record delete code one"), None);
     }
 }

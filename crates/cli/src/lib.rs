@@ -31,9 +31,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use jeton_cli_base::input::argv::Arguments;
 use jeton_cli_base::input::{environment, precedence};
-use jeton_cli_base::output::errors::{self, name_unknown_tenant, print_error, print_parse_error};
+use jeton_cli_base::output::errors::{self, add_tenant_context, print_error, print_parse_error};
 use jeton_cli_base::output::exit::{CheckStatus, Exit};
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::progress;
 use jeton_cli_lab::{bench, chaos, demo};
 use jeton_core::release;
@@ -45,41 +45,41 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    release::built_from(env!("JETON_COMMIT"));
+    release::set_build_commit(env!("JETON_COMMIT"));
     if let Some(exit) = data::lock::guard::run_if_requested() {
         return exit;
     }
-    jeton_server::waiting::print_with(say);
+    jeton_server::waiting::print_with(print_stderr);
     let definition = Cli::command();
     let mut root = definition.clone();
     root.build();
-    let mut words = Arguments::read(&root, std::env::args_os());
-    let format = words.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
+    let mut arguments = Arguments::read(&root, std::env::args_os());
+    let format = arguments.format.clone().or_else(|| std::env::var("JETON_OUTPUT").ok());
     let format = match format.as_deref() {
         Some("json") => Format::Json,
         _ => Format::Table,
     };
     // A typo in `cluster check` must exit with UNKNOWN, or monitoring reports the cluster as down.
-    let mistaken = |exit: ExitCode| {
+    let usage_exit_code = |exit: ExitCode| {
         if admin::cluster::is_check_command(std::env::args_os()) {
             Exit::Monitoring(CheckStatus::Unknown).into()
         } else {
             exit
         }
     };
-    let prepared = precedence::apply(&root, &mut words);
-    if let Err(error) = prepared.and_then(|()| environment::check(&root, &words)) {
-        return mistaken(print_error(&error, format));
+    let prepared = precedence::apply(&root, &mut arguments);
+    if let Err(error) = prepared.and_then(|()| environment::check(&root, &arguments)) {
+        return usage_exit_code(print_error(&error, format));
     }
     // Laying out the help takes longer than most commands, so do it only for help and errors.
-    let parse = |command| words.parser(command).try_get_matches_from(&words.words);
+    let parse = |command| arguments.parser(command).try_get_matches_from(&arguments.words);
     let matches = parse(definition).or_else(|_| parse(args::help::command()));
     let parsed = matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let (cli, matches) = match parsed {
         Ok(parsed) => parsed,
         Err(mut error) if error.use_stderr() => {
-            args::help::add_advice(&mut error, words.command(&root));
-            return mistaken(print_parse_error(&error, format));
+            args::help::add_advice(&mut error, arguments.command(&root));
+            return usage_exit_code(print_parse_error(&error, format));
         }
         Err(error) => return print_parse_error(&error, format),
     };
@@ -95,13 +95,13 @@ pub fn main() -> ExitCode {
     let runtime = match runtime.worker_threads(workers).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            say(&format!("error: the runtime could not be started: {error}"));
+            print_stderr(&format!("error: the runtime could not be started: {error}"));
             return Exit::Failed.into();
         }
     };
     match runtime.block_on(confirm_and_run(cli, &matches, warnings)) {
         Ok(exit) => exit.into(),
-        Err(error) => print_error(&name_unknown_tenant(error, &matches), format),
+        Err(error) => print_error(&add_tenant_context(error, &matches), format),
     }
 }
 
@@ -110,16 +110,16 @@ async fn confirm_and_run(
     matches: &clap::ArgMatches,
     warnings: Vec<String>,
 ) -> anyhow::Result<Exit> {
-    if !confirmation::is_granted(&cli, matches).await? {
-        say("Nothing was changed.");
+    if !confirmation::confirm(&cli, matches).await? {
+        print_stderr("Nothing was changed.");
         return Ok(Exit::Refused);
     }
     // A spinner would overwrite what the user types.
-    let reads_input = std::env::args_os().any(|word| word == "-");
-    let doing = cli.command.doing();
+    let reads_input = std::env::args_os().any(|arg| arg == "-");
+    let label = cli.command.spinner_label();
     let work = Box::pin(run(cli, warnings));
-    match doing.filter(|_| !reads_input) {
-        Some(doing) => progress::spinning(doing, work).await,
+    match label.filter(|_| !reads_input) {
+        Some(label) => progress::with_spinner(label, work).await,
         None => work.await,
     }
 }

@@ -7,6 +7,6 @@ pub mod dev;
 pub mod disk_keys;
 pub mod inspect;
 pub mod recover;
-mod returning;
+mod restore_report;
 pub mod server;
 pub mod setting_flags;

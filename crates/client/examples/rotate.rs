@@ -12,7 +12,7 @@ use jeton_client::{
     Rotation, Validation,
 };
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -20,7 +20,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(Config::new([endpoints])).await?;
 
     // Create the tenant unless it already exists.
-    match client.admin().create_tenant("example", SettingsChange::new(), DEADLINE).await {
+    match client.admin().create_tenant("example", SettingsChange::new(), CALL_TIMEOUT).await {
         Ok(tenant) => println!("made the tenant {}", tenant.tenant),
         Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => println!("the tenant is there"),
         Err(error) => return Err(error.into()),
@@ -28,11 +28,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let tenant = client.tenant("example")?.strict();
 
     let new = NewFamily::new("alice", "web").device("laptop").attribute("region", "eu");
-    let first = tenant.create_family(new, DEADLINE).await?;
+    let first = tenant.create_family(new, CALL_TIMEOUT).await?;
     println!("family {} lives, at position {}", first.family, first.position);
 
     // Three callers present the same token at once: one rotation, one identical successor.
-    let rotate = || tenant.rotate(&first.token, RotateContext::new("web"), DEADLINE);
+    let rotate = || tenant.rotate(&first.token, RotateContext::new("web"), CALL_TIMEOUT);
     let (one, two, three) = tokio::try_join!(rotate(), rotate(), rotate())?;
     let mut successors = Vec::new();
     for rotation in [one, two, three] {
@@ -53,20 +53,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let head = &successors[0];
 
-    match tenant.validate(head, Check::new().client("web"), DEADLINE).await? {
+    match tenant.validate(head, Check::new().client("web"), CALL_TIMEOUT).await? {
         Validation::Active(read) => println!("valid, for {}", read.value.subject),
-        Validation::Refused(why) => return Err(format!("not valid: {why:?}").into()),
+        Validation::Refused(refusal) => return Err(format!("not valid: {refusal:?}").into()),
     }
 
-    let revoked = tenant.revoke_token(head, "web", DEADLINE).await?;
+    let revoked = tenant.revoke_token(head, "web", CALL_TIMEOUT).await?;
     println!("revoked at position {}", revoked.position);
-    match tenant.rotate(head, RotateContext::new("web"), DEADLINE).await? {
+    match tenant.rotate(head, RotateContext::new("web"), CALL_TIMEOUT).await? {
         Rotation::Refused(Refusal::Revoked(by)) if by.cause == RevocationCause::Token => {
             println!("and from there on it buys nothing");
         }
         other => return Err(format!("not expected: {other:?}").into()),
     }
-    let family = tenant.get_family(first.family, Consistency::Linearizable, DEADLINE).await?;
+    let family = tenant.get_family(first.family, Consistency::Linearizable, CALL_TIMEOUT).await?;
     if family.value.dead.is_none() {
         return Err("the family is still alive".into());
     }

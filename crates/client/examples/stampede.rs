@@ -17,7 +17,7 @@ use futures::future::join_all;
 use jeton_client::admin::SettingsChange;
 use jeton_client::{Client, Config, Error, SingleFlight, Tenant};
 
-const DEADLINE: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const REQUESTS: usize = 100;
 /// The number of middleware processes that share the user's session.
 const PROCESSES: usize = 4;
@@ -47,7 +47,8 @@ async fn tenants() -> Result<Vec<Tenant>, Box<dyn std::error::Error>> {
         let client = Client::connect(Config::new([&endpoints])).await?;
         if process == 0 {
             // Create the tenant unless it already exists.
-            match client.admin().create_tenant("example", SettingsChange::new(), DEADLINE).await {
+            match client.admin().create_tenant("example", SettingsChange::new(), CALL_TIMEOUT).await
+            {
                 Ok(_) | Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -63,8 +64,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let refresh_token = "8f1c7d0e5b2a49c6a3d8e7f60192b4c5";
 
     let upstream = Upstream::default();
-    let alone = join_all((0..REQUESTS).map(|_| upstream.refresh(refresh_token))).await;
-    let failed = alone.iter().filter(|refreshed| refreshed.is_err()).count();
+    let uncoordinated = join_all((0..REQUESTS).map(|_| upstream.refresh(refresh_token))).await;
+    let failed = uncoordinated.iter().filter(|refreshed| refreshed.is_err()).count();
     println!("without help: {REQUESTS} refreshes upstream, {failed} users are signed out");
 
     let tenants = tenants().await?;
@@ -78,7 +79,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             let work = async |_: &jeton_client::Lease| {
                 upstream.refresh(refresh_token).await.map(String::into_bytes)
             };
-            tenant.single_flight(&flight, DEADLINE, work).await
+            tenant.single_flight(&flight, CALL_TIMEOUT, work).await
         })
     });
     let mut own = 0;

@@ -33,7 +33,7 @@ use jeton_types::ids::{ClusterId, DurationMs};
 use jeton_wire::Failure;
 use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::client::{Answering, Asks};
+use jeton_wire::rpc::client::{ResponseFuture, UnaryRequest};
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
@@ -50,16 +50,16 @@ pub use subjects::{Erased, KeptRow, SubjectPage};
 pub use tenants::TenantPage;
 pub use wait_for_all::Pending;
 
-use crate::client::{Calling, Client, Deadline, Make};
+use crate::client::{CallFuture, Client, Deadline, RequestEncoder};
 use crate::error::Error;
-use crate::transport::call::Stamp;
+use crate::transport::call::AttemptTiming;
 use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
-use crate::transport::retry::Repeat;
-use crate::transport::router::Toward;
+use crate::transport::retry::RetryPolicy;
+use crate::transport::router::Target;
 
 /// The method of gRPC's health checking protocol.
-const HEALTH: &str = "/grpc.health.v1.Health/Check";
+const HEALTH_CHECK_PATH: &str = "/grpc.health.v1.Health/Check";
 
 /// A handle to the administration API. The [module documentation](self) describes which node
 /// handles which call.
@@ -114,8 +114,8 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn status(&self, deadline: impl Into<Deadline>) -> Result<ClusterStatus, Error> {
-        let asked = pb::GetStatusRequest {};
-        let status = self.read(deadline, asked).await?;
+        let request = pb::GetStatusRequest {};
+        let status = self.read(deadline, request).await?;
         ClusterStatus::decode(status)
     }
 
@@ -124,8 +124,8 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn diagnostics(&self, deadline: impl Into<Deadline>) -> Result<Diagnostics, Error> {
-        let found = self.read(deadline, pb::GetDiagnosticsRequest {}).await?;
-        let pb::GetDiagnosticsResponse { settings, metrics, log, machine } = found;
+        let response = self.read(deadline, pb::GetDiagnosticsRequest {}).await?;
+        let pb::GetDiagnosticsResponse { settings, metrics, log, machine } = response;
         Ok(Diagnostics { settings, metrics, log, machine })
     }
 
@@ -135,13 +135,16 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn serves(&self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
-        let to = Toward::Any;
+        let target = Target::Any;
         let deadline = deadline.into();
         // An empty request asks about the whole node. In the response, field 1 has the value 1
         // (SERVING).
-        let question = Box::new(|_| Bytes::new());
-        let answer = self.client.ask(HEALTH, to, Repeat::Read, deadline, question).await?;
-        Ok(*answer == [8, 1])
+        let request = Box::new(|_| Bytes::new());
+        let response = self
+            .client
+            .call_unary(HEALTH_CHECK_PATH, target, RetryPolicy::Read, deadline, request)
+            .await?;
+        Ok(*response == [8, 1])
     }
 
     /// Forms a cluster of the nodes at these peer addresses, which must include the responding
@@ -157,11 +160,11 @@ impl Admin {
         members: &[String],
         deadline: impl Into<Deadline>,
     ) -> Result<Initialised, Error> {
-        let asked = pb::InitClusterRequest { members: members.to_vec() };
+        let request = pb::InitClusterRequest { members: members.to_vec() };
         // A retry returns the cluster that the first attempt formed.
-        let made = self.call(Repeat::Named, deadline, asked).await?;
-        let cluster = ClusterId::from_slice(&made.cluster_id).map_err(Error::protocol)?;
-        Ok(Initialised { cluster, created: made.created })
+        let response = self.call(RetryPolicy::Idempotent, deadline, request).await?;
+        let cluster = ClusterId::from_slice(&response.cluster_id).map_err(Error::protocol)?;
+        Ok(Initialised { cluster, created: response.created })
     }
 
     /// Adds a running, empty node as a learner, by its peer address. With `voter`, the leader
@@ -176,8 +179,8 @@ impl Admin {
         voter: bool,
         deadline: impl Into<Deadline>,
     ) -> Result<u64, Error> {
-        let asked = pb::AddMemberRequest { peer_address: peer_address.to_owned(), voter };
-        Ok(self.lead(deadline, asked).await?.node_id)
+        let request = pb::AddMemberRequest { peer_address: peer_address.to_owned(), voter };
+        Ok(self.call_leader(deadline, request).await?.node_id)
     }
 
     /// Promotes a learner to a voter.
@@ -190,8 +193,8 @@ impl Admin {
         node_id: u64,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let asked = pb::PromoteMemberRequest { node_id };
-        self.lead(deadline, asked).await.map(|_| ())
+        let request = pb::PromoteMemberRequest { node_id };
+        self.call_leader(deadline, request).await.map(|_| ())
     }
 
     /// Removes a member permanently: its id is never used again.
@@ -204,8 +207,8 @@ impl Admin {
         node_id: u64,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let asked = pb::RemoveMemberRequest { node_id };
-        self.lead(deadline, asked).await.map(|_| ())
+        let request = pb::RemoveMemberRequest { node_id };
+        self.call_leader(deadline, request).await.map(|_| ())
     }
 
     /// Transfers leadership to a voter, or to the most advanced one if `node_id` is `None`. Returns
@@ -219,8 +222,8 @@ impl Admin {
         node_id: Option<u64>,
         deadline: impl Into<Deadline>,
     ) -> Result<u64, Error> {
-        let asked = pb::TransferLeaderRequest { node_id: node_id.unwrap_or_default() };
-        Ok(self.lead(deadline, asked).await?.leader_id)
+        let request = pb::TransferLeaderRequest { node_id: node_id.unwrap_or_default() };
+        Ok(self.call_leader(deadline, request).await?.leader_id)
     }
 
     /// Reverts the last jump of the cluster's clock. Use it if the hosts' clocks were wrong when
@@ -230,8 +233,8 @@ impl Admin {
     /// [`Error::Failed`] if the cluster's current state doesn't allow the operation, and the
     /// [common errors](Error#common-errors).
     pub async fn set_clock_back(&self, deadline: impl Into<Deadline>) -> Result<DurationMs, Error> {
-        let asked = pb::SetClockBackRequest {};
-        Ok(DurationMs(self.lead(deadline, asked).await?.by_ms))
+        let request = pb::SetClockBackRequest {};
+        Ok(DurationMs(self.call_leader(deadline, request).await?.by_ms))
     }
 
     /// Writes a checkpoint on the responding node. With `base`, the node also writes a base file
@@ -245,100 +248,108 @@ impl Admin {
         base: bool,
         deadline: impl Into<Deadline>,
     ) -> Result<Checkpoint, Error> {
-        let asked = pb::CheckpointRequest { base };
-        let written = self.call(Repeat::Never, deadline, asked).await?;
+        let request = pb::CheckpointRequest { base };
+        let written = self.call(RetryPolicy::Never, deadline, request).await?;
         let base_index = (written.base_index != 0).then_some(written.base_index);
         Ok(Checkpoint { index: written.checkpoint_index, base_index })
     }
 
     /// Sends a read-only request to any node.
-    fn read<M: Asks>(&self, deadline: impl Into<Deadline>, asked: M) -> Calling<'_, M::Response> {
-        self.call(Repeat::Read, deadline, asked)
+    fn read<M: UnaryRequest>(
+        &self,
+        deadline: impl Into<Deadline>,
+        request: M,
+    ) -> CallFuture<'_, M::Response> {
+        self.call(RetryPolicy::Read, deadline, request)
     }
 
     /// Sends a request to any node, and retries it as `policy` allows.
-    fn call<M: Asks>(
+    fn call<M: UnaryRequest>(
         &self,
-        repeat: Repeat,
+        policy: RetryPolicy,
         deadline: impl Into<Deadline>,
-        asked: M,
-    ) -> Calling<'_, M::Response> {
-        self.send::<M>(Toward::Any, repeat, deadline.into(), the_same(&asked))
+        request: M,
+    ) -> CallFuture<'_, M::Response> {
+        self.send::<M>(Target::Any, policy, deadline.into(), encode_once(&request))
     }
 
     /// Sends a request to the leader. Retries only if the request certainly had no effect.
-    fn lead<M: Asks>(&self, deadline: impl Into<Deadline>, asked: M) -> Calling<'_, M::Response> {
-        self.send::<M>(Toward::Leader, Repeat::Never, deadline.into(), the_same(&asked))
+    fn call_leader<M: UnaryRequest>(
+        &self,
+        deadline: impl Into<Deadline>,
+        request: M,
+    ) -> CallFuture<'_, M::Response> {
+        self.send::<M>(Target::Leader, RetryPolicy::Never, deadline.into(), encode_once(&request))
     }
 
     /// Sends a request that is rebuilt for each attempt, because it contains its age or remaining
     /// time.
-    fn stamped<'a, M: Asks>(
+    fn call_with_timing<'a, M: UnaryRequest>(
         &'a self,
-        repeat: Repeat,
+        policy: RetryPolicy,
         deadline: impl Into<Deadline>,
-        make: impl Fn(Stamp) -> M + Send + Sync + 'a,
-    ) -> Calling<'a, M::Response> {
-        let make = Box::new(move |stamp| make(stamp).encode_to_vec().into());
-        self.send::<M>(Toward::Any, repeat, deadline.into(), make)
+        build: impl Fn(AttemptTiming) -> M + Send + Sync + 'a,
+    ) -> CallFuture<'a, M::Response> {
+        let build = Box::new(move |stamp| build(stamp).encode_to_vec().into());
+        self.send::<M>(Target::Any, policy, deadline.into(), build)
     }
 
-    fn send<'a, M: Asks>(
+    fn send<'a, M: UnaryRequest>(
         &'a self,
-        toward: Toward,
-        repeat: Repeat,
+        target: Target,
+        policy: RetryPolicy,
         deadline: Deadline,
-        make: Make<'a>,
-    ) -> Calling<'a, M::Response> {
-        let answering = self.client.ask(M::PATH, toward, repeat, deadline, make);
+        build: RequestEncoder<'a>,
+    ) -> CallFuture<'a, M::Response> {
+        let pending = self.client.call_unary(M::PATH, target, policy, deadline, build);
         Box::pin(async move {
-            let answer = decode_message(answering.await?);
-            answer.map_err(|failure| Error::protocol(failure.message.into_owned()))
+            let response = decode_message(pending.await?);
+            response.map_err(|failure| Error::protocol(failure.message.into_owned()))
         })
     }
 
     /// Opens a stream to the first endpoint that responds within `start_timeout`. An open stream
     /// can't move to another node.
-    async fn first<T>(
+    async fn open_stream<T>(
         &self,
-        within: Duration,
-        call: impl Fn(KeyedChannel) -> Answering<T>,
+        start_timeout: Duration,
+        call: impl Fn(KeyedChannel) -> ResponseFuture<T>,
     ) -> Result<T, Error> {
         let config = self.client.config();
-        let mut why = "no endpoint was given".to_owned();
+        let mut reason = "no endpoint was given".to_owned();
         let mut denied = None;
         for uri in &config.endpoints {
-            let answered = async {
+            let attempt = async {
                 let channel = timeout(config.connect_timeout, node::channel(uri, config)).await;
                 let channel = channel.map_err(|_| "it did not answer in time".to_owned())??;
                 Ok::<_, String>(call(channel).await.map_err(|status| Failure::from(&status)))
             };
-            let uri = config.with_true_scheme(uri);
-            match timeout(within, answered).await {
-                Ok(Ok(Ok(answer))) => return Ok(answer.into_inner()),
+            let uri = config.with_actual_scheme(uri);
+            match timeout(start_timeout, attempt).await {
+                Ok(Ok(Ok(response))) => return Ok(response.into_inner()),
                 // While identities are being changed, nodes may know different ones: try the next
                 // node.
                 Ok(Ok(Err(failure))) if is_denied(&failure) => {
                     denied = Some(Error::Denied { message: format!("{uri}: {}", failure.message) });
                 }
-                Ok(Ok(Err(failure))) => why = format!("{uri}: {}", failure.message),
-                Ok(Err(words)) => why = format!("{uri}: {words}"),
-                Err(_) => why = format!("{uri}: it did not answer in time"),
+                Ok(Ok(Err(failure))) => reason = format!("{uri}: {}", failure.message),
+                Ok(Err(message)) => reason = format!("{uri}: {message}"),
+                Err(_) => reason = format!("{uri}: it did not answer in time"),
             }
         }
-        Err(denied.unwrap_or(Error::Unavailable { why }))
+        Err(denied.unwrap_or(Error::Unavailable { why: reason }))
     }
 }
 
 /// Encodes a request once, and returns an encoder that reuses the bytes for every attempt.
-fn the_same(asked: &impl Asks) -> Make<'static> {
-    let bytes = Bytes::from(asked.encode_to_vec());
+fn encode_once(request: &impl UnaryRequest) -> RequestEncoder<'static> {
+    let bytes = Bytes::from(request.encode_to_vec());
     Box::new(move |_| bytes.clone())
 }
 
 /// Waits for the next part of a node's stream. Returns `None` at its end.
 async fn next_part<T>(parts: &mut Streaming<T>, silence_max: Duration) -> Result<Option<T>, Error> {
-    let unavailable = |why: &str| Error::Unavailable { why: why.to_owned() };
+    let unavailable = |reason: &str| Error::Unavailable { why: reason.to_owned() };
     let part = timeout(silence_max, parts.message()).await;
     let part = part.map_err(|_| unavailable("the node stopped responding"))?;
     part.map_err(|status| unavailable(&Failure::from(&status).message))

@@ -51,13 +51,13 @@ pub struct Read<T> {
 }
 
 impl<T> Read<T> {
-    pub(crate) fn of(seen: ReadOutcome<T>) -> Result<Self, Error> {
-        let value = seen.outcome.map_err(Error::Refused)?;
-        Ok(Self { value, position: seen.position, age: seen.age })
+    pub(crate) fn from_outcome(read: ReadOutcome<T>) -> Result<Self, Error> {
+        let value = read.outcome.map_err(Error::Refused)?;
+        Ok(Self { value, position: read.position, age: read.age })
     }
 
-    pub(crate) fn map<U>(self, show: impl FnOnce(T) -> U) -> Read<U> {
-        Read { value: show(self.value), position: self.position, age: self.age }
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Read<U> {
+        Read { value: convert(self.value), position: self.position, age: self.age }
     }
 }
 

@@ -33,11 +33,11 @@ impl ApiKey {
     /// [`NoApiKey`] if the text is not an API key.
     pub fn new(text: &str) -> Result<Self, NoApiKey> {
         let text = text.trim_start_matches('\u{feff}').trim().trim_matches(['"', '\'', '`']);
-        let bearer = text.get(..7).is_some_and(|it| it.eq_ignore_ascii_case("bearer "));
+        let bearer = text.get(..7).is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "));
         let text = if bearer { text[7..].trim() } else { text };
-        let known = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+        let is_valid_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
         let rest = text.strip_prefix(PREFIX).ok_or(NoApiKey)?;
-        if !rest.is_empty() && rest.len() <= 240 && rest.chars().all(known) {
+        if !rest.is_empty() && rest.len() <= 240 && rest.chars().all(is_valid_char) {
             Ok(Self(Zeroizing::new(text.to_owned())))
         } else {
             Err(NoApiKey)
@@ -49,7 +49,7 @@ impl ApiKey {
     /// # Errors
     /// [`EntropyError`] if the system provides no randomness.
     pub fn random(entropy: &dyn Entropy) -> Result<Self, EntropyError> {
-        drawn(PREFIX, entropy).map(Self)
+        generate_secret(PREFIX, entropy).map(Self)
     }
 
     /// Returns the key's text.
@@ -66,7 +66,7 @@ impl ApiKey {
 }
 
 /// Generates a secret: `prefix` followed by 256 random bits in base64url.
-pub(crate) fn drawn(
+pub(crate) fn generate_secret(
     prefix: &str,
     entropy: &dyn Entropy,
 ) -> Result<Zeroizing<String>, EntropyError> {
@@ -80,7 +80,7 @@ pub(crate) fn hash(text: &str) -> KeyHash {
     KeyHash(Sha256::digest(text.as_bytes()).into())
 }
 
-crate::debug::debug_shows!(ApiKey: nothing);
+crate::debug::redacted_debug!(ApiKey: nothing);
 
 /// Where the client's key comes from.
 #[derive(Debug, Clone, Default)]
@@ -108,7 +108,7 @@ impl KeySource {
     }
 
     /// Returns the value of the header `authorization`.
-    pub(crate) fn show(&self) -> Result<Option<MetadataValue<Ascii>>, String> {
+    pub(crate) fn authorization_header(&self) -> Result<Option<MetadataValue<Ascii>>, String> {
         let Some(key) = self.key()? else { return Ok(None) };
         let text = Zeroizing::new(format!("Bearer {}", key.reveal()));
         // Letters and digits are valid in a header.
@@ -124,7 +124,7 @@ mod tests {
     use crate::entropy::SeededEntropy;
 
     #[test]
-    fn a_key_is_taken_as_it_was_pasted_and_nothing_else_is_one() {
+    fn pasted_keys_are_parsed_and_malformed_keys_are_rejected() {
         let key = ApiKey::random(&SeededEntropy::new(1)).unwrap();
         let text = key.reveal();
         assert_eq!(text.len(), PREFIX.len() + 43);

@@ -10,9 +10,9 @@ use crate::id::IntoId;
 
 /// Collects the errors in a builder's fields until the call is made.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Checks(pub(crate) Vec<Violation>);
+pub(crate) struct Validator(pub(crate) Vec<Violation>);
 
-impl Checks {
+impl Validator {
     pub(crate) fn id<T>(&mut self, field: &str, id: impl IntoId<T>) -> Option<T> {
         id.into_id().map_err(|error| self.0.push(Violation::new(field, error.to_string()))).ok()
     }
@@ -27,7 +27,7 @@ impl Checks {
     }
 
     /// Returns the collected violations as an error, if there are any.
-    pub(crate) fn done(&self) -> Result<(), Error> {
+    pub(crate) fn finish(&self) -> Result<(), Error> {
         if self.0.is_empty() {
             Ok(())
         } else {
@@ -59,7 +59,7 @@ macro_rules! setters {
 }
 
 /// Defines the setter of a mutation's request id, in `request`.
-macro_rules! request_id {
+macro_rules! request_id_setter {
     ($builder:ty, $what:literal) => {
         $crate::builder::setters!(self: $builder {
             #[doc = concat!("Sets the request id of this ", $what, ".")]
@@ -71,7 +71,7 @@ macro_rules! request_id {
 }
 
 /// Defines the setters for the proof-of-possession keys in the builder's `binding`.
-macro_rules! proves_keys {
+macro_rules! binding_setters {
     ($builder:ty) => {
         $crate::builder::setters!(self: $builder {
             /// Sets the JWK thumbprint of the client's DPoP key, in base64url (RFC 9449 §6.1).
@@ -84,7 +84,7 @@ macro_rules! proves_keys {
 }
 
 /// Defines the `attribute` and `payload` setters for a builder that has a `create` command.
-macro_rules! carries {
+macro_rules! create_data_setters {
     ($builder:ty) => {
         $crate::builder::setters!(self: $builder {
             /// Adds an attribute of your own: at most 16, with names of up to 64 and values of up
@@ -100,7 +100,7 @@ macro_rules! carries {
 }
 
 /// Defines the `attributes` and `payload` setters for a builder that updates an existing object.
-macro_rules! replaces {
+macro_rules! update_data_setters {
     ($builder:ty) => {
         impl $builder {
             /// Replaces all attributes.
@@ -123,4 +123,6 @@ macro_rules! replaces {
     };
 }
 
-pub(crate) use {carries, proves_keys, replaces, request_id, setters};
+pub(crate) use {
+    binding_setters, create_data_setters, request_id_setter, setters, update_data_setters,
+};

@@ -1,6 +1,6 @@
 //! The client. Create one for the whole process. It is cheap to clone.
 
-pub(crate) mod hold;
+pub(crate) mod lease_state;
 mod renewer;
 mod repeatable;
 pub(crate) mod tenant;
@@ -17,19 +17,19 @@ use crate::client::renewer::Renewer;
 use crate::client::tenant::Tenant;
 use crate::config::Config;
 use crate::error::Error;
-use crate::id::{IntoId, checked};
-use crate::transport::call::{Attempt, CallError, Stamp};
+use crate::id::{IntoId, validate_id};
+use crate::transport::call::{Attempt, AttemptTiming, CallError};
 use crate::transport::node::Node;
-use crate::transport::retry::{Next, Repeat, Retry};
-use crate::transport::router::{Router, Toward};
+use crate::transport::retry::{RetryAction, RetryPolicy, RetryState};
+use crate::transport::router::{Router, Target};
 use crate::transport::unary;
 
 /// The future of a call. It is boxed so that it is compiled once, here, and not at every place that
 /// awaits it.
-pub(crate) type Calling<'a, T> = BoxFuture<'a, Result<T, Error>>;
+pub(crate) type CallFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
 /// Encodes the request for each attempt.
-pub(crate) type Make<'a> = Box<dyn Fn(Stamp) -> Bytes + Send + Sync + 'a>;
+pub(crate) type RequestEncoder<'a> = Box<dyn Fn(AttemptTiming) -> Bytes + Send + Sync + 'a>;
 
 /// The time by which a call must end. Every call has one. Pass a `Duration` from now, or an
 /// [`Instant`] that several calls share.
@@ -88,9 +88,9 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidArgument`] if the configuration is wrong, [`Error::Unavailable`] if no
     /// endpoint responds in time.
-    pub fn connect(config: Config) -> Calling<'static, Self> {
+    pub fn connect(config: Config) -> CallFuture<'static, Self> {
         Box::pin(async move {
-            let config = config.checked()?;
+            let config = config.validate()?;
             let router = Router::connect(config).await.map_err(|why| Error::Unavailable { why })?;
             Ok(Self { router, renewer: Arc::default() })
         })
@@ -102,8 +102,8 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidArgument`] if the name is not valid for a tenant.
     pub fn tenant(&self, tenant: impl IntoId<TenantId>) -> Result<Tenant, Error> {
-        let tenant = checked("tenant", tenant)?;
-        Ok(Tenant { client: self.clone(), tenant, is_strict: false, repeated: None })
+        let tenant = validate_id("tenant", tenant)?;
+        Ok(Tenant { client: self.clone(), tenant, is_strict: false, repeatable_write: None })
     }
 
     /// Returns the configuration.
@@ -112,7 +112,7 @@ impl Client {
     }
 
     /// Fills `bytes` with random bytes.
-    pub(crate) fn fill(&self, bytes: &mut [u8]) -> Result<(), Error> {
+    pub(crate) fn fill_random(&self, bytes: &mut [u8]) -> Result<(), Error> {
         Ok(self.router.config().entropy.fill(bytes)?)
     }
 
@@ -124,40 +124,45 @@ impl Client {
     /// Generates non-secret random bytes. Secrets use [`Self::fill_random`], which leaves no copy.
     pub(crate) fn random<const N: usize>(&self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
-        self.fill(&mut bytes)?;
+        self.fill_random(&mut bytes)?;
         Ok(bytes)
     }
 
     /// Makes a unary call outside the pipeline, and retries it as `policy` allows. The first
     /// attempt goes to `target`, and `encode` builds the request for each attempt.
-    pub(crate) fn ask<'a>(
+    pub(crate) fn call_unary<'a>(
         &'a self,
         path: &'static str,
-        toward: Toward,
-        repeat: Repeat,
+        target: Target,
+        policy: RetryPolicy,
         deadline: Deadline,
-        make: Make<'a>,
-    ) -> Calling<'a, Bytes> {
+        encode: RequestEncoder<'a>,
+    ) -> CallFuture<'a, Bytes> {
         Box::pin(async move {
             let attempt = |node: Arc<Node>, attempt: Attempt| {
-                let stamp = attempt.stamp_now();
-                let message = make(stamp);
-                async move { unary::ask(&node.channel, path, message, stamp.left, attempt).await }
+                let stamp = attempt.timing();
+                let message = encode(stamp);
+                async move {
+                    unary::call_raw(&node.channel, path, message, stamp.remaining, attempt).await
+                }
             };
             // A call that is never retried may use its whole deadline for one attempt.
-            let pace =
-                if repeat == Repeat::Never { Duration::MAX } else { self.config().attempt_timeout };
-            self.repeat(toward, repeat, pace, deadline, attempt).await
+            let attempt_timeout = if policy == RetryPolicy::Never {
+                Duration::MAX
+            } else {
+                self.config().attempt_timeout
+            };
+            self.call_with_retries(target, policy, attempt_timeout, deadline, attempt).await
         })
     }
 
     /// Runs `attempt` on one node after another, as `policy` allows, until a node responds or the
     /// deadline passes. The first attempt goes to `target` and is limited by `attempt_timeout`.
-    async fn repeat<T, F, A>(
+    async fn call_with_retries<T, F, A>(
         &self,
-        toward: Toward,
-        repeat: Repeat,
-        pace: Duration,
+        target: Target,
+        policy: RetryPolicy,
+        attempt_timeout: Duration,
         deadline: Deadline,
         attempt: F,
     ) -> Result<T, Error>
@@ -165,61 +170,62 @@ impl Client {
         F: Fn(Arc<Node>, Attempt) -> A,
         A: Future<Output = Result<T, CallError>>,
     {
-        let mut retry = Retry::new(self.config(), repeat, pace, deadline.0);
-        let first = Instant::now();
-        let mut now = first;
-        let mut place = self.router.first(toward);
+        let mut retry = RetryState::new(self.config(), policy, attempt_timeout, deadline.0);
+        let started_at = Instant::now();
+        let mut now = started_at;
+        let mut redirect = self.router.initial_endpoint(target);
         loop {
-            let times = Attempt { first, deadline: retry.begin(now) };
-            let reached = match place.take() {
+            let times = Attempt { started_at, deadline: retry.start_attempt(now) };
+            let connected = match redirect.take() {
                 Some(leader) => self.router.node_at(&leader, times.deadline).await,
                 None => self.router.node(times.deadline).await,
             };
-            let (node, result) = match reached {
+            let (node, result) = match connected {
                 Ok(node) => {
                     let result = attempt(Arc::clone(&node), times).await;
                     (Some(node), result)
                 }
-                Err(why) => (None, Err(CallError::NotSent(why.into()))),
+                Err(reason) => (None, Err(CallError::NotSent(reason.into()))),
             };
             let error = match result {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             tracing::debug!(?error, "an attempt gave no answer");
-            let (leader, pause) = self.turn(&mut retry, error, node.as_ref(), deadline).await?;
-            place = leader;
-            tokio::time::sleep(pause).await;
+            let (leader, delay) =
+                self.prepare_retry(&mut retry, error, node.as_ref(), deadline).await?;
+            redirect = leader;
+            tokio::time::sleep(delay).await;
             now = Instant::now();
         }
     }
 
     /// Handles a failed attempt, and switches away from its node if necessary. Returns the leader's
     /// address if the call is redirected, and the delay before the next attempt.
-    async fn turn(
+    async fn prepare_retry(
         &self,
-        retry: &mut Retry<'_>,
+        retry: &mut RetryState<'_>,
         error: CallError,
         node: Option<&Arc<Node>>,
         deadline: Deadline,
     ) -> Result<(Option<Arc<str>>, Duration), Error> {
-        let why = error.to_string();
+        let reason = error.to_string();
         let decision = retry.decide_retry(error, Instant::now());
-        if let (Some(hop), Some(node)) = (decision.hop, node)
-            && let Some(leader) = self.router.follow(&hop.address, node, deadline.0).await
+        if let (Some(hop), Some(node)) = (decision.redirect, node)
+            && let Some(leader) = self.router.follow_hint(&hop.address, node, deadline.0).await
         {
-            retry.followed();
-            if hop.leave {
-                self.router.leave(node, &why);
+            retry.record_redirect();
+            if hop.fail_over {
+                self.router.fail_over(node, &reason);
             }
-            return Ok((Some(leader), hop.pause));
+            return Ok((Some(leader), hop.delay));
         }
-        if let Some(node) = node.filter(|_| decision.leave) {
-            self.router.leave(node, &why);
+        if let Some(node) = node.filter(|_| decision.fail_over) {
+            self.router.fail_over(node, &reason);
         }
         match decision.next {
-            Next::Stop(error) => Err(self.router.explain(error)),
-            Next::Again(pause) => Ok((None, pause)),
+            RetryAction::Stop(error) => Err(self.router.add_leader_error(error)),
+            RetryAction::RetryAfter(delay) => Ok((None, delay)),
         }
     }
 }

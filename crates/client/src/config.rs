@@ -64,22 +64,22 @@ pub struct Config {
     pub(crate) network: Option<Arc<dyn Network>>,
     tls: Option<Tls>,
     /// The validated TLS configuration.
-    pub(crate) secured: Option<Arc<ClientTls>>,
+    pub(crate) client_tls: Option<Arc<ClientTls>>,
     pub(crate) key: KeySource,
     pub(crate) cluster: KnownCluster,
 }
 
 impl Config {
     /// Returns whether `uri` is one of the configured endpoints.
-    pub(crate) fn names(&self, uri: &str) -> bool {
+    pub(crate) fn has_endpoint(&self, uri: &str) -> bool {
         self.endpoints.iter().any(|endpoint| endpoint == uri)
     }
 
     /// Corrects the scheme of the URI with which a message begins. URIs always have `http` here,
     /// because the connector adds TLS below the channel.
-    pub(crate) fn with_true_scheme(&self, message: &str) -> String {
+    pub(crate) fn with_actual_scheme(&self, message: &str) -> String {
         match message.strip_prefix("http://") {
-            Some(rest) if self.secured.is_some() => format!("https://{rest}"),
+            Some(rest) if self.client_tls.is_some() => format!("https://{rest}"),
             _ => message.to_owned(),
         }
     }
@@ -91,7 +91,8 @@ impl Config {
         I: IntoIterator<Item = S>,
         S: Into<String>,
     {
-        let split = |text: String| Vec::from_iter(text.split(',').map(|it| it.trim().to_owned()));
+        let split =
+            |text: String| Vec::from_iter(text.split(',').map(|address| address.trim().to_owned()));
         Self {
             endpoints: endpoints.into_iter().map(Into::into).flat_map(split).collect(),
             connect_timeout: Duration::from_secs(1),
@@ -107,26 +108,26 @@ impl Config {
             clock: crate::clock::now,
             network: None,
             tls: None,
-            secured: None,
+            client_tls: None,
             cluster: KnownCluster::default(),
             key: KeySource::None,
         }
     }
 
     /// Checks the configuration, and turns every endpoint into a URI.
-    pub(crate) fn checked(mut self) -> Result<Self, Error> {
+    pub(crate) fn validate(mut self) -> Result<Self, Error> {
         let mut violations = Vec::new();
         let secure = |endpoint: &String| endpoint.starts_with("https://");
         if self.tls.is_none() && self.endpoints.iter().any(secure) {
             self.tls = Some(Tls::new());
         }
         if let Some(tls) = &self.tls {
-            match tls.clone().ready() {
-                Ok(secured) => self.secured = Some(secured),
+            match tls.clone().build() {
+                Ok(client_tls) => self.client_tls = Some(client_tls),
                 Err(problem) => violations.push(Violation::new("tls", problem)),
             }
         }
-        if let Err(problem) = self.key.show() {
+        if let Err(problem) = self.key.authorization_header() {
             violations.push(Violation::new("api_key", problem));
         }
         if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
@@ -134,9 +135,9 @@ impl Config {
             let problem = format!("has {len} addresses: give 1 to {ENDPOINTS_MAX}");
             violations.push(Violation::new("endpoints", problem));
         }
-        for (place, endpoint) in self.endpoints.iter_mut().enumerate() {
+        for (index, endpoint) in self.endpoints.iter_mut().enumerate() {
             let plain = self.tls.is_some() && endpoint.starts_with("http://");
-            let field = format!("endpoints[{place}]");
+            let field = format!("endpoints[{index}]");
             match uri(endpoint) {
                 Ok(_) if plain => {
                     let problem = "has the scheme http, but TLS is on: write https, or host:port";
@@ -223,7 +224,7 @@ setters!(self: Config {
     };
 });
 
-crate::debug::debug_shows!(Config:
+crate::debug::redacted_debug!(Config:
     endpoints, connect_timeout, attempt_timeout, keep_alive, backoff_first, backoff_max,
     unary, prefer_leader, reach, hint_lifetime, tls, key
 );
@@ -231,17 +232,17 @@ crate::debug::debug_shows!(Config:
 /// Turns `host:port`, `http://host:port` or `https://host:port` into a URI with one scheme: the
 /// configuration decides whether the channel uses TLS.
 pub(crate) fn uri(endpoint: &str) -> Result<String, String> {
-    let bare = match endpoint.split_once("://") {
-        Some(("http" | "https", bare)) => bare.trim_end_matches('/'),
+    let authority = match endpoint.split_once("://") {
+        Some(("http" | "https", authority)) => authority.trim_end_matches('/'),
         Some((scheme, _)) => {
             return Err(format!("has the scheme {scheme}: write host:port, or https://host:port"));
         }
         None => endpoint,
     };
-    if let Some(meant) = with_brackets(bare) {
-        return Err(format!("is an IPv6 address without brackets: write {meant}"));
+    if let Some(suggestion) = with_brackets(authority) {
+        return Err(format!("is an IPv6 address without brackets: write {suggestion}"));
     }
-    let uri = format!("http://{bare}");
+    let uri = format!("http://{authority}");
     match uri.parse::<tonic::transport::Uri>() {
         Ok(parsed) if parsed.port_u16().is_some() && parsed.path() == "/" => Ok(uri),
         Ok(_) => Err("is not an address: write host:port".to_owned()),
@@ -262,14 +263,14 @@ mod tests {
     }
 
     #[test]
-    fn forgotten_brackets_are_named() {
+    fn ipv6_address_without_brackets_gets_a_suggestion() {
         assert!(uri("::1:7401").unwrap_err().ends_with("write [::1]:7401"));
     }
 
     #[test]
-    fn whatever_is_wrong_is_named() {
+    fn every_invalid_field_is_reported() {
         let config = Config::new(["ftp://a:1", "a", "a:1/x", ""]).connect_timeout(Duration::ZERO);
-        let Err(Error::InvalidArgument { violations }) = config.checked() else {
+        let Err(Error::InvalidArgument { violations }) = config.validate() else {
             panic!("nothing of it is right");
         };
         let fields: Vec<_> = violations.iter().map(|v| v.field.as_str()).collect();
@@ -277,6 +278,6 @@ mod tests {
             fields,
             ["endpoints[0]", "endpoints[1]", "endpoints[2]", "endpoints[3]", "connect_timeout"]
         );
-        assert!(Config::new(Vec::<String>::new()).checked().is_err());
+        assert!(Config::new(Vec::<String>::new()).validate().is_err());
     }
 }

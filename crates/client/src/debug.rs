@@ -1,7 +1,7 @@
 //! Keeps secrets out of `Debug`.
 
 /// Implements `Debug` with only the named fields, or with none.
-macro_rules! debug_shows {
+macro_rules! redacted_debug {
     ($type:ident: nothing) => {
         impl std::fmt::Debug for $type {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -18,4 +18,4 @@ macro_rules! debug_shows {
         }
     };
 }
-pub(crate) use debug_shows;
+pub(crate) use redacted_debug;

@@ -44,7 +44,7 @@ impl SeededEntropy {
     }
 }
 
-crate::debug::debug_shows!(SeededEntropy: nothing);
+crate::debug::redacted_debug!(SeededEntropy: nothing);
 
 impl Entropy for SeededEntropy {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), EntropyError> {
@@ -54,7 +54,7 @@ impl Entropy for SeededEntropy {
 }
 
 /// Returns a random integer below `bound`, or 0 without randomness: jitter is optional.
-pub(crate) fn below(entropy: &dyn Entropy, bound: u64) -> u64 {
+pub(crate) fn random_below(entropy: &dyn Entropy, bound: u64) -> u64 {
     let mut bytes = [0; 8];
     match entropy.fill(&mut bytes) {
         // The bias of the remainder doesn't matter for jitter.
@@ -79,18 +79,18 @@ mod tests {
     }
 
     #[test]
-    fn the_operating_system_never_repeats_itself() {
-        let mut one = [0; 32];
-        let mut two = [0; 32];
-        OsEntropy.fill(&mut one).unwrap();
-        OsEntropy.fill(&mut two).unwrap();
-        assert_ne!(one, two);
+    fn os_entropy_returns_different_bytes_each_time() {
+        let mut first = [0; 32];
+        let mut second = [0; 32];
+        OsEntropy.fill(&mut first).unwrap();
+        OsEntropy.fill(&mut second).unwrap();
+        assert_ne!(first, second);
     }
 
     #[test]
     fn jitter_stays_below_its_bound() {
         let entropy = SeededEntropy::new(1);
-        assert!((0..1_000).all(|_| below(&entropy, 10) < 10));
-        assert_eq!(below(&entropy, 0), 0);
+        assert!((0..1_000).all(|_| random_below(&entropy, 10) < 10));
+        assert_eq!(random_below(&entropy, 0), 0);
     }
 }

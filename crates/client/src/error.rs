@@ -148,7 +148,7 @@ impl Error {
     }
 
     /// Creates the error for a refusal that is the calling server's fault, not the user's.
-    pub(crate) fn own_trouble(reason: &str, message: String) -> Self {
+    pub(crate) fn caller_fault(reason: &str, message: String) -> Self {
         let outcome_unknown = reason == "STALE_REQUEST";
         let reason = reason.to_owned();
         Self::Failed { code: "FAILED_PRECONDITION", reason, message, outcome_unknown }
@@ -159,7 +159,7 @@ impl Error {
     }
 
     /// Prefixes the field name of each violation with `path`.
-    pub(crate) fn inside(mut self, path: &str) -> Self {
+    pub(crate) fn with_field_prefix(mut self, path: &str) -> Self {
         if let Self::InvalidArgument { violations } = &mut self {
             for violation in violations {
                 violation.field = format!("{path}.{}", violation.field);

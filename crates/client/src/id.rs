@@ -17,7 +17,7 @@ pub trait IntoId<T>: sealed::Sealed {
 }
 
 /// Validates an id, and reports a failure as a violation of `field`.
-pub(crate) fn checked<T>(field: &str, id: impl IntoId<T>) -> Result<T, Error> {
+pub(crate) fn validate_id<T>(field: &str, id: impl IntoId<T>) -> Result<T, Error> {
     id.into_id().map_err(|error| Error::violation(field, error.to_string()))
 }
 

@@ -3,7 +3,7 @@
 use jeton_types::identity::KeyHash;
 use zeroize::Zeroizing;
 
-use crate::api_key::{drawn, hash};
+use crate::api_key::{generate_secret, hash};
 use crate::entropy::{Entropy, EntropyError};
 
 /// The prefix of new secrets, which lets secret scanners detect leaks.
@@ -20,7 +20,7 @@ impl OauthSecret {
     /// # Errors
     /// [`EntropyError`] if the system provides no randomness.
     pub fn random(entropy: &dyn Entropy) -> Result<Self, EntropyError> {
-        drawn(PREFIX, entropy).map(Self)
+        generate_secret(PREFIX, entropy).map(Self)
     }
 
     /// Returns the secret's text.
@@ -36,4 +36,4 @@ impl OauthSecret {
     }
 }
 
-crate::debug::debug_shows!(OauthSecret: nothing);
+crate::debug::redacted_debug!(OauthSecret: nothing);

@@ -6,7 +6,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use jeton_tls::{Dial, Dialed};
+use jeton_tls::{Dialer, OutgoingConnection};
 use jeton_types::command::RedisError;
 use jeton_types::ids::TenantId;
 use jeton_types::reply::RedisAnswer;
@@ -29,13 +29,13 @@ const TEXT_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The maximum nesting depth of arrays in a reply.
 const DEPTH_MAX: usize = 8;
 
-type Reader = BufReader<ReadHalf<Dialed>>;
+type Reader = BufReader<ReadHalf<OutgoingConnection>>;
 
 /// A Redis connection that sends raw commands and returns their replies. After an error the
 /// connection is unusable, and it is unknown which commands were executed.
 pub struct RedisConnection {
     reader: Reader,
-    writer: WriteHalf<Dialed>,
+    writer: WriteHalf<OutgoingConnection>,
 }
 
 impl RedisConnection {
@@ -45,8 +45,8 @@ impl RedisConnection {
     /// Fails if the address is invalid or unreachable, or a file of `tls` can't be used.
     pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<Self> {
         let dial = match tls {
-            Some(tls) => Dial::servers(tls.ready().map_err(io::Error::other)?),
-            None => Dial::plain(),
+            Some(tls) => Dialer::servers(tls.build().map_err(io::Error::other)?),
+            None => Dialer::plain(),
         };
         let address = uri(address).and_then(|uri| uri.parse::<Uri>().map_err(|e| e.to_string()));
         Self::open(dial, address.map_err(invalid)?).await
@@ -57,9 +57,9 @@ impl RedisConnection {
     /// # Errors
     /// Fails if no node responds, or authentication is refused.
     pub async fn log_in(config: &Config, tenant: &TenantId) -> io::Result<Self> {
-        let config = config.clone().checked().map_err(io::Error::other)?;
+        let config = config.clone().validate().map_err(io::Error::other)?;
         let key = config.key.key().map_err(invalid)?;
-        let mut last = invalid("no endpoint was given");
+        let mut last_error = invalid("no endpoint was given");
         for endpoint in &config.endpoints {
             let address = endpoint.parse::<Uri>().map_err(invalid)?;
             let dial = dial(&address, &config, key.is_some()).map_err(invalid)?;
@@ -67,24 +67,24 @@ impl RedisConnection {
             let mut connection = match opened.map_err(io::Error::from).flatten() {
                 Ok(connection) => connection,
                 Err(error) => {
-                    last = io::Error::new(error.kind(), format!("{endpoint}: {error}"));
+                    last_error = io::Error::new(error.kind(), format!("{endpoint}: {error}"));
                     continue;
                 }
             };
             // A node without access control would report any other password as unchecked.
             let password = key.as_ref().map_or("", |key| key.reveal());
-            let answers = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
-            match answers.into_iter().next() {
+            let replies = connection.ask(&[vec!["AUTH", tenant.as_str(), password]]).await?;
+            match replies.into_iter().next() {
                 Some(RedisAnswer::Error(error)) => {
-                    last = io::Error::new(io::ErrorKind::PermissionDenied, error.to_string());
+                    last_error = io::Error::new(io::ErrorKind::PermissionDenied, error.to_string());
                 }
                 _ => return Ok(connection),
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
-    async fn open(mut dial: Dial, address: Uri) -> io::Result<Self> {
+    async fn open(mut dial: Dialer, address: Uri) -> io::Result<Self> {
         let (reader, writer) = tokio::io::split(dial.call(address).await?.into_inner());
         Ok(Self { reader: BufReader::new(reader), writer })
     }
@@ -98,11 +98,11 @@ impl RedisConnection {
         commands: &[Vec<W>],
     ) -> io::Result<Vec<RedisAnswer>> {
         let mut bytes = Vec::new();
-        for words in commands {
+        for args in commands {
             // A command is encoded as an array of bulk strings.
-            let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref()));
-            let words = RedisAnswer::List(words.map(RedisAnswer::Text).collect());
-            Version::Two.write(&words, &mut bytes);
+            let args = args.iter().map(|arg| Bytes::copy_from_slice(arg.as_ref()));
+            let args = RedisAnswer::List(args.map(RedisAnswer::Text).collect());
+            Version::Two.write(&args, &mut bytes);
         }
         let Self { reader, writer } = self;
         let sending = async {
@@ -110,32 +110,33 @@ impl RedisConnection {
             writer.flush().await
         };
         let receiving = async {
-            let mut answers = Vec::with_capacity(commands.len());
+            let mut replies = Vec::with_capacity(commands.len());
             for _ in commands {
-                answers.push(answer(reader, 0).await?);
+                replies.push(read_reply(reader, 0).await?);
             }
-            Ok(answers)
+            Ok(replies)
         };
         // Read and write concurrently, or full socket buffers could cause a deadlock.
-        tokio::try_join!(sending, receiving).map(|((), answers)| answers)
+        tokio::try_join!(sending, receiving).map(|((), replies)| replies)
     }
 }
 
-fn invalid(why: impl ToString) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, why.to_string())
+fn invalid(message: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message.to_string())
 }
 
-fn answer(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAnswer>> {
+fn read_reply(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAnswer>> {
     Box::pin(async move {
-        let foreign = || io::Error::new(io::ErrorKind::InvalidData, "this is not the Redis protocol");
+        let protocol_error =
+            || io::Error::new(io::ErrorKind::InvalidData, "this is not the Redis protocol");
         let mut line = Vec::new();
         (&mut *reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
         if line.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let line = String::from_utf8_lossy(&line);
-        let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(foreign)?;
-        let number = || rest.parse::<i64>().map_err(|_| foreign());
+        let (kind, rest) = line.trim_end().split_at_checked(1).ok_or_else(protocol_error)?;
+        let number = || rest.parse::<i64>().map_err(|_| protocol_error());
         Ok(match kind {
             "+" if rest == "OK" => RedisAnswer::Ok,
             "+" => RedisAnswer::Word(rest.into()),
@@ -149,20 +150,20 @@ fn answer(reader: &mut Reader, depth: usize) -> BoxFuture<'_, io::Result<RedisAn
                     text.truncate(bytes);
                     RedisAnswer::Text(text.into())
                 }
-                Ok(_) => return Err(foreign()),
+                Ok(_) => return Err(protocol_error()),
             },
             "*" => match usize::try_from(number()?) {
                 Err(_) => RedisAnswer::NilList,
                 Ok(count) if depth < DEPTH_MAX => {
-                    let mut answers = Vec::new();
+                    let mut replies = Vec::new();
                     for _ in 0..count {
-                        answers.push(answer(reader, depth + 1).await?);
+                        replies.push(read_reply(reader, depth + 1).await?);
                     }
-                    RedisAnswer::List(answers)
+                    RedisAnswer::List(replies)
                 }
-                Ok(_) => return Err(foreign()),
+                Ok(_) => return Err(protocol_error()),
             },
-            _ => return Err(foreign()),
+            _ => return Err(protocol_error()),
         })
     })
 }

@@ -32,7 +32,7 @@ impl Tls {
     }
 
     /// Validates the files, and builds the TLS configuration.
-    pub(crate) fn ready(self) -> Result<Arc<ClientTls>, String> {
+    pub(crate) fn build(self) -> Result<Arc<ClientTls>, String> {
         let Files { certificate, key, .. } = &self.files;
         let is_set = |path: &Path| !path.as_os_str().is_empty();
         if is_set(certificate) != is_set(key) {

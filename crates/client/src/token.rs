@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jeton_types::ids::{FamilyId, Generation, Position, TenantId, UnixMs};
 use jeton_types::token::{NativeToken, Secret, TokenError, TokenText, tenant_tag};
 use jeton_wire::answer::{self, WriteOutcome};
-use jeton_wire::token::create_family::Created;
+use jeton_wire::token::create_family::CreatedFamily;
 
 use crate::error::Error;
 
@@ -71,7 +71,7 @@ impl FromStr for RefreshToken {
     }
 }
 
-crate::debug::debug_shows!(RefreshToken: nothing);
+crate::debug::redacted_debug!(RefreshToken: nothing);
 
 /// An issued token and its properties.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Issued {
     pub(crate) fn new(
         tenant: &TenantId,
         secret: Secret,
-        issued: &answer::Issued,
+        issued: &answer::IssuedTokenParts,
         position: Position,
     ) -> Result<Self, Error> {
         let key = issued.key.ok_or_else(|| Error::protocol("a native token has no mac"))?;
@@ -114,27 +114,31 @@ impl Issued {
             secret,
             mac: key.mac,
         };
-        Ok(Self::of(RefreshToken(Arc::new(native)), issued, position))
+        Ok(Self::from_parts(RefreshToken(Arc::new(native)), issued, position))
     }
 }
 
 impl<T> Issued<T> {
     /// Decodes the response to a creation, and checks that it contains the first token of `family`.
-    pub(crate) fn first(
+    pub(crate) fn from_creation(
         family: FamilyId,
-        answered: WriteOutcome<Created>,
-        issue: impl FnOnce(&answer::Issued, Position) -> Result<Self, Error>,
+        response: WriteOutcome<CreatedFamily>,
+        issue: impl FnOnce(&answer::IssuedTokenParts, Position) -> Result<Self, Error>,
     ) -> Result<Self, Error> {
-        let Created { token, evicted, over_soft_quota } =
-            answered.outcome.map_err(Error::Refused)?;
+        let CreatedFamily { token, evicted, over_soft_quota } =
+            response.outcome.map_err(Error::Refused)?;
         if (token.generation.0, token.family) != (0, family) {
             return Err(Error::protocol("the first token is of another family or generation"));
         }
-        Ok(Self { evicted, over_soft_quota, ..issue(&token, answered.position)? })
+        Ok(Self { evicted, over_soft_quota, ..issue(&token, response.position)? })
     }
 
     /// Combines a token with the cluster's response.
-    pub(crate) fn of(token: T, issued: &answer::Issued, position: Position) -> Self {
+    pub(crate) fn from_parts(
+        token: T,
+        issued: &answer::IssuedTokenParts,
+        position: Position,
+    ) -> Self {
         Self {
             token,
             family: issued.family,
@@ -155,7 +159,7 @@ mod tests {
     use super::*;
 
     fn issued(secret: [u8; 32]) -> Issued {
-        let added = answer::Issued {
+        let metadata = answer::IssuedTokenParts {
             family: FamilyId([5; 16]),
             generation: Generation(3),
             key: Some(answer::MacKey { kid: Kid(1), mac: Mac([7; 16]) }),
@@ -163,11 +167,11 @@ mod tests {
             idle_expires_at: UnixMs(1),
         };
         let tenant = TenantId::new("acme").unwrap();
-        Issued::new(&tenant, Secret::new(secret), &added, Position(9)).unwrap()
+        Issued::new(&tenant, Secret::new(secret), &metadata, Position(9)).unwrap()
     }
 
     #[test]
-    fn a_token_survives_its_text() {
+    fn token_round_trips_through_its_text() {
         let issued = issued([6; 32]);
         let text = issued.token.expose();
         let parsed: RefreshToken = text.expose().parse().unwrap();
@@ -182,22 +186,22 @@ mod tests {
     }
 
     #[test]
-    fn debugging_shows_nothing_of_a_token() {
+    fn debug_output_does_not_leak_the_token() {
         let issued = issued([6; 32]);
-        let shown = format!("{issued:?} {:?} {:?}", issued.token, issued.token.expose());
+        let output = format!("{issued:?} {:?} {:?}", issued.token, issued.token.expose());
         let text = issued.token.expose();
-        assert!(!shown.contains("jrt_"));
+        assert!(!output.contains("jrt_"));
         // No part of the secret's text may appear, wherever it begins.
         let secret = &text.expose()[45..80];
-        assert!(secret.as_bytes().windows(6).all(|w| !shown.contains(str::from_utf8(w).unwrap())));
+        assert!(secret.as_bytes().windows(6).all(|w| !output.contains(str::from_utf8(w).unwrap())));
     }
 
     #[test]
-    fn an_error_about_a_text_does_not_repeat_the_text() {
+    fn parse_error_does_not_leak_the_input() {
         let text = issued([6; 32]).token.expose();
-        let cut = &text.expose()[..90];
-        let error = RefreshToken::parse(cut).unwrap_err().to_string();
-        assert!(!error.contains(&cut[4..10]));
+        let truncated = &text.expose()[..90];
+        let error = RefreshToken::parse(truncated).unwrap_err().to_string();
+        assert!(!error.contains(&truncated[4..10]));
         assert!(RefreshToken::parse("Bearer x").is_err());
     }
 }

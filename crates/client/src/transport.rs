@@ -19,9 +19,9 @@
 //! survive its own crash chooses the request id itself and stores it.
 
 pub(crate) mod call;
-mod distances;
 pub(crate) mod headers;
 pub(crate) mod hints;
+mod latency;
 pub(crate) mod node;
 pub(crate) mod pipe;
 pub(crate) mod retry;

@@ -31,7 +31,7 @@ use crate::operations::watch::{Begin, Notice};
 use marks::Marks;
 
 /// The interval at which the view prunes expired marks.
-const FORGET_EVERY: Duration = Duration::from_secs(60);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The behaviour of a view that is older than [`ViewOptions::max_staleness`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -105,7 +105,7 @@ struct Shared {
     clock: fn() -> Duration,
     /// The send time of the latest acknowledged probe, in nanoseconds on `clock` plus one. 0 means
     /// none.
-    fresh: AtomicU64,
+    confirmed_at_ns: AtomicU64,
     received: watch::Sender<Position>,
     /// The watch's errors before the first load.
     errors: broadcast::Sender<Error>,
@@ -120,8 +120,8 @@ impl Shared {
 
     /// Returns when the newest echoed probe was sent. The marks contain everything that was
     /// acknowledged before.
-    fn confirmed(&self) -> Option<Duration> {
-        self.fresh.load(Ordering::Acquire).checked_sub(1).map(Duration::from_nanos)
+    fn confirmed_at(&self) -> Option<Duration> {
+        self.confirmed_at_ns.load(Ordering::Acquire).checked_sub(1).map(Duration::from_nanos)
     }
 }
 
@@ -136,12 +136,12 @@ impl Tenant {
         let shared = Arc::new(Shared {
             marks: ArcSwap::from_pointee(Marks::new(seed)),
             clock: self.client.config().clock,
-            fresh: AtomicU64::new(0),
+            confirmed_at_ns: AtomicU64::new(0),
             received: watch::Sender::new(Position(0)),
             errors: broadcast::Sender::new(16),
         });
-        let keeping = keep(self.clone(), Arc::clone(&shared), options, seed);
-        let task = tokio::spawn(keeping).abort_handle();
+        let updates = run_updates(self.clone(), Arc::clone(&shared), options, seed);
+        let task = tokio::spawn(updates).abort_handle();
         Ok(RevocationView { shared, tenant: self.strict(), options, task })
     }
 }
@@ -152,35 +152,37 @@ impl Drop for RevocationView {
     }
 }
 
-async fn keep(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u64) {
+async fn run_updates(tenant: Tenant, shared: Arc<Shared>, options: ViewOptions, seed: u64) {
     let mut watcher = tenant.watch(Begin::Snapshot, options.probe_every, options.silence_max);
-    let mut forget_at = Instant::now() + FORGET_EVERY;
+    let mut prune_at = Instant::now() + PRUNE_INTERVAL;
     loop {
         let position = match watcher.receive().await {
             Ok(Notice::Snapshot { entries, place }) => {
-                shared.marks.store(Arc::new(Marks::of(seed, &entries)));
+                shared.marks.store(Arc::new(Marks::from_snapshot(seed, &entries)));
                 place.position
             }
             Ok(Notice::Changed(entry)) => {
-                let grown = shared.marks.load().take(&entry);
+                let grown = shared.marks.load().apply(&entry);
                 shared.replace(grown);
                 entry.position
             }
             Ok(Notice::Fresh { place, .. }) => {
                 shared.marks.load().set_horizon(watcher.horizon, watcher.formed_at);
                 if !watcher.is_incomplete {
-                    shared.fresh.store(watcher.confirmed.as_nanos() as u64 + 1, Ordering::Release);
+                    shared
+                        .confirmed_at_ns
+                        .store(watcher.confirmed_at.as_nanos() as u64 + 1, Ordering::Release);
                 }
-                if Instant::now() >= forget_at {
-                    forget_at = Instant::now() + FORGET_EVERY;
-                    let fewer = shared.marks.load().forget(place.at);
-                    shared.replace(fewer);
+                if Instant::now() >= prune_at {
+                    prune_at = Instant::now() + PRUNE_INTERVAL;
+                    let pruned = shared.marks.load().prune(place.at);
+                    shared.replace(pruned);
                 }
                 place.position
             }
             // The tenant or the API key may be created later, so keep retrying.
             Err(error) => {
-                if shared.confirmed().is_none() {
+                if shared.confirmed_at().is_none() {
                     // Sending fails if no task is waiting, which is fine.
                     let _ = shared.errors.send(error);
                 }
@@ -199,7 +201,7 @@ impl RevocationView {
         // The age is read before the marks, and compared with a clock that is read after them. So a
         // task that was paused in between finds the view stale, even if the view has caught up
         // meanwhile: the task used the old marks.
-        let confirmed = self.shared.confirmed();
+        let confirmed_at = self.shared.confirmed_at();
         let marks = self.shared.marks.load();
         let Ok(access) = access::check_claims(&**marks, claims);
         if let Access::Denied(denied) = access {
@@ -207,13 +209,13 @@ impl RevocationView {
         }
         let names = [claims.jti, claims.subject, claims.client, claims.device, claims.session];
         let lacks_client = claims.jti.is_some() && claims.client.is_none();
-        if lacks_client || !marks.can_judge(claims) || !names.into_iter().flatten().all(is_id) {
+        if lacks_client || !marks.covers(claims) || !names.into_iter().flatten().all(is_valid_id) {
             return Verdict::Stale(self.staleness());
         }
         if self.options.on_stale == OnStale::Allow {
             return Verdict::Active;
         }
-        match confirmed.map(|at| (self.shared.clock)().saturating_sub(at)) {
+        match confirmed_at.map(|at| (self.shared.clock)().saturating_sub(at)) {
             Some(age) if age <= self.options.max_staleness => Verdict::Active,
             age => Verdict::Stale(age),
         }
@@ -233,8 +235,8 @@ impl RevocationView {
         if !matches!(verdict, Verdict::Stale(_)) {
             return Ok(verdict);
         }
-        let asked = [*claims];
-        let read = self.tenant.check_access(&asked, Consistency::Linearizable, deadline).await?;
+        let tokens = [*claims];
+        let read = self.tenant.check_access(&tokens, Consistency::Linearizable, deadline).await?;
         Ok(match read.value.first() {
             Some(Access::Active) => Verdict::Active,
             Some(Access::Denied(denied)) => Verdict::Denied(*denied),
@@ -246,7 +248,7 @@ impl RevocationView {
     /// confirmed.
     #[must_use]
     pub fn staleness(&self) -> Option<Duration> {
-        self.shared.confirmed().map(|at| (self.shared.clock)().saturating_sub(at))
+        self.shared.confirmed_at().map(|at| (self.shared.clock)().saturating_sub(at))
     }
 
     /// Returns the position up to which the view has received all events.
@@ -287,7 +289,7 @@ impl RevocationView {
         let mut errors = self.shared.errors.subscribe();
         let is_fresh = |received: &Position| {
             // After a new snapshot, the view needs another echo.
-            let has_horizon = self.shared.marks.load().can_judge(&Claims::default());
+            let has_horizon = self.shared.marks.load().covers(&Claims::default());
             let age = self.staleness().filter(|_| has_horizon);
             *received >= position && age.is_some_and(|age| age <= self.options.max_staleness)
         };
@@ -306,7 +308,7 @@ impl RevocationView {
 }
 
 /// Returns whether `text` is a valid id. Printable ASCII takes a fast path.
-fn is_id(text: &str) -> bool {
+fn is_valid_id(text: &str) -> bool {
     let is_plain = text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
     (1..=ID_BYTES_MAX).contains(&text.len()) && (is_plain || !text.contains(char::is_control))
 }

@@ -38,7 +38,7 @@ mod since;
 mod tests;
 mod write;
 
-use output::Count;
+use output::ByteCounter;
 pub use plain::PlainError;
 use plain::{Plain, Reader, Writer};
 
@@ -46,25 +46,25 @@ use plain::{Plain, Reader, Writer};
 pub const FORMAT: u8 = Form::First as u8;
 
 /// The number of form 4, which uses varints. Only plain layouts have it.
-pub(crate) const BRIEF: u8 = 4;
+pub(crate) const COMPACT_FORM: u8 = 4;
 
 /// The form of an encoded value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Form {
     First = 1,
-    Grown = 2,
+    Extended = 2,
     Counted = 3,
 }
 
 impl Form {
-    fn of(number: u8) -> Option<Self> {
-        [Self::First, Self::Grown, Self::Counted].into_iter().find(|form| *form as u8 == number)
+    fn from_number(number: u8) -> Option<Self> {
+        [Self::First, Self::Extended, Self::Counted].into_iter().find(|form| *form as u8 == number)
     }
 }
 
 /// The bincode configuration for primitive numbers.
-const NUMBERS: bincode::config::Configuration = bincode::config::standard();
+const BINCODE_CONFIG: bincode::config::Configuration = bincode::config::standard();
 
 /// Why a value can't be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
@@ -72,24 +72,24 @@ const NUMBERS: bincode::config::Configuration = bincode::config::standard();
 pub enum FormError {
     /// A description of the problem.
     #[error("{0}")]
-    Said(String),
+    Message(String),
     /// The value has a field or a variant that this release doesn't know.
     #[error("it contains a field or variant that this release doesn't know")]
-    Newer,
+    UnknownField,
     /// The value uses a field that the first form can't encode.
     #[error("it uses a field that this form can't encode")]
-    Later,
+    NeedsCountedForm,
 }
 
 impl serde::ser::Error for FormError {
     fn custom<T: std::fmt::Display>(problem: T) -> Self {
-        Self::Said(problem.to_string())
+        Self::Message(problem.to_string())
     }
 }
 
 impl serde::de::Error for FormError {
     fn custom<T: std::fmt::Display>(problem: T) -> Self {
-        Self::Said(problem.to_string())
+        Self::Message(problem.to_string())
     }
 }
 
@@ -136,9 +136,9 @@ pub enum DecodeError {
 /// Encodes `value`, starting with the number of its form.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    let mut written = write::write::<Vec<u8>>(value, 1);
-    written.bytes[0] = written.form as u8;
-    written.bytes
+    let mut encoded = write::write::<Vec<u8>>(value, 1);
+    encoded.bytes[0] = encoded.form as u8;
+    encoded.bytes
 }
 
 /// Decodes the value in `bytes`.
@@ -146,24 +146,24 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 /// # Errors
 /// [`DecodeError`] if there are more than `bytes_max` bytes, or they are not exactly one value.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T, DecodeError> {
-    let (found, body) = body(bytes, bytes_max)?;
-    let form = Form::of(found).ok_or(DecodeError::Format { found })?;
+    let (found, body) = split_form(bytes, bytes_max)?;
+    let form = Form::from_number(found).ok_or(DecodeError::Format { found })?;
     let (value, excess) = read::read(form, body).map_err(|error| match error {
-        FormError::Newer => DecodeError::Unknown,
+        FormError::UnknownField => DecodeError::Unknown,
         other => DecodeError::Malformed(other),
     })?;
-    whole(value, excess)
+    reject_trailing(value, excess)
 }
 
 /// Returns the number of the form, and the remaining bytes.
-fn body(bytes: &[u8], bytes_max: usize) -> Result<(u8, &[u8]), DecodeError> {
+fn split_form(bytes: &[u8], bytes_max: usize) -> Result<(u8, &[u8]), DecodeError> {
     if bytes.len() > bytes_max {
         return Err(DecodeError::TooLarge { len: bytes.len(), max: bytes_max });
     }
     bytes.split_first().map(|(form, body)| (*form, body)).ok_or(DecodeError::Empty)
 }
 
-fn whole<T>(value: T, excess: usize) -> Result<T, DecodeError> {
+fn reject_trailing<T>(value: T, excess: usize) -> Result<T, DecodeError> {
     match excess {
         0 => Ok(value),
         excess => Err(DecodeError::Trailing { excess }),
@@ -172,7 +172,7 @@ fn whole<T>(value: T, excess: usize) -> Result<T, DecodeError> {
 
 /// The space in an entry and the level that a command requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Needs {
+pub struct CommandRequirements {
     /// The command's encoded size. It may grow by a few bytes: for the request's age, and for the
     /// field counts of form 3 if another command of the entry needs that form. Batches reserve
     /// space for both.
@@ -181,13 +181,13 @@ pub struct Needs {
     pub level: Level,
 }
 
-impl Needs {
+impl CommandRequirements {
     /// Computes the requirements of a command.
     #[must_use]
-    pub fn of(command: &Command) -> Self {
-        let written = write::write::<Count>(command, 0);
-        let level = written.level.max(command.operation.level());
-        Self { bytes: written.bytes.bytes, level }
+    pub fn new(command: &Command) -> Self {
+        let encoded = write::write::<ByteCounter>(command, 0);
+        let level = encoded.level.max(command.operation.level());
+        Self { bytes: encoded.bytes.bytes, level }
     }
 }
 
@@ -257,30 +257,30 @@ pub(crate) fn read_rows<N, T: DeserializeOwned>(
     tables: &dyn ReadTables,
     range: KeyRange,
     rows_max: usize,
-    named: impl Fn(&[u8]) -> Option<N>,
+    parse_key: impl Fn(&[u8]) -> Option<N>,
 ) -> RowsResult<Vec<(N, T)>> {
     let rows = tables.scan(&range.0, &range.1, rows_max)?;
-    let named = rows.iter().filter_map(|(key, row)| Some((named(key)?, row)));
-    named.map(|(name, row)| Ok((name, decode_row(row)?))).collect()
+    let named_rows = rows.iter().filter_map(|(key, row)| Some((parse_key(key)?, row)));
+    named_rows.map(|(name, row)| Ok((name, decode_row(row)?))).collect()
 }
 
 /// Encodes a row with a plain layout, and the fields that were added later.
 pub(crate) fn encode_plain<T: Plain, L: Plain + Serialize + Default + PartialEq>(
     row: &T,
     later: &L,
-    is_brief: bool,
+    is_compact: bool,
 ) -> Vec<u8> {
     let encoded = if *later == L::default() { Vec::new() } else { encode(later) };
     let form = match encoded.first() {
-        _ if is_brief => BRIEF,
+        _ if is_compact => COMPACT_FORM,
         None => Form::First as u8,
-        Some(form) => (Form::Grown as u8).max(*form),
+        Some(form) => (Form::Extended as u8).max(*form),
     };
     // Large enough for most rows.
-    let mut writer = Writer::after(Vec::with_capacity(512), is_brief);
+    let mut writer = Writer::new(Vec::with_capacity(512), is_compact);
     writer.bytes.push(form);
     row.write(&mut writer);
-    if form == Form::Grown as u8 {
+    if form == Form::Extended as u8 {
         later.write(&mut writer)
     } else {
         writer.bytes.extend_from_slice(&encoded)
@@ -293,20 +293,20 @@ pub(crate) fn decode_plain<T: Plain, L: Plain + DeserializeOwned + Default>(
     bytes: &[u8],
 ) -> RowsResult<(T, L)> {
     let read = || {
-        let (found, body) = body(bytes, limits::ROW_BYTES_MAX)?;
-        let mut reader = Reader::new(body, found == BRIEF);
+        let (found, body) = split_form(bytes, limits::ROW_BYTES_MAX)?;
+        let mut reader = Reader::new(body, found == COMPACT_FORM);
         let row = T::read(&mut reader).map_err(DecodeError::Plain)?;
         let form = match found {
-            BRIEF if reader.rest.is_empty() => Form::First,
-            BRIEF => Form::Counted,
-            _ => Form::of(found).ok_or(DecodeError::Format { found })?,
+            COMPACT_FORM if reader.rest.is_empty() => Form::First,
+            COMPACT_FORM => Form::Counted,
+            _ => Form::from_number(found).ok_or(DecodeError::Format { found })?,
         };
         let later = match form {
             Form::First => L::default(),
-            Form::Grown => L::read(&mut reader).map_err(DecodeError::Plain)?,
+            Form::Extended => L::read(&mut reader).map_err(DecodeError::Plain)?,
             Form::Counted => decode(std::mem::take(&mut reader.rest), limits::ROW_BYTES_MAX)?,
         };
-        whole((row, later), reader.rest.len())
+        reject_trailing((row, later), reader.rest.len())
     };
     read().map_err(|error| TablesError(Box::new(error)))
 }

@@ -40,7 +40,7 @@ pub(crate) struct Context<'a> {
     /// Decoded tenants.
     pub(crate) tenants: &'a mut TenantCache,
     /// Digest of all rows.
-    pub(crate) rows: &'a mut u128,
+    pub(crate) rows_digest: &'a mut u128,
     /// The machine's clock.
     pub(crate) now: UnixMs,
     /// Lease time, as of this entry.
@@ -50,14 +50,14 @@ pub(crate) struct Context<'a> {
     /// This command's position.
     pub(crate) position: Position,
     /// Whether the current events are part of a subject's erasure.
-    pub(crate) erases: bool,
+    pub(crate) is_erasure: bool,
     /// Changes for watchers of revocations, written at the end of the command.
     pub(crate) changes: Vec<(TenantId, Change)>,
 }
 
 impl Context<'_> {
     /// Returns a view of a tenant's rows at the current time.
-    pub(crate) fn rows_of<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a> {
+    pub(crate) fn tenant_rows<'a>(&'a self, tenant: &'a Tenant) -> TenantRows<'a> {
         tenant.rows(self.tables, self.now)
     }
 }
@@ -68,9 +68,9 @@ impl Context<'_> {
         self.check_old(&key, old);
         self.tables.spend(Work::rows(1) + Work::written(key.len() + value.len()));
         if let Some(old) = old {
-            *self.rows = self.rows.wrapping_sub(row_digest(&key, old));
+            *self.rows_digest = self.rows_digest.wrapping_sub(row_digest(&key, old));
         }
-        *self.rows = self.rows.wrapping_add(row_digest(&key, &value));
+        *self.rows_digest = self.rows_digest.wrapping_add(row_digest(&key, &value));
         self.tables.put(key, value);
     }
 
@@ -78,7 +78,7 @@ impl Context<'_> {
     pub(crate) fn delete(&mut self, key: &[u8], old: &Bytes) {
         self.check_old(key, Some(old));
         self.tables.spend(Work::rows(1));
-        *self.rows = self.rows.wrapping_sub(row_digest(key, old));
+        *self.rows_digest = self.rows_digest.wrapping_sub(row_digest(key, old));
         self.tables.delete(key);
     }
 
@@ -98,7 +98,7 @@ impl Context<'_> {
     }
 
     /// Returns a revocation with this command's position and time.
-    pub(crate) fn kills(&self, cause: RevocationCause, reason: Option<Arc<str>>) -> RevokedBy {
+    pub(crate) fn revocation(&self, cause: RevocationCause, reason: Option<Arc<str>>) -> RevokedBy {
         RevokedBy { cause, position: self.position, at: self.now, reason }
     }
 
@@ -106,9 +106,9 @@ impl Context<'_> {
     /// digest.
     fn check_old(&self, key: &[u8], old: Option<&Bytes>) {
         if cfg!(debug_assertions)
-            && let Ok(have) = unmetered(self.tables, |tables| tables.get(key))
+            && let Ok(stored) = unmetered(self.tables, |tables| tables.get(key))
         {
-            assert!(have.as_ref() == old, "the value given as old is not the row's");
+            assert!(stored.as_ref() == old, "the value given as old is not the row's");
         }
     }
 
@@ -128,15 +128,16 @@ impl Context<'_> {
     pub(crate) fn event(&mut self, tenant: &TenantId, family: Option<FamilyId>, kind: EventKind) {
         let position = self.position;
         let at = self.now;
-        let erases = self.erases;
-        self.changes.extend(Change::of(family, &kind).map(|change| (tenant.clone(), change)));
+        let erases = self.is_erasure;
+        self.changes
+            .extend(Change::from_event(family, &kind).map(|change| (tenant.clone(), change)));
         self.replies.event(Event { position, at, tenant: tenant.clone(), family, kind, erases });
     }
 
     /// Converts a rule's outcome to a reply. The rule's writes persist even if it refused the
     /// command.
-    pub(crate) fn answer(&self, ruled: Outcome) -> RowsResult<Reply> {
-        Ok(match ruled {
+    pub(crate) fn reply_from_outcome(&self, outcome: Outcome) -> RowsResult<Reply> {
+        Ok(match outcome {
             Ok(done) => self.reply(Ok(done)),
             Err(error) => self.reply(Err(error.refusal()?)),
         })

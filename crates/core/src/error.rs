@@ -42,7 +42,7 @@ impl From<Refusal> for Error {
 }
 
 impl From<Violation> for Error {
-    fn from(wrong: Violation) -> Self {
-        Self::Refused(wrong.into())
+    fn from(violation: Violation) -> Self {
+        Self::Refused(violation.into())
     }
 }

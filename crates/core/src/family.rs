@@ -33,7 +33,7 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 pub use row::FamilyView;
-pub(crate) use row::{ChainPlace, FamilyRow, view};
+pub(crate) use row::{ChainLocation, FamilyRow, view};
 
 /// A family with everything needed to evaluate it and to write it back.
 pub(crate) struct LoadedFamily {
@@ -52,14 +52,14 @@ impl LoadedFamily {
 
     /// Returns the family with any suspension ignored.
     pub(crate) fn without_suspension(self) -> Self {
-        Self { revoked: self.revoked.filter(RevokedBy::is_for_ever), ..self }
+        Self { revoked: self.revoked.filter(RevokedBy::is_permanent), ..self }
     }
 }
 
 /// Whether a family exists and has not ended. A suspended family has not ended.
-pub(crate) fn lives(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool> {
+pub(crate) fn is_open(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<bool> {
     let loaded = load(rows, family)?.map(LoadedFamily::without_suspension);
-    Ok(loaded.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Alive))
+    Ok(loaded.is_some_and(|loaded| loaded.liveness(rows.now, rows.now) == Liveness::Active))
 }
 
 /// Decodes a family's row. If an active predicate matches, the family counts as revoked even before
@@ -68,10 +68,11 @@ pub(crate) fn read(tenant: &Tenant, family: FamilyId, bytes: &Bytes) -> RowsResu
     let mut row = Box::new(FamilyRow::decode(bytes)?);
     row.check();
     if row.dead.is_none()
-        && !tenant.active.is_empty()
-        && let Some(by) = predicate::hit_by(tenant, &row.facts(), &row.roots(family))
+        && !tenant.active_predicates.is_empty()
+        && let Some(by) =
+            predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family))
     {
-        row.die(by);
+        row.mark_revoked(by);
     }
     Ok(row)
 }
@@ -84,21 +85,27 @@ pub(crate) fn load(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<
     if rows.now >= row.forgotten_at() {
         return Ok(None);
     }
-    let own = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
-    let revoked = roots::first(own, roots::dead_by(rows, &row.roots(family))?);
+    let direct = row.dead.clone().or(row.suspended.clone().map(Suspended::by));
+    let revoked = roots::earliest(direct, roots::revoked_by(rows, &row.roots(family))?);
     Ok(Some(LoadedFamily { key, bytes, row, revoked }))
 }
 
 /// Returns the revocation of a family or of one of its roots, however old. An expiry does not
 /// count, but a revocation before the expiry does.
-pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
-    let mut killed = None;
+pub(crate) fn find_revocation(
+    rows: TenantRows<'_>,
+    family: FamilyId,
+) -> RowsResult<Option<RevokedBy>> {
+    let mut revoked = None;
     let mut next = Some((family, None));
     while let Some((family, bound_at)) = next.take() {
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), family))? else {
             let denial =
                 denial::in_force(rows, &keys::denied_root(rows.id(), Root::Family(family)))?;
-            killed = roots::first(killed, denial.map(|it| it.killed_by(RevocationCause::Family)));
+            revoked = roots::earliest(
+                revoked,
+                denial.map(|denial| denial.to_revocation(RevocationCause::Family)),
+            );
             break;
         };
         let row = read(rows.tenant, family, &bytes)?;
@@ -106,17 +113,20 @@ pub(crate) fn killed(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Optio
         if bound_at.is_some_and(|bound_at| row.created > bound_at) {
             break;
         }
-        killed = roots::first(killed, row.dead.clone());
-        killed = roots::first(killed, revocation::cut_by(rows, &row.roots(family))?);
+        revoked = roots::earliest(revoked, row.dead.clone());
+        revoked = roots::earliest(revoked, revocation::find_cutoff(rows, &row.roots(family))?);
         if let Some(session) = &row.session {
-            killed = roots::first(killed, session::killed(rows, session, row.created)?);
+            revoked = roots::earliest(
+                revoked,
+                session::permanent_revocation(rows, session, row.created)?,
+            );
         }
         next = row.links.parent.map(|parent| (parent, Some(row.created)));
     }
-    Ok(killed)
+    Ok(revoked)
 }
 
 /// Returns a family's revocation or suspension; `None` if the family is active or does not exist.
-pub(crate) fn dead_by(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn blocked_by(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
     Ok(load(rows, family)?.and_then(|loaded| loaded.revoked))
 }

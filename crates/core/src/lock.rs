@@ -32,11 +32,11 @@ use crate::ids::{Fence, LeaseMs, LockName, TenantId};
 use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 
-pub(crate) use row::{Landed, LockRow, Waiter};
+pub(crate) use row::{FlightResult, LockRow, Waiter};
 
 /// Whether the lock is still held with this fence. Transactions check this so that a stale holder
 /// changes nothing.
-pub(crate) fn held(
+pub(crate) fn is_held(
     tables: &dyn ReadTables,
     id: &TenantId,
     lock: &LockName,
@@ -75,7 +75,7 @@ mod tests {
     struct NoReplies;
 
     impl Replies for NoReplies {
-        fn wanted(&self) -> bool {
+        fn wants_replies(&self) -> bool {
             false
         }
         fn reply(&mut self, _: usize, _: Reply) {}
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_held_until_lease_time_overtakes_it() {
+    fn lock_is_held_until_its_lease_expires() {
         let tenant = TenantId::new("acme").unwrap();
         let lock = LockName::new("l").unwrap();
         let create = CreateTenant {
@@ -108,7 +108,7 @@ mod tests {
             machine.apply(&mut tables, index, &entry, &mut NoReplies).unwrap();
         }
         let fence = Fence::from(Position::new(0, LogIndex(2), 0));
-        let held = |fence, now| held(&tables, &tenant, &lock, fence, LeaseMs(now)).unwrap();
+        let held = |fence, now| is_held(&tables, &tenant, &lock, fence, LeaseMs(now)).unwrap();
         assert!(held(fence, 10) && held(fence, 1_009));
         assert!(!held(fence, 1_010), "it has ended");
         assert!(!held(Fence(fence.0 - 1), 10) && !held(Fence(fence.0 + 1), 10));

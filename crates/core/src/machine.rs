@@ -7,7 +7,7 @@
 use crate::admin::{audit, identity, local_checks, member_name, oauth_client};
 use crate::budget::{Budget, Work};
 use crate::command::{Command, Entry, Operation, RequestName};
-use crate::context::level::{self, BeyondLevel, Level};
+use crate::context::level::{self, Level, UnsupportedLevel};
 use crate::context::{Context, TenantCache, clock, outages};
 use crate::error::Outcome;
 use crate::family::{create, revoke, rotate, touch, update};
@@ -15,7 +15,7 @@ use crate::ids::{LogIndex, Position, UnixMs};
 use crate::lock::{acquire, expire, hold};
 use crate::maintenance::{clock_correction, personal_data, sweep, tenant_deletion};
 use crate::reply::{Done, Refusal, Replies, Reply};
-use crate::request::{self, RecallOutcome, admission};
+use crate::request::{self, ReplyLookup, admission};
 use crate::revocation::{self, denial, feed, grant, suspension};
 use crate::signals::{issuer, signal, stream, tracked};
 use crate::tables::{Metered, RowsResult, Tables, TablesError};
@@ -36,7 +36,7 @@ pub enum ApplyError {
     Tables(#[from] TablesError),
     /// The cluster now uses features that this release doesn't support.
     #[error(transparent)]
-    Beyond(#[from] BeyondLevel),
+    UnsupportedLevel(#[from] UnsupportedLevel),
 }
 
 /// The state machine without its rows.
@@ -45,7 +45,7 @@ pub struct Machine {
     meta: Meta,
     tenants: TenantCache,
     /// The highest level that this release can apply.
-    known: Level,
+    supported_level: Level,
     /// The level in force; `None` until the first entry is applied.
     level: Option<Level>,
 }
@@ -66,13 +66,18 @@ impl Machine {
     /// Creates a machine from saved counters. `meta` must have been saved together with the rows.
     #[must_use]
     pub fn restore(meta: &Meta) -> Self {
-        Self { meta: meta.clone(), tenants: TenantCache::new(), known: Level::KNOWN, level: None }
+        Self {
+            meta: meta.clone(),
+            tenants: TenantCache::new(),
+            supported_level: Level::KNOWN,
+            level: None,
+        }
     }
 
     /// Makes the machine act as a release that supports levels up to `supported_level`.
     #[must_use]
-    pub fn knowing(self, known: Level) -> Self {
-        Self { known, ..self }
+    pub fn with_supported_level(self, supported_level: Level) -> Self {
+        Self { supported_level, ..self }
     }
 
     /// Returns the machine's counters.
@@ -109,30 +114,30 @@ impl Machine {
             Some(level) => level,
             None => level::in_force(tables)?,
         };
-        level.admit(self.known)?;
+        level.check_supported(self.supported_level)?;
         self.level = Some(level);
         let first = Position::new(self.meta.base, index, 0);
-        let fresh = self.meta.position == Position::default();
-        assert!(fresh || first > self.meta.position, "entry {} was applied before", index.0);
+        let is_initial = self.meta.position == Position::default();
+        assert!(is_initial || first > self.meta.position, "entry {} was applied before", index.0);
         self.meta.lease_clock = self.meta.lease_clock.plus(entry.lease_advance);
         self.meta.position = first;
         let mut ctx = self.ctx(tables, replies);
         let previous = ctx.now;
         clock::advance(&mut ctx, entry.stamp.min(CLOCK_MAX))?;
-        outages::note_gap(&mut ctx, previous)?;
+        outages::record_gap(&mut ctx, previous)?;
         self.meta.clock = ctx.now;
         let has_budgets = level >= Level::OF_BUDGETS;
         let mut spent = Work::NONE;
-        for (place, command) in entry.commands.iter().enumerate() {
+        for (offset, command) in entry.commands.iter().enumerate() {
             if has_budgets && spent > Work::ENTRY {
                 break;
             }
             let max = if has_budgets { command.operation.budget() } else { Work::UNLIMITED };
             let budget = Budget::new(max);
-            let reply = if place < limits::BATCH_COMMANDS_MAX {
-                self.meta.position = Position::new(self.meta.base, index, place);
-                replies.begin_command(place);
-                self.command(&mut Metered::new(&mut *tables, &budget), command, replies)?
+            let reply = if offset < limits::BATCH_COMMANDS_MAX {
+                self.meta.position = Position::new(self.meta.base, index, offset);
+                replies.begin_command(offset);
+                self.run_command(&mut Metered::new(&mut *tables, &budget), command, replies)?
             } else {
                 // A longer entry can't be proposed or decoded. Its later commands would have no
                 // position.
@@ -143,24 +148,24 @@ impl Machine {
                 Reply { position, at, outcome: Err(refusal) }
             };
             spent += budget.spent();
-            if replies.wanted() {
-                replies.reply(place, reply);
+            if replies.wants_replies() {
+                replies.reply(offset, reply);
                 if budget.spent() > Work::ORDINARY {
-                    replies.costly(place, budget.spent());
+                    replies.report_work(offset, budget.spent());
                 }
             }
         }
         Ok(())
     }
 
-    fn command(
+    fn run_command(
         &mut self,
         tables: &mut dyn Tables,
         command: &Command,
         replies: &mut dyn Replies,
     ) -> Result<Reply, ApplyError> {
         if let Operation::RaiseLevel(level) = command.operation {
-            level.admit(self.known)?;
+            level.check_supported(self.supported_level)?;
         }
         if let Operation::DigestAt = command.operation {
             let position = self.meta.position;
@@ -172,8 +177,9 @@ impl Machine {
         let mut ctx = self.ctx(tables, replies);
         let reply = apply_command(&mut ctx, command)?;
         feed::record(&mut ctx)?;
-        self.level = Some(ctx.level);
-        self.meta.clock = ctx.now;
+        let Context { level, now, .. } = ctx;
+        self.level = Some(level);
+        self.meta.clock = now;
         Ok(reply)
     }
 
@@ -186,12 +192,12 @@ impl Machine {
             tables,
             replies,
             tenants: &mut self.tenants,
-            rows: &mut self.meta.rows,
+            rows_digest: &mut self.meta.rows,
             now: self.meta.clock,
             lease_now: self.meta.lease_clock,
             level: self.level.unwrap_or_default(),
             position: self.meta.position,
-            erases: false,
+            is_erasure: false,
             changes: Vec::new(),
         }
     }
@@ -203,7 +209,7 @@ fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> 
         let problem = "is new, and not every member knows it yet: upgrade all of them first";
         return Ok(ctx.reply(Err(Refusal::invalid("operation", problem))));
     }
-    let ruled = match &command.operation {
+    let outcome = match &command.operation {
         Operation::Sweep(command) => sweep::sweep(ctx, *command),
         Operation::SweepRevocation(command) => revocation::sweep::sweep(ctx, command),
         Operation::ExpireLeases(command) => expire::expire(ctx, *command),
@@ -213,16 +219,16 @@ fn apply_command(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> 
         Operation::SetIdentity(command) => identity::set(ctx, command),
         Operation::SetLocalChecks(command) => local_checks::set(ctx, command),
         Operation::NameMember(command) => member_name::set(ctx, command),
-        Operation::NoteAudit(command) => audit::note(ctx, command),
+        Operation::NoteAudit(command) => audit::record_progress(ctx, command),
         Operation::SetOauthClient(command) => oauth_client::set(ctx, command),
         Operation::EraseSubject(command) => personal_data::erase(ctx, command),
         Operation::DeleteTenant(command) => tenant_deletion::delete(ctx, command),
         Operation::SetIssuer(command) => issuer::set(ctx, command),
         Operation::SetStream(command) => stream::set(ctx, command),
-        Operation::AcknowledgeEvents(command) => stream::note(ctx, command),
+        Operation::AcknowledgeEvents(command) => stream::acknowledge(ctx, command),
         _ => return mutate(ctx, command),
     };
-    ctx.answer(ruled)
+    ctx.reply_from_outcome(outcome)
 }
 
 /// Puts a level in force, and begins to build the index that a new level needs.
@@ -236,8 +242,8 @@ fn raise_level(ctx: &mut Context<'_>, level: Level) -> Outcome {
 /// Applies a mutation. It checks the request id first, then looks for a remembered reply, then
 /// calls the operation's rule.
 fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
-    let (name, id) = match admission::mutation(command) {
-        Ok(named) => named,
+    let (name, id) = match admission::check_mutation(command) {
+        Ok(admitted) => admitted,
         Err(refusal) => return Ok(ctx.reply(Err(refusal))),
     };
     let tenant = ctx.tenant(id)?;
@@ -256,8 +262,8 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
             return rotate::rotate(ctx, tenant, name, command);
         }
         (Operation::Touch(command), Some(tenant)) => {
-            let ruled = touch::touch(ctx, tenant, name, command);
-            return ctx.answer(ruled);
+            let outcome = touch::touch(ctx, tenant, name, command);
+            return ctx.reply_from_outcome(outcome);
         }
         // Replies to acquires are remembered, but change while the caller waits.
         (Operation::Acquire(command), Some(_)) => {
@@ -266,43 +272,43 @@ fn mutate(ctx: &mut Context<'_>, command: &Command) -> RowsResult<Reply> {
         // Every renewal is evaluated again, because a cached reply wouldn't reflect the lease's
         // current state.
         (Operation::Renew(command), Some(_)) => {
-            let ruled = hold::renew(ctx, id, command);
-            return ctx.answer(ruled);
+            let outcome = hold::renew(ctx, id, command);
+            return ctx.reply_from_outcome(outcome);
         }
         (Operation::CreateTenant(_), None) | (_, Some(_)) => {}
         (_, None) => return Ok(ctx.reply(Err(Refusal::TenantUnknown))),
     }
     let request = request::digest(operation);
-    let old = match request::recall(ctx, id, name, request)? {
-        RecallOutcome::Reply(reply) => return Ok(reply),
-        RecallOutcome::Nothing(old) => old,
+    let old = match request::find_reply(ctx, id, name, request)? {
+        ReplyLookup::Reply(reply) => return Ok(reply),
+        ReplyLookup::Missing(old) => old,
     };
-    let ruled = match (operation, &tenant) {
+    let outcome = match (operation, &tenant) {
         (Operation::CreateTenant(command), None) if command.reuse_name => {
             tenant_deletion::reuse_name(ctx, id, command)
         }
         (Operation::CreateTenant(command), _) => tenant::create(ctx, id, command),
-        (_, Some(tenant)) => perform(ctx, tenant, name, operation),
+        (_, Some(tenant)) => apply_rule(ctx, tenant, name, operation),
         (_, None) => Err(Refusal::TenantUnknown.into()),
     };
-    let reply = ctx.answer(ruled)?;
+    let reply = ctx.reply_from_outcome(outcome)?;
     // These replies changed nothing, so a retry is evaluated again: a look-up that found a record,
     // commands on keys with a guard that failed, and requests that came too fast or too early.
-    let anew = match &reply.outcome {
+    let skips_cache = match &reply.outcome {
         Ok(Done::KeysRan(ran)) => ran.answers.is_none(),
         Ok(Done::RecordFound(_)) => true,
         other => {
             matches!(other, Err(Refusal::RateLimited { .. } | Refusal::SweepsPending { .. }))
         }
     };
-    if !anew {
-        request::remember(ctx, id, name, request, operation, &reply, old.as_ref())?;
+    if !skips_cache {
+        request::store_reply(ctx, id, name, request, operation, &reply, old.as_ref())?;
     }
     Ok(reply)
 }
 
 /// Calls the rule of an operation whose reply is remembered by its request id.
-fn perform(
+fn apply_rule(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     name: RequestName,

@@ -6,7 +6,7 @@
 
 pub mod browse;
 pub mod login_counter;
-mod match_walk;
+mod match_counter;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::command::{Binding, Presented, RecordKindSettings, RequestName, Rotate
 use crate::context::clock;
 use crate::error::Error;
 use crate::family::rotate::{self, Presentation, RotationDecision};
-use crate::family::{self, ChainPlace, opaque};
+use crate::family::{self, ChainLocation, opaque};
 use crate::ids::{
     ClientId, FamilyId, KeyDigest, RecordKind, SecretDigest, SessionId, SubjectId, TenantId, UnixMs,
 };
@@ -35,10 +35,10 @@ use crate::tables::{ReadTables, TablesError};
 use crate::tenant::{Tenant, TenantRow};
 
 pub use crate::family::FamilyView;
-pub use crate::family::import::is_moving_in;
+pub use crate::family::import::is_importing;
 pub use crate::family::list::{FamilyCursor, FamilyQuery, FamilySlice, families};
 pub use crate::lock::expire::next_lease_due;
-pub use crate::lock::view::{flight, lock, settled};
+pub use crate::lock::view::{acquire_result, flight, lock};
 pub use crate::maintenance::sweep::next_expiry_due;
 pub use crate::revocation::view::{
     DueSweep, MatchScope, next_revocation_sweep, revocation, sweep_due_since,
@@ -46,7 +46,7 @@ pub use crate::revocation::view::{
 pub use crate::session::list::{session, session_clients, sessions, signed_in};
 pub use crate::tenant::{tenant_keys, was_deleted};
 pub use crate::token::mac::TenantKeys;
-pub use match_walk::MatchWalk;
+pub use match_counter::MatchCounter;
 
 /// The result of evaluating a rotation as a read.
 #[derive(Debug, Clone, PartialEq)]
@@ -54,7 +54,7 @@ pub enum RotationRead {
     /// The final reply. No log entry is needed.
     Settled(Reply),
     /// The rotation changes rows or raises an event: propose the command, and return apply's reply.
-    Enter,
+    NeedsEntry,
     /// The token counts as stolen. The command must be proposed to record the reuse.
     Reuse,
 }
@@ -63,12 +63,12 @@ pub enum RotationRead {
 #[derive(Debug, Default)]
 pub struct DecodedTenants {
     /// Each tenant's encoded row and decoded form. Holds at most [`limits::TENANTS_MAX`] entries.
-    seen: BTreeMap<TenantId, (Bytes, KnownTenant)>,
+    cache: BTreeMap<TenantId, (Bytes, TenantSnapshot)>,
 }
 
 /// A snapshot of a decoded tenant.
 #[derive(Debug, Clone)]
-pub struct KnownTenant(pub(crate) Arc<Tenant>);
+pub struct TenantSnapshot(pub(crate) Arc<Tenant>);
 
 impl DecodedTenants {
     /// Returns a tenant, or `None` if it doesn't exist. Decodes the tenant's row again only if it
@@ -80,17 +80,17 @@ impl DecodedTenants {
         &mut self,
         tables: &dyn ReadTables,
         id: &TenantId,
-    ) -> Result<Option<KnownTenant>, TablesError> {
+    ) -> Result<Option<TenantSnapshot>, TablesError> {
         let Some(row) = tables.get(&keys::tenant(id))? else { return Ok(None) };
-        if let Some((seen, known)) = self.seen.get(id)
-            && std::ptr::eq::<[u8]>(&**seen, &*row)
+        if let Some((cached_row, decoded)) = self.cache.get(id)
+            && std::ptr::eq::<[u8]>(&**cached_row, &*row)
         {
-            return Ok(Some(known.clone()));
+            return Ok(Some(decoded.clone()));
         }
-        let known = Tenant::decode(tables, id, &row)?;
-        let known = KnownTenant(Arc::new(known));
-        self.seen.insert(id.clone(), (row, known.clone()));
-        Ok(Some(known))
+        let decoded = Tenant::decode(tables, id, &row)?;
+        let decoded = TenantSnapshot(Arc::new(decoded));
+        self.cache.insert(id.clone(), (row, decoded.clone()));
+        Ok(Some(decoded))
     }
 }
 
@@ -105,8 +105,8 @@ pub fn family(
     tenant: &TenantId,
     family: FamilyId,
 ) -> Result<FamilyView, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let rows = known.rows(tables, now);
+    let decoded = Tenant::require(tables, tenant)?;
+    let rows = decoded.rows(tables, now);
     let loaded = family::load(rows, family)?;
     let loaded = loaded.filter(|loaded| loaded.liveness(now, now) != Liveness::Gone);
     Ok(family::view(family, loaded.ok_or(Refusal::NotFound)?, now))
@@ -123,13 +123,13 @@ pub fn past_family(
     tenant: &TenantId,
     family: FamilyId,
 ) -> Result<FamilyView, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let loaded = family::load(known.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
+    let decoded = Tenant::require(tables, tenant)?;
+    let loaded = family::load(decoded.rows(tables, now), family)?.ok_or(Refusal::NotFound)?;
     let absolute = loaded.row.expires_at;
     let idle = loaded.row.idle_expires_at;
-    let killed = loaded.revoked.clone().filter(|by| by.is_for_ever() && by.at <= idle);
+    let revoked = loaded.revoked.clone().filter(|by| by.is_permanent() && by.at <= idle);
     let view = family::view(family, loaded, now);
-    let end = || killed.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
+    let end = || revoked.map_or(Refusal::Expired { absolute, idle }, Refusal::Revoked);
     let dead = view.dead.map(|dead| if dead == Refusal::NotFound { end() } else { dead });
     Ok(FamilyView { dead, ..view })
 }
@@ -138,7 +138,7 @@ pub fn past_family(
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn subject_of_session(
+pub fn session_subject(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     session: &SessionId,
@@ -152,14 +152,14 @@ pub fn subject_of_session(
 ///
 /// # Errors
 /// As [`family`].
-pub fn family_of(
+pub fn family_by_token(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     token: &Presented,
 ) -> Result<FamilyView, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let rows = known.rows(tables, now);
+    let decoded = Tenant::require(tables, tenant)?;
+    let rows = decoded.rows(tables, now);
     let (token, _) = opaque::resolve(rows, token)?.ok_or(Refusal::NotFound)?;
     family(tables, now, tenant, token.family)
 }
@@ -169,13 +169,13 @@ pub fn family_of(
 ///
 /// # Errors
 /// As [`family`].
-pub fn client_of(
+pub fn client_by_token(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     token: &Presented,
 ) -> Result<ClientId, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let found = opaque::resolve(known.rows(tables, UnixMs(0)), token)?;
+    let decoded = Tenant::require(tables, tenant)?;
+    let found = opaque::resolve(decoded.rows(tables, UnixMs(0)), token)?;
     Ok(found.ok_or(Refusal::NotFound)?.1.row.client)
 }
 
@@ -184,7 +184,7 @@ pub fn client_of(
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn may_know(
+pub fn may_contain_digest(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     digest: SecretDigest,
@@ -208,22 +208,22 @@ pub fn validate(
     client: Option<&ClientId>,
     binding: Option<&Binding>,
 ) -> Result<FamilyView, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let rows = known.rows(tables, now);
+    let decoded = Tenant::require(tables, tenant)?;
+    let rows = decoded.rows(tables, now);
     let (token, loaded) = opaque::resolve(rows, token)?.ok_or(Refusal::NotFound)?;
-    loaded.liveness(now, now).alive()?;
+    loaded.liveness(now, now).require_active()?;
     let row = &loaded.row;
     if client.is_some_and(|client| *client != row.client) {
         return Err(Refusal::ClientMismatch.into());
     }
-    if binding.is_some_and(|proved| !rotate::proves(&row.binding, proved)) {
+    if binding.is_some_and(|proved| !rotate::satisfies_binding(&row.binding, proved)) {
         return Err(Refusal::BindingMismatch.into());
     }
     let head = row.head.generation;
-    match row.place(&token) {
-        ChainPlace::Head => Ok(family::view(token.family, loaded, now)),
-        ChainPlace::Foreign => Err(Refusal::Integrity { head }.into()),
-        ChainPlace::Ring(_) | ChainPlace::Older => Err(Refusal::Spent { head }.into()),
+    match row.locate(&token) {
+        ChainLocation::Head => Ok(family::view(token.family, loaded, now)),
+        ChainLocation::Foreign => Err(Refusal::Integrity { head }.into()),
+        ChainLocation::Ring(_) | ChainLocation::Older => Err(Refusal::Spent { head }.into()),
     }
 }
 
@@ -240,9 +240,9 @@ pub fn record(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let known = open_kind(tables, tenant, kind)?;
-    let rows = known.rows(tables, now);
-    Ok(view::one(rows, kind, key)?.ok_or(Refusal::NotFound)?)
+    let decoded = check_kind_readable(tables, tenant, kind)?;
+    let rows = decoded.rows(tables, now);
+    Ok(view::get(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
 /// Returns a record that can be deleted, although a suspension or a doubted jump of the clock may
@@ -257,9 +257,9 @@ pub fn record_to_delete(
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let known = open_kind(tables, tenant, kind)?;
-    let rows = known.rows(tables, clock::surely(tables, now)?);
-    Ok(view::to_delete(rows, kind, key)?.ok_or(Refusal::NotFound)?)
+    let decoded = check_kind_readable(tables, tenant, kind)?;
+    let rows = decoded.rows(tables, clock::certain_time(tables, now)?);
+    Ok(view::get_deletable(rows, kind, key)?.ok_or(Refusal::NotFound)?)
 }
 
 /// Returns the newest record with an index key, if the caller may see one.
@@ -273,9 +273,9 @@ pub fn newest_record(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let known = open_kind(tables, tenant, kind)?;
-    let rows = known.rows(tables, now);
-    Ok(view::newest(rows, kind, index, view::one)?.ok_or(Refusal::NotFound)?)
+    let decoded = check_kind_readable(tables, tenant, kind)?;
+    let rows = decoded.rows(tables, now);
+    Ok(view::newest(rows, kind, index, view::get)?.ok_or(Refusal::NotFound)?)
 }
 
 /// Returns the newest record with an index key among those that [`record_to_delete`] finds.
@@ -289,9 +289,9 @@ pub fn newest_record_to_delete(
     kind: &RecordKind,
     index: &KeyDigest,
 ) -> Result<RecordView, Error> {
-    let known = open_kind(tables, tenant, kind)?;
-    let rows = known.rows(tables, clock::surely(tables, now)?);
-    Ok(view::newest(rows, kind, index, view::to_delete)?.ok_or(Refusal::NotFound)?)
+    let decoded = check_kind_readable(tables, tenant, kind)?;
+    let rows = decoded.rows(tables, clock::certain_time(tables, now)?);
+    Ok(view::newest(rows, kind, index, view::get_deletable)?.ok_or(Refusal::NotFound)?)
 }
 
 /// Returns up to `rows_max` records with an index key after `after`, in the order of their keys.
@@ -307,10 +307,10 @@ pub fn records(
     after: Option<&KeyDigest>,
     rows_max: u32,
 ) -> Result<RecordPage, Error> {
-    let known = open_kind(tables, tenant, kind)?;
+    let decoded = check_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let rows = known.rows(tables, now);
-    Ok(view::page(rows, kind, index, after, rows_max, view::one)?)
+    let rows = decoded.rows(tables, now);
+    Ok(view::page(rows, kind, index, after, rows_max, view::get)?)
 }
 
 /// Returns a page like [`records`], with all records that [`record_to_delete`] finds.
@@ -326,10 +326,10 @@ pub fn records_to_delete(
     after: Option<&KeyDigest>,
     rows_max: u32,
 ) -> Result<RecordPage, Error> {
-    let known = open_kind(tables, tenant, kind)?;
+    let decoded = check_kind_readable(tables, tenant, kind)?;
     let rows_max = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let rows = known.rows(tables, clock::surely(tables, now)?);
-    Ok(view::page(rows, kind, index, after, rows_max, view::to_delete)?)
+    let rows = decoded.rows(tables, clock::certain_time(tables, now)?);
+    Ok(view::page(rows, kind, index, after, rows_max, view::get_deletable)?)
 }
 
 /// Returns the settings of a record kind; the defaults if it has none of its own.
@@ -341,7 +341,7 @@ pub fn record_kind(
     tenant: &TenantId,
     kind: &RecordKind,
 ) -> Result<RecordKindSettings, Error> {
-    Tenant::known(tables, tenant)?;
+    Tenant::require(tables, tenant)?;
     Ok(kind::settings(tables, tenant, kind)?)
 }
 
@@ -354,24 +354,24 @@ pub fn record_kinds(
     tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, TablesError> {
-    let all = keys::all_of_tenant(keys::kind::RECORD_KIND, tenant);
+    let all = keys::tenant_range(keys::kind::RECORD_KIND, tenant);
     let kinds: Vec<(RecordKind, kind::KindRow)> =
-        read_rows(tables, all, limits::RECORD_KINDS_MAX, keys::record::kind_of)?;
+        read_rows(tables, all, limits::RECORD_KINDS_MAX, keys::record::parse_kind)?;
     Ok(kinds.into_iter().map(|(kind, row)| (kind, row.settings(), row.logins())).collect())
 }
 
 /// Returns the tenant if records of this kind may be read without counting misses.
-fn open_kind(
+fn check_kind_readable(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     kind: &RecordKind,
 ) -> Result<Tenant, Error> {
-    let known = Tenant::known(tables, tenant)?;
+    let decoded = Tenant::require(tables, tenant)?;
     if kind::settings(tables, tenant, kind)?.attempts.is_some() {
         let problem = "counts misses: use LookUpRecord, and name who asks";
         return Err(Refusal::invalid("kind", problem).into());
     }
-    Ok(known)
+    Ok(decoded)
 }
 
 /// Checks whether access tokens are still usable. The results have the order of `tokens`, which may
@@ -393,10 +393,10 @@ pub fn check_access(
         let problem = "missing: a jti is denied together with the client that it was issued to";
         return Err(Refusal::invalid("client", problem).into());
     }
-    let known = Tenant::known(tables, tenant)?;
-    let rows = known.rows(tables, now);
-    let judged = tokens.iter().map(|claims| access::check_claims(&rows, &claims.as_claims()));
-    Ok(judged.collect::<Result<_, _>>()?)
+    let decoded = Tenant::require(tables, tenant)?;
+    let rows = decoded.rows(tables, now);
+    let results = tokens.iter().map(|claims| access::check_claims(&rows, &claims.as_claims()));
+    Ok(results.collect::<Result<_, _>>()?)
 }
 
 /// Returns a tenant as operators may see it; `None` if there is none.
@@ -407,7 +407,7 @@ pub fn tenant(
     tables: &dyn ReadTables,
     tenant: &TenantId,
 ) -> Result<Option<TenantView>, TablesError> {
-    Ok(Tenant::load(tables, tenant)?.map(|known| known.row.view(known.id)))
+    Ok(Tenant::load(tables, tenant)?.map(|decoded| decoded.row.view(decoded.id)))
 }
 
 /// Returns up to `max` tenants after `after`: shorter names first, then in the order of their
@@ -421,9 +421,9 @@ pub fn tenants(
     max: usize,
 ) -> Result<Vec<TenantView>, TablesError> {
     let (first, to) = keys::all(keys::kind::TENANT);
-    let from = after.map_or(first, |after| keys::behind(&keys::tenant(after)));
-    let most = max.min(limits::TENANTS_MAX);
-    let found: Vec<(_, TenantRow)> = read_rows(tables, (from, to), most, keys::tenant_of)?;
+    let from = after.map_or(first, |after| keys::successor(&keys::tenant(after)));
+    let limit = max.min(limits::TENANTS_MAX);
+    let found: Vec<(_, TenantRow)> = read_rows(tables, (from, to), limit, keys::parse_tenant)?;
     Ok(found.into_iter().map(|(id, tenant)| tenant.view(id)).collect())
 }
 
@@ -440,7 +440,7 @@ pub fn has_logins(tables: &dyn ReadTables) -> Result<bool, TablesError> {
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn was_used(tables: &dyn ReadTables) -> Result<bool, TablesError> {
+pub fn ever_had_tenant(tables: &dyn ReadTables) -> Result<bool, TablesError> {
     has_any(tables, &[keys::kind::TENANT, keys::kind::DELETED_TENANT])
 }
 
@@ -462,27 +462,27 @@ pub fn try_rotation(
     tables: &dyn ReadTables,
     meta: &Meta,
     now: UnixMs,
-    known: Option<&KnownTenant>,
+    decoded: Option<&TenantSnapshot>,
     request: &RequestName,
     rotate: &Rotate,
 ) -> Result<RotationRead, TablesError> {
     let now = now.max(meta.clock);
-    let plain = |outcome| Reply { position: meta.position, at: now, outcome };
+    let new_reply = |outcome| Reply { position: meta.position, at: now, outcome };
     let request = match admission::request(Some(request)) {
         Ok(request) => request,
-        Err(refusal) => return Ok(RotationRead::Settled(plain(Err(refusal)))),
+        Err(refusal) => return Ok(RotationRead::Settled(new_reply(Err(refusal)))),
     };
-    let Some(KnownTenant(known)) = known else {
-        return Ok(RotationRead::Settled(plain(Err(Refusal::TenantUnknown))));
+    let Some(TenantSnapshot(decoded)) = decoded else {
+        return Ok(RotationRead::Settled(new_reply(Err(Refusal::TenantUnknown))));
     };
-    let shown = Presentation { command: rotate, request, now };
-    let rows = known.rows(tables, now);
-    let (case, decision) = rotate::decide(rows, &shown)?;
+    let presentation = Presentation { command: rotate, request, now };
+    let rows = decoded.rows(tables, now);
+    let (case, decision) = rotate::decide(rows, &presentation)?;
     if matches!(decision, RotationDecision::Reuse(_)) {
         return Ok(RotationRead::Reuse);
     }
     if rotate::needs_entry(&decision) {
-        return Ok(RotationRead::Enter);
+        return Ok(RotationRead::NeedsEntry);
     }
-    Ok(RotationRead::Settled(rotate::answer(case.as_ref(), decision, plain)))
+    Ok(RotationRead::Settled(rotate::build_reply(case.as_ref(), decision, new_reply)))
 }

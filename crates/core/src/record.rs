@@ -55,7 +55,7 @@ pub(crate) struct LoadedRecord {
     /// Whether the record's retention has ended.
     forgotten: bool,
     /// Whether the record came from a backup, so that it may have been consumed since.
-    uncertain: bool,
+    may_be_consumed: bool,
 }
 
 impl LoadedRecord {
@@ -65,38 +65,38 @@ impl LoadedRecord {
     }
 
     /// Returns the row if the record exists, even if a suspension hides it.
-    pub(crate) fn there(&self, now: UnixMs) -> Option<&RecordRow> {
-        let hidden = self.row.expired(now) && !self.row.keep;
+    pub(crate) fn existing(&self, now: UnixMs) -> Option<&RecordRow> {
+        let hidden = self.row.is_expired(now) && !self.row.keep;
         Some(&self.row).filter(|_| !self.gone && !self.forgotten && !hidden)
     }
 
     /// Returns the row if it is visible to reads.
-    pub(crate) fn shown(&self, now: UnixMs) -> Option<&RecordRow> {
-        self.there(now).filter(|_| self.suspended.is_none())
+    pub(crate) fn visible(&self, now: UnixMs) -> Option<&RecordRow> {
+        self.existing(now).filter(|_| self.suspended.is_none())
     }
 
     /// Whether the record is neither deleted nor expired. Its roots may be revoked.
-    pub(crate) fn known(&self, now: UnixMs) -> bool {
-        let there = !self.row.deleted && !self.cut && !self.forgotten;
-        there && !self.row.expired(now)
+    pub(crate) fn is_unexpired(&self, now: UnixMs) -> bool {
+        let is_present = !self.row.deleted && !self.cut && !self.forgotten;
+        is_present && !self.row.is_expired(now)
     }
 
     /// Whether this is the record that a change refers to, not one that was created later with its
     /// key.
-    pub(crate) fn is_named(&self, created: Option<Position>) -> bool {
+    pub(crate) fn matches_creation(&self, created: Option<Position>) -> bool {
         created.is_none_or(|created| created == self.row.created)
     }
 
     /// Returns the suspension that hides the record, if any.
     pub(crate) fn suspended(&self, now: UnixMs) -> Option<&RevokedBy> {
-        self.there(now).and(self.suspended.as_ref())
+        self.existing(now).and(self.suspended.as_ref())
     }
 
     /// Returns the row if the record can be consumed, apart from its expiry.
     pub(crate) fn unspent(&self) -> Option<&RecordRow> {
-        let certain = !self.gone && !self.forgotten && !self.uncertain;
-        let there = certain && self.suspended.is_none();
-        Some(&self.row).filter(|row| there && row.consumed_at.is_none())
+        let certain = !self.gone && !self.forgotten && !self.may_be_consumed;
+        let is_present = certain && self.suspended.is_none();
+        Some(&self.row).filter(|row| is_present && row.consumed_at.is_none())
     }
 }
 
@@ -111,32 +111,32 @@ pub(crate) fn load(
     let Some(bytes) = tables.get(&keys::record(id, kind, key))? else { return Ok(None) };
     let row: RecordRow = decode_row(&bytes)?;
     row.check();
-    let forgotten = match row.forgotten_at() {
-        Some(at) if row.consumed_at.is_some() => !clock::lasts(tables, now, at)?,
+    let forgotten = match row.reclaimable_at() {
+        Some(at) if row.consumed_at.is_some() => !clock::is_in_force(tables, now, at)?,
         at => at.is_some_and(|at| now >= at),
     };
-    let by = roots::dead_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
-    let dead = by.as_ref().is_some_and(RevokedBy::is_for_ever);
+    let by = roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?)?;
+    let is_revoked = by.as_ref().is_some_and(RevokedBy::is_permanent);
     let restored = tenant.restored.as_ref();
-    let one_time =
-        restored.is_some_and(|restored| restored.cuts(row.created) && restored.is_one_time(kind));
-    let emptied =
+    let one_time = restored
+        .is_some_and(|restored| restored.revokes(row.created) && restored.is_one_time(kind));
+    let ended_by_restore =
         row.consumed_at.is_none() && (one_time || logins::is_ended_by_restore(rows, kind, &row)?);
     let cut = delete::is_cut(tables, id, kind, &row.index)?;
-    let gone = dead || emptied || row.deleted || cut;
-    let uncertain = restored.is_some_and(|restored| restored.cuts(row.rooted));
-    let suspended = by.filter(|_| !dead);
-    Ok(Some(LoadedRecord { bytes, row, gone, cut, suspended, forgotten, uncertain }))
+    let gone = is_revoked || ended_by_restore || row.deleted || cut;
+    let may_be_consumed = restored.is_some_and(|restored| restored.revokes(row.rooted));
+    let suspended = by.filter(|_| !is_revoked);
+    Ok(Some(LoadedRecord { bytes, row, gone, cut, suspended, forgotten, may_be_consumed }))
 }
 
 /// Returns the revocation or suspension of a root of the record under `key`, if the record exists.
-pub(crate) fn dead_by(
+pub(crate) fn blocked_by(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RevokedBy>> {
     let row: Option<RecordRow> = read_row(rows.tables, &keys::record(rows.id(), kind, key))?;
-    row.map_or(Ok(None), |row| roots::dead_by(rows, &logins::stored_roots(rows, kind, &row)?))
+    row.map_or(Ok(None), |row| roots::revoked_by(rows, &logins::stored_roots(rows, kind, &row)?))
 }
 
 /// The full key of a record.
@@ -150,17 +150,17 @@ pub(crate) struct RecordPath<'a> {
 /// Writes or removes a record together with all its index entries. `old` is the current row.
 pub(crate) fn write(
     ctx: &mut Context<'_>,
-    place: RecordPath<'_>,
+    path: RecordPath<'_>,
     old: Option<(&Bytes, &RecordRow)>,
     new: Option<&RecordRow>,
 ) -> RowsResult<()> {
-    let RecordPath { id, kind, key } = place;
+    let RecordPath { id, kind, key } = path;
     new.inspect(|row| row.check());
     let before = old.map_or_else(Vec::new, |(_, row)| row.entries(id, kind, key));
     let after = new.map_or_else(Vec::new, |row| row.entries(id, kind, key));
     let mark = Bytes::from_static(&[FORMAT]);
-    let stays = Fault::LeftIndexEntry.is_planted();
-    for entry in before.iter().filter(|entry| !after.contains(entry) && !stays) {
+    let leaks_entries = Fault::LeftIndexEntry.is_planted();
+    for entry in before.iter().filter(|entry| !after.contains(entry) && !leaks_entries) {
         ctx.delete(entry, &mark);
     }
     for entry in after {
@@ -170,8 +170,8 @@ pub(crate) fn write(
     }
     let row_key = keys::record(id, kind, key);
     if old.map(|(_, row)| (&row.roots, row.family)) != new.map(|row| (&row.roots, row.family)) {
-        let before = old.map_or_else(Vec::new, |(_, row)| row.names());
-        let after = new.map_or_else(Vec::new, RecordRow::names);
+        let before = old.map_or_else(Vec::new, |(_, row)| row.subject_index_names());
+        let after = new.map_or_else(Vec::new, RecordRow::subject_index_names);
         subject_index::update(ctx, &row_key, &before, &after)?;
     }
     match (old, new) {

@@ -44,6 +44,6 @@ pub(crate) use apply::run;
 pub use draft::{Draft, KeySource};
 pub(crate) use head::KeyHead;
 pub(crate) use read::unexpired_head;
-pub use read::{KeyPage, answer, find, find_page, guard, holds, page};
+pub use read::{KeyPage, find, find_page, guard, guards_hold, page, run_reads};
 pub use row::{FoundKey, KeyEnd, KeyOwner, KeyType, KeyValue, PagesOrigin, StoredKey};
-pub(crate) use write::{VISIT_EVERY, correct_field_ends, erase, visit};
+pub(crate) use write::{OWNED_KEY_SWEEP_INTERVAL, correct_field_expiries, erase, visit};

@@ -39,10 +39,10 @@ use crate::tenant::{Tenant, TenantRows};
 use crate::{family, limits, record, session};
 
 /// How long a reply is remembered.
-pub(crate) const REMEMBERED: DurationMs = DurationMs(2 * limits::REQUEST_TTL.0);
+pub(crate) const REPLY_RETENTION: DurationMs = DurationMs(2 * limits::REQUEST_TTL.0);
 /// How long a reply to Redis commands is remembered. Only nodes retry them, and only briefly, but a
 /// new leader's clock may be ahead.
-const KEYS_REMEMBERED: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000);
+const REDIS_REPLY_RETENTION: DurationMs = DurationMs(limits::KEYS_TTL.0 + 60_000);
 
 /// A remembered reply.
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,48 +85,49 @@ macro_rules! reported_alive {
 }
 
 impl Alive {
-    fn reported_by(operation: &Operation, answer: &Reply) -> Option<Self> {
-        reported_alive!(Operation, operation, answer)
+    fn reported_by(operation: &Operation, reply: &Reply) -> Option<Self> {
+        reported_alive!(Operation, operation, reply)
     }
 
-    fn reported_by_part(part: &Part, answer: &Reply) -> Option<Self> {
-        reported_alive!(Part, part, answer)
+    fn reported_by_part(part: &Part, reply: &Reply) -> Option<Self> {
+        reported_alive!(Part, part, reply)
     }
 
     /// Returns the revocation or suspension that applies to this object, if any.
-    fn dead_by(&self, rows: TenantRows<'_>) -> RowsResult<Option<RevokedBy>> {
+    fn revoked_by(&self, rows: TenantRows<'_>) -> RowsResult<Option<RevokedBy>> {
         match self {
-            Self::Family(family) => family::dead_by(rows, *family),
-            Self::Session(session) => session::dead_by(rows, session),
-            Self::Record(kind, key) => record::dead_by(rows, kind, key),
+            Self::Family(family) => family::blocked_by(rows, *family),
+            Self::Session(session) => session::revoked_by(rows, session),
+            Self::Record(kind, key) => record::blocked_by(rows, kind, key),
         }
     }
 }
 
 impl Remembered {
     /// Returns when the stored reply expires, ignoring clock jumps.
-    pub(crate) fn forgotten_at(&self) -> UnixMs {
+    pub(crate) fn expires_at(&self) -> UnixMs {
         let span = match self.reply.outcome {
-            Ok(Done::KeysRan(_)) => KEYS_REMEMBERED,
-            _ => REMEMBERED,
+            Ok(Done::KeysRan(_)) => REDIS_REPLY_RETENTION,
+            _ => REPLY_RETENTION,
         };
         self.reply.at.plus(span).max(self.kept_until)
     }
 
     /// Returns when the stored reply expires, postponed if only a clock jump has reached that time.
     fn ends_at(&self, ctx: &Context<'_>) -> RowsResult<UnixMs> {
-        let end = self.forgotten_at();
+        let end = self.expires_at();
         if ctx.now < end || ctx.level < Level::OF_DOUBTED_JUMPS {
             return Ok(end);
         }
-        let kept = Jump::last(ctx.tables)?.and_then(|jump| jump.keeps_reply(self.reply.at));
-        Ok(kept.map_or(end, |kept| kept.max(end)))
+        let extended =
+            Jump::last(ctx.tables)?.and_then(|jump| jump.reply_retention_deadline(self.reply.at));
+        Ok(extended.map_or(end, |extended| extended.max(end)))
     }
 }
 
 /// Called by the sweep for a reply.
 pub(crate) fn visit(ctx: &Context<'_>, _: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    Ok(VisitResult::at(decode_row::<Remembered>(bytes)?.ends_at(ctx)?, ctx.now))
+    Ok(VisitResult::from_expiry(decode_row::<Remembered>(bytes)?.ends_at(ctx)?, ctx.now))
 }
 
 /// Digest of a request, without its age and without random values that the node adds.
@@ -144,39 +145,39 @@ pub(crate) fn digest(operation: &Operation) -> u128 {
 }
 
 /// The result of looking for a remembered reply.
-pub(crate) enum RecallOutcome {
+pub(crate) enum ReplyLookup {
     /// The reply to an earlier attempt, or a refusal because another request has the same id.
     Reply(Reply),
     /// There is no valid reply, so the request must be evaluated. Contains the row if it has
     /// expired.
-    Nothing(Option<Bytes>),
+    Missing(Option<Bytes>),
 }
 
 /// Looks for the reply to an earlier attempt.
-pub(crate) fn recall(
+pub(crate) fn find_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
     name: RequestName,
     request: u128,
-) -> RowsResult<RecallOutcome> {
+) -> RowsResult<ReplyLookup> {
     let Some(row) = ctx.tables.get(&keys::reply(id, name.id))? else {
-        return Ok(RecallOutcome::Nothing(None));
+        return Ok(ReplyLookup::Missing(None));
     };
     let remembered: Remembered = decode_row(&row)?;
     if ctx.now >= remembered.ends_at(ctx)? || Fault::ForgottenReply.is_planted() {
-        return Ok(RecallOutcome::Nothing(Some(row)));
+        return Ok(ReplyLookup::Missing(Some(row)));
     }
     if remembered.request != request {
-        return Ok(RecallOutcome::Reply(ctx.reply(Err(Refusal::NameReused))));
+        return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::NameReused))));
     }
     if let (false, Some(tenant)) = (remembered.alive.is_empty(), ctx.tenant(id)?) {
         for alive in &remembered.alive {
-            if let Some(by) = alive.dead_by(ctx.rows_of(&tenant))? {
-                return Ok(RecallOutcome::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
+            if let Some(by) = alive.revoked_by(ctx.tenant_rows(&tenant))? {
+                return Ok(ReplyLookup::Reply(ctx.reply(Err(Refusal::Revoked(by)))));
             }
         }
     }
-    Ok(RecallOutcome::Reply(remembered.reply))
+    Ok(ReplyLookup::Reply(remembered.reply))
 }
 
 /// Returns whether a rotation looks like theft, but may be a retry that its family has forgotten
@@ -191,15 +192,18 @@ pub(crate) fn is_rotation_before_jump(
         return Ok(false);
     }
     let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() >= limits::REQUEST_TTL);
-    if jump.and_then(|jump| jump.keeps_reply(ctx.now.minus(request.age))).is_none() {
+    if jump.and_then(|jump| jump.reply_retention_deadline(ctx.now.minus(request.age))).is_none() {
         return Ok(false);
     }
-    let shown = Presentation { command, request, now: ctx.now };
-    Ok(matches!(rotate::decide(ctx.rows_of(tenant), &shown)?.1, RotationDecision::Reuse(_)))
+    let presentation = Presentation { command, request, now: ctx.now };
+    Ok(matches!(
+        rotate::decide(ctx.tenant_rows(tenant), &presentation)?.1,
+        RotationDecision::Reuse(_)
+    ))
 }
 
 /// Saves the reply to this request. `old` is the row that [`find_reply`] found.
-pub(crate) fn remember(
+pub(crate) fn store_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
     name: RequestName,
@@ -211,7 +215,7 @@ pub(crate) fn remember(
     let alive = reported_alive(ctx, id, operation, reply)?;
     let remembered = Remembered { request, alive, reply: reply.clone(), kept_until: UnixMs(0) };
     let key = keys::reply(id, name.id);
-    expiry::put(ctx, key, old, &remembered, remembered.forgotten_at())
+    expiry::put(ctx, key, old, &remembered, remembered.expires_at())
 }
 
 /// Returns the objects that the reply to an operation reported as active.
@@ -222,17 +226,18 @@ fn reported_alive(
     reply: &Reply,
 ) -> RowsResult<Vec<Alive>> {
     let Ok(done) = &reply.outcome else { return Ok(Vec::new()) };
-    let (Operation::Transact(command), Done::Transacted(it)) = (operation, done) else {
+    let (Operation::Transact(command), Done::Transacted(transaction)) = (operation, done) else {
         return Ok(Alive::reported_by(operation, reply).into_iter().collect());
     };
-    let (TransactionRun::Through(answers), Some(tenant)) = (&it.ran, ctx.tenant(id)?) else {
+    let (TransactionRun::Through(replies), Some(tenant)) = (&transaction.ran, ctx.tenant(id)?)
+    else {
         return Ok(Vec::new());
     };
-    let parts = command.branch(it.unmet.is_none()).iter().zip(answers);
+    let parts = command.branch(transaction.unmet.is_none()).iter().zip(replies);
     let mut reported = Vec::new();
-    for alive in parts.filter_map(|(part, answer)| Alive::reported_by_part(part, answer)) {
+    for alive in parts.filter_map(|(part, reply)| Alive::reported_by_part(part, reply)) {
         // Omit what a later operation of the same transaction revoked.
-        if alive.dead_by(ctx.rows_of(&tenant))?.is_none() {
+        if alive.revoked_by(ctx.tenant_rows(&tenant))?.is_none() {
             reported.push(alive);
         }
     }
@@ -249,17 +254,17 @@ pub(crate) fn row(
 }
 
 /// Returns the stored reply for a request id, without comparing the request's digest.
-pub(crate) fn remembered(
+pub(crate) fn stored_reply(
     tables: &dyn ReadTables,
     id: &TenantId,
     request: RequestId,
 ) -> RowsResult<Option<Reply>> {
     let remembered: Option<Remembered> = read_row(tables, &keys::reply(id, request))?;
-    Ok(remembered.map(|it| it.reply))
+    Ok(remembered.map(|row| row.reply))
 }
 
 /// Replaces the stored reply of a waiting `Acquire` once the lock is granted.
-pub(crate) fn amend(
+pub(crate) fn replace_reply(
     ctx: &mut Context<'_>,
     id: &TenantId,
     request: RequestId,

@@ -40,7 +40,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use jeton_types::mask::{CLIENT, DEVICE, MASKS, NAMED, SESSION, SUBJECT, masked};
+pub(crate) use jeton_types::mask::{
+    BIT_NAMES, CLIENT, DEVICE, MASK_COUNT, SESSION, SUBJECT, masked,
+};
 
 use crate::codec::{decode_row, read_row};
 use crate::command::{Criteria, Except, RequireReauthentication, RevokeWhere};
@@ -65,7 +67,7 @@ use spared::Spared;
 /// is the longest family lifetime and its retention, for a family created in the same instant. The
 /// same time is added for families whose user authenticated before the cutoff but that are created
 /// later.
-pub(crate) const IN_FORCE: DurationMs =
+pub(crate) const CUTOFF_LIFETIME: DurationMs =
     DurationMs(2 * (limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0));
 
 /// The newest cutoff stored under one key.
@@ -82,7 +84,7 @@ pub(crate) struct Cutoff {
 
 impl Cutoff {
     pub(crate) fn ends_at(&self) -> UnixMs {
-        self.at.plus(IN_FORCE)
+        self.at.plus(CUTOFF_LIFETIME)
     }
 
     /// Returns whether the cutoff still applies. Redis keys may never expire, and the sweep that
@@ -96,10 +98,10 @@ impl Cutoff {
 /// Called by the sweep for a cutoff. A tenant-wide cutoff is never removed, because it also revokes
 /// records without roots, which may never expire.
 pub(crate) fn visit(ctx: &Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::cut_names(key) == Some([None; 4]) {
-        return Ok(VisitResult::Later(ctx.now.plus(IN_FORCE), None));
+    if ctx.level >= Level::OF_LASTING_CUTOFFS && keys::parse_cutoff_names(key) == Some([None; 4]) {
+        return Ok(VisitResult::Later(ctx.now.plus(CUTOFF_LIFETIME), None));
     }
-    Ok(VisitResult::at(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
+    Ok(VisitResult::from_expiry(decode_row::<Cutoff>(bytes)?.ends_at(), ctx.now))
 }
 
 /// Writes a cutoff under `key` and replaces the older one.
@@ -122,7 +124,7 @@ fn put(
 
 /// Returns the cutoff under this key if it is in force and does not spare a token with these
 /// claims.
-pub(crate) fn mark(
+pub(crate) fn cutoff_mark(
     rows: TenantRows<'_>,
     key: &[u8],
     cause: RevocationCause,
@@ -130,8 +132,8 @@ pub(crate) fn mark(
 ) -> RowsResult<Option<Mark>> {
     let Some(cutoff) = read_row::<Cutoff>(rows.tables, key)? else { return Ok(None) };
     let mark = Mark { cause, position: cutoff.position, at: cutoff.at };
-    let hits = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
-    Ok(hits.then_some(mark))
+    let applies = cutoff.is_in_force(rows)? && !cutoff.spared.spares_claims(claims);
+    Ok(applies.then_some(mark))
 }
 
 /// Returns the position and time of a subject's newest revocation, unless it had exceptions.
@@ -143,26 +145,28 @@ pub fn last_logout(
     id: &ids::TenantId,
     subject: &ids::SubjectId,
 ) -> RowsResult<Option<(Position, UnixMs)>> {
-    let key = keys::cutoff(id, SUBJECT, ids::names(Some(subject), None, None, None));
+    let key = keys::cutoff(id, SUBJECT, ids::cutoff_keys(Some(subject), None, None, None));
     let cutoff = read_row::<Cutoff>(tables, &key)?;
-    Ok(cutoff.filter(|it| it.spared.names() == Except::default()).map(|it| (it.position, it.at)))
+    Ok(cutoff
+        .filter(|cutoff| cutoff.spared.to_except() == Except::default())
+        .map(|cutoff| (cutoff.position, cutoff.at)))
 }
 
 /// Returns whether the revocation that ended a session named the session or its subject. Clients
 /// are notified of such a revocation anyway.
-pub(crate) fn names(
+pub(crate) fn names_session_or_subject(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
-    killed: &RevokedBy,
+    revoked_by: &RevokedBy,
 ) -> RowsResult<bool> {
-    if killed.cause != RevocationCause::Cutoff {
+    if revoked_by.cause != RevocationCause::Cutoff {
         return Ok(true);
     }
-    let names = ids::names(roots.subject, None, roots.device, roots.session);
-    for mask in (0..MASKS).filter(|mask| mask & (SUBJECT | SESSION) != 0) {
+    let names = ids::cutoff_keys(roots.subject, None, roots.device, roots.session);
+    for mask in (0..MASK_COUNT).filter(|mask| mask & (SUBJECT | SESSION) != 0) {
         let Some(names) = masked(names, mask) else { continue };
         if let Some(newest) = read_row(rows.tables, &keys::cutoff(rows.id(), mask, names))?
-            && replaced::at(rows.tables, rows.id(), newest, killed.position)?.is_some()
+            && replaced::find_at(rows.tables, rows.id(), newest, revoked_by.position)?.is_some()
         {
             return Ok(true);
         }
@@ -172,17 +176,20 @@ pub(crate) fn names(
 
 /// Returns the first cutoff that revoked something with these roots, if any. A restore from a
 /// backup also counts as a cutoff.
-pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn find_cutoff(
+    rows: TenantRows<'_>,
+    roots: &Roots<'_>,
+) -> RowsResult<Option<RevokedBy>> {
     let TenantRows { tables, tenant, .. } = rows;
     let id = &tenant.id;
     let mut first: Option<(RevocationCause, Cutoff)> = None;
-    let mut look = |key: &[u8], compared: Position, cause| {
+    let mut check_cutoff = |key: &[u8], compared: Position, cause| {
         let Some(cutoff) = read_row::<Cutoff>(tables, key)? else { return Ok(()) };
         let spared = if Fault::LenientCutoff.is_planted() { 8 << Position::PLACE_BITS } else { 0 };
-        let kills = compared.0 + spared < cutoff.position.0
+        let revokes = compared.0 + spared < cutoff.position.0
             && cutoff.is_in_force(rows)?
             && !cutoff.spared.spares(roots);
-        if !kills {
+        if !revokes {
             return Ok(());
         }
         let cutoff = replaced::first_to_revoke(tables, id, cutoff, compared, roots)?;
@@ -191,21 +198,21 @@ pub(crate) fn cut_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Opti
         }
         Ok::<_, TablesError>(())
     };
-    let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
-    for mask in (0..MASKS).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
+    let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
+    for mask in (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0) {
         let Some(names) = masked(names, mask) else { continue };
         let Some(origin) = roots.origin_for(mask) else { continue };
-        look(&keys::cutoff(id, mask, names), origin, RevocationCause::Cutoff)?;
+        check_cutoff(&keys::cutoff(id, mask, names), origin, RevocationCause::Cutoff)?;
     }
     if let Some(grant) = roots.grant {
-        look(&keys::grant_cut(id, grant), roots.origin, RevocationCause::Cutoff)?;
+        check_cutoff(&keys::grant_cut(id, grant), roots.origin, RevocationCause::Cutoff)?;
     }
-if tenant.reauthentications
-&& let Some(subject) = roots.subject
-&& let Some(authenticated_at) = roots.authenticated_at
+    if tenant.reauthentications
+        && let Some(subject) = roots.subject
+        && let Some(authenticated_at) = roots.authenticated_at
     {
         let key = keys::reauthentication(id, subject.as_str());
-        look(&key, authenticated_at, RevocationCause::Reauthentication)?;
+        check_cutoff(&key, authenticated_at, RevocationCause::Reauthentication)?;
     }
     let cut = first.map(|(cause, Cutoff { position, at, reason, .. })| RevokedBy {
         cause,
@@ -213,27 +220,28 @@ if tenant.reauthentications
         at,
         reason,
     });
-    let restored = tenant.restored.as_ref().filter(|_| roots.cut_by_restore);
-    let restored = restored.filter(|restored| restored.cuts(roots.origin));
-    Ok(crate::revocation::roots::first(cut, restored.map(Restored::by)))
+    let restored = tenant.restored.as_ref().filter(|_| roots.is_revoked_by_restore);
+    let restored = restored.filter(|restored| restored.revokes(roots.origin));
+    Ok(crate::revocation::roots::earliest(cut, restored.map(Restored::to_revocation)))
 }
 
 /// Returns a cutoff or restore that revokes a login from another store. Such a login has no
 /// position, so `issued_at` is compared instead.
-pub(crate) fn cut_since(
+pub(crate) fn find_cutoff_since(
     rows: TenantRows<'_>,
     roots: &Roots<'_>,
     issued_at: UnixMs,
 ) -> RowsResult<Option<RevokedBy>> {
     let id = rows.id();
     let tenant = rows.tenant;
-    let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
-    let masks = (0..MASKS).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
+    let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
+    let masks = (0..MASK_COUNT).filter(|mask| tenant.cutoff_masks & (1 << mask) != 0);
     let cutoffs = masks.filter_map(|mask| Some(keys::cutoff(id, mask, masked(names, mask)?)));
     let cutoffs = cutoffs.chain(roots.grant.map(|grant| keys::grant_cut(id, grant)));
-    let again = roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
-    let again = again.map(|key| (key, RevocationCause::Reauthentication));
-    for (key, cause) in cutoffs.map(|key| (key, RevocationCause::Cutoff)).chain(again) {
+    let reauthentication =
+        roots.subject.map(|subject| keys::reauthentication(id, subject.as_str()));
+    let reauthentication = reauthentication.map(|key| (key, RevocationCause::Reauthentication));
+    for (key, cause) in cutoffs.map(|key| (key, RevocationCause::Cutoff)).chain(reauthentication) {
         if let Some(Cutoff { position, at, reason, .. }) = read_row(rows.tables, &key)?
             && issued_at <= at
         {
@@ -241,12 +249,13 @@ pub(crate) fn cut_since(
         }
     }
     // A restore has lost the revocations that came after its backup.
-    let restored = tenant.restored.as_ref().filter(|it| !it.kept && issued_at <= it.at);
-    Ok(restored.map(Restored::by))
+    let restored =
+        tenant.restored.as_ref().filter(|restore| !restore.kept && issued_at <= restore.at);
+    Ok(restored.map(Restored::to_revocation))
 }
 
 /// Refuses criteria whose `created_before` is in the future.
-fn created(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
+fn check_created_before(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
     if matching.created_before.is_some_and(|before| before > now) {
         let problem = "lies in the future: give a time up to now";
         return Err(Refusal::invalid("created_before", problem));
@@ -255,7 +264,7 @@ fn created(matching: &Criteria, now: UnixMs) -> Result<(), Refusal> {
 }
 
 /// Returns the mask of a cutoff: one bit for each of the four names that is set.
-fn mask_of(names: [Option<&str>; 4]) -> u8 {
+fn cutoff_mask(names: [Option<&str>; 4]) -> u8 {
     let named = names.iter().zip([SUBJECT, CLIENT, DEVICE, SESSION]);
     named.filter(|(name, _)| name.is_some()).map(|(_, bit)| bit).sum()
 }
@@ -268,39 +277,39 @@ pub(crate) fn revoke_where(
 ) -> Outcome {
     let RevokeWhere { matching, except, .. } = command;
     command.check()?;
-    created(matching, ctx.now)?;
+    check_created_before(matching, ctx.now)?;
     let predicate = !matching.is_exact();
     if predicate && usize::from(tenant.predicates) >= limits::PREDICATES_MAX {
-        let retry_after = limits::PREDICATE_PAUSE;
+        let retry_after = limits::PREDICATE_RETRY_DELAY;
         return Err(Refusal::SweepsPending { retry_after }.into());
     }
     // An exception that only seems expired, because the clock has jumped, is spared as well.
-    let knows_jumps = ctx.level >= Level::OF_DOUBTED_JUMPS;
-    let at = if knows_jumps { clock::surely(ctx.tables, ctx.now)? } else { ctx.now };
-    let spared = Spared::alive(tenant.rows(ctx.tables, at), matching, except)?;
-    let kept = spared.names();
-    let changed = logins::note_cutoff(ctx, tenant, command)?;
+    let tracks_clock_jumps = ctx.level >= Level::OF_DOUBTED_JUMPS;
+    let at = if tracks_clock_jumps { clock::certain_time(ctx.tables, ctx.now)? } else { ctx.now };
+    let spared = Spared::resolve(tenant.rows(ctx.tables, at), matching, except)?;
+    let kept = spared.to_except();
+    let changed = logins::record_cutoff(ctx, tenant, command)?;
     let tenant = changed.as_ref().unwrap_or(tenant);
     if predicate {
         predicate::begin(ctx, tenant, command, spared)?;
     } else {
-        cut(ctx, tenant, command, spared)?;
+        write_cutoff(ctx, tenant, command, spared)?;
     }
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
 }
 
 /// Revokes everything that matches the exact keys, without exceptions.
-pub(crate) fn cut_at_once(
+pub(crate) fn revoke_exact(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     matching: Criteria,
 ) -> RowsResult<()> {
     let command = RevokeWhere { matching, ..RevokeWhere::default() };
-    cut(ctx, tenant, &command, Spared::default())
+    write_cutoff(ctx, tenant, &command, Spared::default())
 }
 
 /// Writes a cutoff for exact keys.
-fn cut(
+fn write_cutoff(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
@@ -308,10 +317,10 @@ fn cut(
 ) -> RowsResult<()> {
     let id = &tenant.id;
     let names = command.matching.keys();
-    let except = spared.names();
-    let mask = mask_of(names);
-    let spares = except != Except::default();
-    let ended = ended::before(ctx, tenant, &command.matching, spares)?;
+    let except = spared.to_except();
+    let mask = cutoff_mask(names);
+    let has_exceptions = except != Except::default();
+    let ended = ended::prepare_listing(ctx, tenant, &command.matching, has_exceptions)?;
     put(ctx, tenant, keys::cutoff(id, mask, names), command.reason.as_ref(), spared)?;
     if tenant.cutoff_masks & (1 << mask) == 0 {
         let cutoff_masks = tenant.cutoff_masks | (1 << mask);
@@ -319,7 +328,7 @@ fn cut(
     }
     let Criteria { subject, client, device, session, .. } = command.matching.clone();
     ctx.event(id, None, EventKind::Cutoff { subject, client, device, session, except });
-    ended::after(ctx, id, ended)
+    ended::finish_listing(ctx, id, ended)
 }
 
 /// `RequireReauthentication`: writes one row that is in force from its position on.
@@ -332,12 +341,12 @@ pub(crate) fn require_reauthentication(
     command.check()?;
     let key = keys::reauthentication(id, command.subject.as_str());
     let matching = Criteria { subject: Some(command.subject.clone()), ..Criteria::default() };
-    let ended = ended::before(ctx, tenant, &matching, false)?;
+    let ended = ended::prepare_listing(ctx, tenant, &matching, false)?;
     put(ctx, tenant, key, command.reason.as_ref(), Spared::default())?;
     if !tenant.reauthentications {
         tenant::store(ctx, id, &TenantRow { reauthentications: true, ..tenant.row.clone() })?;
     }
     ctx.event(id, None, EventKind::Reauthentication { subject: command.subject.clone() });
-    ended::after(ctx, id, ended)?;
+    ended::finish_listing(ctx, id, ended)?;
     Ok(Done::Cut)
 }

@@ -35,7 +35,7 @@ use crate::tenant::{Tenant, TenantRows};
 
 pub(crate) use index::{IndexRow, bind};
 pub(crate) use row::SessionRow;
-use row::{ended_by_itself, next_visit, tidy};
+use row::{clear_expired_data, expiry_revocation, next_visit};
 
 /// A session with everything needed to evaluate it and to write it back.
 pub(crate) struct LoadedSession {
@@ -63,8 +63,9 @@ impl LoadedSession {
 pub(crate) fn read(tenant: &Tenant, session: &SessionId, bytes: &Bytes) -> RowsResult<SessionRow> {
     let mut row: SessionRow = decode_row(bytes)?;
     row.check();
-    if row.dead.is_none() && !tenant.active.is_empty() {
-        row.dead = predicate::hit_by(tenant, &row.facts(session), &row.roots(session));
+    if row.dead.is_none() && !tenant.active_predicates.is_empty() {
+        row.dead =
+            predicate::find_active_match(tenant, &row.matched_fields(session), &row.roots(session));
     }
     Ok(row)
 }
@@ -78,52 +79,52 @@ pub(crate) fn load(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Opti
         return Ok(None);
     }
     // The session is named only for cutoffs: it is not a root of itself.
-    let cut = revocation::cut_by(rows, &row.roots(session))?;
+    let cut = revocation::find_cutoff(rows, &row.roots(session))?;
     let suspended = suspension::suspended_by(rows, Some(row.subject.as_str()), None)?;
-    let revoked = roots::first(roots::first(row.dead.clone(), cut), suspended);
+    let revoked = roots::earliest(roots::earliest(row.dead.clone(), cut), suspended);
     Ok(Some(LoadedSession { key, bytes, row, revoked }))
 }
 
 /// Returns whether a session exists and has not ended. A suspended session has not ended.
-pub(crate) fn lives(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<bool> {
+pub(crate) fn is_live(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<bool> {
     let loaded = load(rows, session)?;
     Ok(loaded.is_some_and(|loaded| loaded.ended(rows.now).is_none()))
 }
 
 /// Returns the revocation of the session that a family or record was bound to at `bound_at`, even
 /// after the retention.
-pub(crate) fn killed(
+pub(crate) fn permanent_revocation(
     rows: TenantRows<'_>,
     session: &SessionId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
     let Some(bytes) = rows.tables.get(&keys::session(rows.id(), session))? else {
         let denial = denial::in_force(rows, &keys::denied_root(rows.id(), Root::Session(session)))?;
-        return Ok(denial.map(|denial| denial.killed_by(RevocationCause::Session)));
+        return Ok(denial.map(|denial| denial.to_revocation(RevocationCause::Session)));
     };
     let row = read(rows.tenant, session, &bytes)?;
     if row.created > bound_at {
         return Ok(None);
     }
-    let cut = revocation::cut_by(rows, &row.roots(session))?;
-    Ok(roots::first(row.dead, cut))
+    let cut = revocation::find_cutoff(rows, &row.roots(session))?;
+    Ok(roots::earliest(row.dead, cut))
 }
 
 /// Called by the sweep for a session: removes data whose retention has passed.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row: SessionRow = decode_row(bytes)?;
-    let names = keys::tenant_of(key).zip(keys::session_of(key));
+    let names = keys::parse_tenant(key).zip(keys::parse_session(key));
     let (id, session) = names.expect("only keys of sessions are of their kind");
-    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
-        index::keep(ctx, index::of_subject(&id, &row.subject, &session), until)?;
+    if let Some(until) = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
+        index::extend_retention(ctx, index::subject_entry_key(&id, &row.subject, &session), until)?;
         return Ok(VisitResult::Later(until, None));
     }
     if ctx.now >= row.forgotten_at() {
-        outliving::leave_denial(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
+        outliving::store_denial(ctx, &id, Root::Session(&session), row.idle_expires_at)?;
         devices::remove(ctx, &id, &session, &row)?;
         return Ok(VisitResult::Remove);
     }
-    let changed = tidy(&mut row, ctx.now).then(|| encode(&row));
+    let changed = clear_expired_data(&mut row, ctx.now).then(|| encode(&row));
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
@@ -137,12 +138,12 @@ pub(crate) fn ended(
     let loaded = load(rows, session)?;
     Ok(match loaded.filter(|loaded| loaded.row.created <= bound_at) {
         Some(loaded) => loaded.ended(rows.now),
-        None => Some(ended_by_itself(UnixMs::default())),
+        None => Some(expiry_revocation(UnixMs::default())),
     })
 }
 
 /// Fills in the time of a user's authentication, and refuses a time in the future.
-fn proved(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
+fn resolve_proof(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
     let at = proof.at.unwrap_or(ctx.now);
     if at > ctx.now.plus(limits::ACCESS_SKEW) {
         let problem = "lies in the future: send when the user signed in, in milliseconds";
@@ -152,7 +153,10 @@ fn proved(ctx: &Context<'_>, proof: &Proof) -> Result<Proof, Refusal> {
 }
 
 /// Returns a session's revocation or suspension, or `None` if it is active or does not exist.
-pub(crate) fn dead_by(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn revoked_by(
+    rows: TenantRows<'_>,
+    session: &SessionId,
+) -> RowsResult<Option<RevokedBy>> {
     let loaded = load(rows, session)?;
     Ok(loaded.and_then(|loaded| loaded.revoked))
 }
@@ -161,7 +165,7 @@ pub(crate) fn dead_by(rows: TenantRows<'_>, session: &SessionId) -> RowsResult<O
 ///
 /// A suspended session is also returned, because its suspension applies to the new family or
 /// record, too.
-pub(crate) fn to_bind(
+pub(crate) fn load_for_binding(
     rows: TenantRows<'_>,
     session: &SessionId,
     subject: &SubjectId,

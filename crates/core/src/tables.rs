@@ -93,13 +93,13 @@ pub(crate) struct Pages {
     from: Vec<u8>,
     to: Vec<u8>,
     rows: usize,
-    over: bool,
+    is_finished: bool,
 }
 
 impl Pages {
     /// Creates a scan over `range` with `rows` rows per page.
     pub(crate) fn new(range: KeyRange, rows: usize) -> Self {
-        Self { from: range.0, to: range.1, rows, over: false }
+        Self { from: range.0, to: range.1, rows, is_finished: false }
     }
 
     /// Returns the next page, or `None` after the last one.
@@ -107,11 +107,11 @@ impl Pages {
         &mut self,
         tables: &dyn ReadTables,
     ) -> RowsResult<Option<Vec<(Bytes, Bytes)>>> {
-        if self.over {
+        if self.is_finished {
             return Ok(None);
         }
         let page = tables.scan(&self.from, &self.to, self.rows)?;
-        self.over = page.len() < self.rows;
+        self.is_finished = page.len() < self.rows;
         if let Some((last, _)) = page.last() {
             // Resume at the smallest key after the last row.
             self.from = [last, &[0][..]].concat();
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_is_ordered_bounded_and_half_open() {
+    fn scan_is_ordered_bounded_and_half_open() {
         let mut tables = MemTables::new();
         for key in [b"b", b"a", b"d", b"c"] {
             tables.put(key.to_vec(), vec![1]);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_write_is_what_is_read() {
+    fn get_returns_the_last_write() {
         let mut tables = MemTables::new();
         tables.delete(b"a");
         tables.put(b"a".to_vec(), vec![1]);

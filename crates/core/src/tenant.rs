@@ -37,7 +37,7 @@ pub(crate) struct Tenant {
     pub(crate) id: TenantId,
     pub(crate) row: TenantRow,
     /// The active predicates, oldest first. They have rows of their own.
-    pub(crate) active: Vec<Predicate>,
+    pub(crate) active_predicates: Vec<Predicate>,
 }
 
 impl Deref for Tenant {
@@ -101,17 +101,17 @@ pub(crate) struct Restored {
 impl Restored {
     /// Returns whether the restore revokes a login with this origin, because it came from the
     /// backup and may have ended since.
-    pub(crate) fn cuts(&self, origin: Position) -> bool {
+    pub(crate) fn revokes(&self, origin: Position) -> bool {
         !self.kept && origin < self.position
     }
 
     /// Returns whether the restore revokes a record from `position` that may represent a login.
     pub(crate) fn ends_record(&self, position: Position) -> bool {
-        self.ends_records && self.cuts(position)
+        self.ends_records && self.revokes(position)
     }
 
     /// Converts this restore to the revocation that replies report.
-    pub(crate) fn by(&self) -> RevokedBy {
+    pub(crate) fn to_revocation(&self) -> RevokedBy {
         RevokedBy {
             cause: RevocationCause::Cutoff,
             position: self.position,
@@ -147,7 +147,7 @@ pub fn was_deleted(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<bool> {
 
 /// Returns whether a row is left over from a deleted tenant. It may only be removed.
 pub(crate) fn is_leftover(ctx: &mut Context<'_>, key: &[u8]) -> RowsResult<bool> {
-    match keys::tenant_of(key).filter(|_| key[0] != kind::DELETED_TENANT) {
+    match keys::parse_tenant(key).filter(|_| key[0] != kind::DELETED_TENANT) {
         Some(id) if ctx.tenant(&id)?.is_none() => was_deleted(ctx.tables, &id),
         _ => Ok(false),
     }
@@ -174,16 +174,21 @@ impl Tenant {
     }
 
     /// Returns the tenant, or a refusal if it does not exist.
-    pub(crate) fn known(tables: &dyn ReadTables, id: &TenantId) -> Result<Self, Error> {
+    pub(crate) fn require(tables: &dyn ReadTables, id: &TenantId) -> Result<Self, Error> {
         Ok(Self::load(tables, id)?.ok_or(Refusal::TenantUnknown)?)
     }
 
     /// Decodes the tenant's row, and reads its active predicates.
     pub(crate) fn decode(tables: &dyn ReadTables, id: &TenantId, row: &[u8]) -> RowsResult<Self> {
         let row: TenantRow = decode_row(row)?;
-        let active = if row.predicates > 0 { predicate::active(tables, id)? } else { Vec::new() };
-        assert_eq!(active.len(), usize::from(row.predicates), "active predicates are counted");
-        Ok(Self { id: id.clone(), row, active })
+        let active_predicates =
+            if row.predicates > 0 { predicate::active(tables, id)? } else { Vec::new() };
+        assert_eq!(
+            active_predicates.len(),
+            usize::from(row.predicates),
+            "active predicates are counted"
+        );
+        Ok(Self { id: id.clone(), row, active_predicates })
     }
 
     /// Returns the rows of the tenant at one moment.
@@ -194,12 +199,12 @@ impl Tenant {
 
 impl TenantRow {
     /// Returns when all access tokens issued up to `now` have expired, allowing for clock skew.
-    pub(crate) fn tokens_end(&self, now: UnixMs) -> UnixMs {
-        self.last_token(now).plus(limits::ACCESS_SKEW)
+    pub(crate) fn tokens_expired_at(&self, now: UnixMs) -> UnixMs {
+        self.latest_token_expiry(now).plus(limits::ACCESS_SKEW)
     }
 
     /// Returns the latest expiry of an access token that was issued by `now`.
-    pub(crate) fn last_token(&self, now: UnixMs) -> UnixMs {
+    pub(crate) fn latest_token_expiry(&self, now: UnixMs) -> UnixMs {
         now.plus(self.settings.access_ttl_max).max(self.older_tokens_until)
     }
 
@@ -293,17 +298,17 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetTenant) -
     let version = tenant.version + 1;
     let settings = command.changes.over(&tenant.settings);
     let mut changed = TenantRow { settings, version, ..tenant.row.clone() };
-    let last = tenant.last_token(ctx.now);
+    let last = tenant.latest_token_expiry(ctx.now);
     let outlives = ctx.now.plus(changed.settings.access_ttl_max) < last;
     // If it is not needed, the field stays empty, as in earlier releases.
-changed.older_tokens_until = if outlives && ctx.level >= Level::OF_SIGNALS {
-last
-} else if ctx.level >= Level::OF_OUTLIVING_TOKENS {
-// Logins that ended before the setting was lowered may still have longer-lived tokens.
-tenant.older_tokens_until
-} else {
-UnixMs::default()
-};
+    changed.older_tokens_until = if outlives && ctx.level >= Level::OF_SIGNALS {
+        last
+    } else if ctx.level >= Level::OF_OUTLIVING_TOKENS {
+        // Logins that ended before the setting was lowered may still have longer-lived tokens.
+        tenant.older_tokens_until
+    } else {
+        UnixMs::default()
+    };
     store(ctx, &tenant.id, &changed)?;
     Ok(Done::TenantSet { version })
 }
@@ -318,9 +323,9 @@ pub(crate) fn rotate_key(
     // A token is valid at most as long as its family, and replies about it need the key for one
     // more retention.
     let now = ctx.now;
-    let useful = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
-    let useful = crate::ids::DurationMs(useful);
-    row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(useful, now)));
+    let key_retention = limits::FAMILY_LIFETIME_MAX.0 + limits::RETENTION.0;
+    let key_retention = crate::ids::DurationMs(key_retention);
+    row.keys.retain(|key| key.retired_at.is_none_or(|at| !at.passed(key_retention, now)));
     let next = tenant.kid.0.checked_add(1).map(Kid);
     let kid = next.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
     if row.keys.len() >= limits::TENANT_KEYS_MAX {
@@ -343,14 +348,14 @@ pub(crate) fn mark_compromised(
     tenant: &Tenant,
     command: &MarkKeyCompromised,
 ) -> Outcome {
-    let known: TenantKeysRow =
+    let stored: TenantKeysRow =
         read_row(ctx.tables, &keys::tenant_keys(&tenant.id))?.unwrap_or_default();
-    if known.keys.iter().all(|key| key.kid != command.kid) {
+    if stored.keys.iter().all(|key| key.kid != command.kid) {
         return Err(Refusal::NotFound.into());
     }
-    if let Err(at) = tenant.compromised.binary_search(&command.kid) {
+    if let Err(index) = tenant.compromised.binary_search(&command.kid) {
         let mut changed = tenant.row.clone();
-        changed.compromised.insert(at, command.kid);
+        changed.compromised.insert(index, command.kid);
         store(ctx, &tenant.id, &changed)?;
         ctx.event(&tenant.id, None, EventKind::KeyCompromised { kid: command.kid });
     }

@@ -44,38 +44,40 @@ pub(crate) fn transact(
 ) -> Outcome {
     command.check()?;
     let unmet = compare::first_unmet(ctx, tenant, name, &command.compare)?;
-    let held = unmet.is_none();
-    let parts = command.branch(held);
-    let (ran, draft) = overlay::draft(ctx, |over| run(over, tenant, name, parts))?;
+    let conditions_met = unmet.is_none();
+    let parts = command.branch(conditions_met);
+    let (ran, draft) = overlay::draft(ctx, |draft_ctx| run(draft_ctx, tenant, name, parts))?;
     match &ran {
-        TransactionRun::Through(answers) => {
+        TransactionRun::Through(replies) => {
             let max = if ctx.level >= Level::OF_GRANTS {
                 limits::TRANSACTION_REPLY_BYTES_MAX
             } else {
                 // The limit in earlier releases.
                 192 * 1024
             };
-            if encode(answers).len() > max {
+            if encode(replies).len() > max {
                 return Err(Refusal::limit("TRANSACTION_REPLY_BYTES_MAX", max).into());
             }
             draft.commit(ctx);
         }
         TransactionRun::Stopped { operation, answer } => {
-            let at = *operation as usize;
+            let index = *operation as usize;
             // The operation was not evaluated: the request was invalid, or may be retried under the
             // same request id.
             match &answer.outcome {
                 Err(Refusal::Invalid { field, problem }) => {
-                    return Err(parts[at].violation(held, at, field, problem).into());
+                    return Err(parts[index]
+                        .violation(conditions_met, index, field, problem)
+                        .into());
                 }
                 Err(refusal @ Refusal::RateLimited { .. }) => return Err(refusal.clone().into()),
                 _ => {}
             }
             drop(draft);
-            let part = &parts[at];
-            let (alone, draft) =
-                overlay::draft(ctx, |over| Ok(perform(over, tenant, name, part)?))?;
-            if alone == **answer {
+            let part = &parts[index];
+            let (isolated_reply, draft) =
+                overlay::draft(ctx, |draft_ctx| Ok(perform(draft_ctx, tenant, name, part)?))?;
+            if isolated_reply == **answer {
                 draft.commit(ctx);
             }
         }
@@ -90,14 +92,14 @@ fn run(
     name: RequestName,
     parts: &[Part],
 ) -> Result<TransactionRun, Error> {
-    let mut answers = Vec::with_capacity(parts.len());
+    let mut replies = Vec::with_capacity(parts.len());
     let mut rotated = BTreeSet::new();
     for (operation, part) in (0_u32..).zip(parts) {
         let is_exempt = tenant.suspensions != 0
             && ctx.level >= Level::OF_SUSPENDED_TOMBSTONES
             && stores_tombstone(parts, operation as usize);
         let presented = match part {
-            Part::Rotate(command) => opaque::resolve(ctx.rows_of(tenant), &command.token)?,
+            Part::Rotate(command) => opaque::resolve(ctx.tenant_rows(tenant), &command.token)?,
             _ => None,
         };
         // The family of an opaque token is only known here, when the operation is applied.
@@ -118,9 +120,9 @@ fn run(
         if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
-        answers.push(answer);
+        replies.push(answer);
     }
-    Ok(TransactionRun::Through(answers))
+    Ok(TransactionRun::Through(replies))
 }
 
 /// Returns whether the operation at this index belongs to a pair that puts an empty record and
@@ -144,7 +146,7 @@ fn perform(
     name: RequestName,
     part: &Part,
 ) -> RowsResult<Reply> {
-    let ruled = match part {
+    let outcome = match part {
         Part::PutRecord(command) => record::put::put(ctx, tenant, command),
         Part::UpdateRecord(command) => record::update::update(ctx, tenant, command),
         Part::DeleteRecord(command) => record::delete::delete(ctx, tenant, command),
@@ -160,5 +162,5 @@ fn perform(
         Part::TouchSession(command) => session::touch::touch(ctx, tenant, command),
         Part::EndSession(command) => session::end::end(ctx, tenant, command),
     };
-    ctx.answer(ruled)
+    ctx.reply_from_outcome(outcome)
 }

@@ -6,7 +6,7 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
-use jeton_core::read::{self, FamilyQuery, MatchScope, MatchWalk};
+use jeton_core::read::{self, FamilyQuery, MatchCounter, MatchScope};
 use jeton_core::reply::*;
 use jeton_core::tables::Metered;
 use jeton_core::{clock, limits, redis};
@@ -16,20 +16,20 @@ use crate::story::redis::parse;
 
 /// The outcomes, work and events of applying one log entry.
 #[derive(Default)]
-struct Report {
+struct EntryReport {
     outcomes: Vec<Result<Done, Refusal>>,
     work: Work,
     events: Vec<Event>,
 }
 
-impl Replies for Report {
-    fn wanted(&self) -> bool {
+impl Replies for EntryReport {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
         self.outcomes.push(reply.outcome);
     }
-    fn costly(&mut self, _: usize, work: Work) {
+    fn report_work(&mut self, _: usize, work: Work) {
         self.work += work;
     }
     fn event(&mut self, event: Event) {
@@ -39,29 +39,33 @@ impl Replies for Report {
 
 fn state() -> State {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_BUDGETS)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::OF_BUDGETS)).unwrap();
     state
 }
 
 /// Applies an entry, also on a replica that has just started, which must count the same work.
-fn apply(state: &mut State, operations: Vec<Operation>) -> Report {
-    let commands = operations.into_iter().map(|it| state.command("acme", it, DurationMs(0)));
+fn apply(state: &mut State, operations: Vec<Operation>) -> EntryReport {
+    let commands =
+        operations.into_iter().map(|operation| state.command("acme", operation, DurationMs(0)));
     let commands = commands.collect();
     let entry = Entry { stamp: state.now, lease_advance: DurationMs(0), commands };
     state.index += 1;
     let index = LogIndex(state.index);
-    let mut started = Machine::restore(state.machine.meta());
+    let mut restarted = Machine::restore(state.machine.meta());
     let mut rows = state.tables.clone();
-    let mut report = Report::default();
-    let mut other = Report::default();
+    let mut report = EntryReport::default();
+    let mut other = EntryReport::default();
     state.machine.apply(&mut state.tables, index, &entry, &mut report).unwrap();
-    started.apply(&mut rows, index, &entry, &mut other).unwrap();
-    assert_eq!((report.work, state.machine.meta().digest()), (other.work, started.meta().digest()));
+    restarted.apply(&mut rows, index, &entry, &mut other).unwrap();
+    assert_eq!(
+        (report.work, state.machine.meta().digest()),
+        (other.work, restarted.meta().digest())
+    );
     report
 }
 
 /// Applies one command, asserts that it stays near its budget, and returns its outcome.
-fn within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
+fn apply_within_budget(state: &mut State, operation: Operation) -> Result<Done, Refusal> {
     let max = operation.budget();
     let mut report = apply(state, vec![operation]);
     assert!(report.work <= max + Work::STEP, "{:?} of {max:?}", report.work);
@@ -73,7 +77,7 @@ fn too_costly() -> Result<Done, Refusal> {
 }
 
 fn steps(count: usize, line: impl Fn(usize) -> String) -> Vec<RedisCommand> {
-    (0..count).map(|at| parse(&line(at), 7).0.unwrap()).collect()
+    (0..count).map(|index| parse(&line(index), 7).0.unwrap()).collect()
 }
 
 fn transaction(steps: Vec<RedisCommand>) -> Operation {
@@ -81,18 +85,18 @@ fn transaction(steps: Vec<RedisCommand>) -> Operation {
     Operation::RunKeys(Box::new(run))
 }
 
-fn succeeds(state: &mut State, steps: Vec<RedisCommand>) {
+fn assert_succeeds(state: &mut State, steps: Vec<RedisCommand>) {
     let count = steps.len();
     let first = format!("{:.80}", format!("{:?}", steps[0]));
-    let Ok(Done::KeysRan(ran)) = within_budget(state, transaction(steps)) else {
+    let Ok(Done::KeysRan(ran)) = apply_within_budget(state, transaction(steps)) else {
         panic!("{count} times {first} was refused")
     };
-    let answers = ran.answers.unwrap();
-    assert_eq!(answers.len(), count, "{first}");
-    assert!(!answers.iter().any(|answer| matches!(answer, RedisAnswer::Error(_))), "{first}");
+    let replies = ran.answers.unwrap();
+    assert_eq!(replies.len(), count, "{first}");
+    assert!(!replies.iter().any(|reply| matches!(reply, RedisAnswer::Error(_))), "{first}");
 }
 
-fn words(count: usize, word: impl Fn(usize) -> String) -> String {
+fn join_arguments(count: usize, word: impl Fn(usize) -> String) -> String {
     (0..count).map(word).collect::<Vec<_>>().join(" ")
 }
 
@@ -102,18 +106,21 @@ fn with_full_keys() -> State {
     for line in [
         "SET text 1*250000".to_owned(),
         "SADD long a*250000".to_owned(),
-        format!("SADD set {}", words(18_000, |at| format!("m{at}"))),
-        format!("ZADD sorted {}", words(10_000, |at| format!("{} m{at}", at * 7_919 % 10_007))),
-        format!("HSET hash {}", words(10_000, |at| format!("f{at} 1"))),
-        format!("RPUSH list {}", words(28_000, |_| "e".to_owned())),
+        format!("SADD set {}", join_arguments(18_000, |index| format!("m{index}"))),
+        format!(
+            "ZADD sorted {}",
+            join_arguments(10_000, |index| format!("{} m{index}", index * 7_919 % 10_007))
+        ),
+        format!("HSET hash {}", join_arguments(10_000, |index| format!("f{index} 1"))),
+        format!("RPUSH list {}", join_arguments(28_000, |_| "e".to_owned())),
     ] {
-        succeeds(&mut state, steps(1, |_| line.clone()));
+        assert_succeeds(&mut state, steps(1, |_| line.clone()));
     }
     state
 }
 
 #[test]
-fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
+fn transaction_over_budget_is_refused_and_changes_nothing() {
     let mut state = with_full_keys();
     let pattern = format!("*{}b", "a".repeat(125_000));
     for (count, line) in [
@@ -137,18 +144,18 @@ fn transactions_that_multiply_large_values_are_refused_and_change_nothing() {
     ] {
         let mut all = steps(1, |_| "SET marker 1".to_owned());
         if line.contains("{}") {
-            all.extend(steps(count, |at| line.replace("{}", &format!("k{at}"))))
+            all.extend(steps(count, |index| line.replace("{}", &format!("k{index}"))))
         } else {
             all.extend(vec![parse(line, 7).0.unwrap(); count])
         }
-        assert_eq!(within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
+        assert_eq!(apply_within_budget(&mut state, transaction(all)), too_costly(), "{line:.40}");
         let marker = redis::find(&state.tables, state.now, &acme(), 0, b"marker").unwrap();
         assert!(marker.is_none(), "{line:.40}");
     }
 }
 
 #[test]
-fn the_longest_transactions_of_ordinary_commands_fit() {
+fn longest_transactions_of_ordinary_commands_fit_the_budget() {
     let mut state = state();
     for (count, line) in [
         (10_000, "SET session:{} x*30 EX 100"),
@@ -166,20 +173,23 @@ fn the_longest_transactions_of_ordinary_commands_fit() {
         (3_000, "ZRANGE sorted 0 0"),
         (3_000, "ZPOPMIN sorted"),
     ] {
-        succeeds(&mut state, steps(count, |at| line.replace("{}", &at.to_string())));
+        assert_succeeds(&mut state, steps(count, |index| line.replace("{}", &index.to_string())));
     }
     for part in 0..10 {
-        succeeds(&mut state, steps(1_000, |at| format!("SET s{part}:{at} x*4000 EX 100")));
+        assert_succeeds(
+            &mut state,
+            steps(1_000, |index| format!("SET s{part}:{index} x*4000 EX 100")),
+        );
     }
-    let all = words(9_999, |at| format!("s{}:{}", at / 1_000, at % 1_000));
-    succeeds(&mut state, steps(1, |_| format!("DEL {all}")));
+    let all = join_arguments(9_999, |index| format!("s{}:{}", index / 1_000, index % 1_000));
+    assert_succeeds(&mut state, steps(1, |_| format!("DEL {all}")));
 }
 
 #[test]
-fn a_read_is_refused_like_a_write() {
+fn read_over_budget_is_refused() {
     let state = with_full_keys();
     let read = |steps: &[RedisCommand], whole| {
-        redis::answer(&state.tables, state.now, &acme(), 0, steps, whole).map_err(drop)
+        redis::run_reads(&state.tables, state.now, &acme(), 0, steps, whole).map_err(drop)
     };
     let scan = steps(1, |_| format!("SSCAN long 0 MATCH *{}b", "a".repeat(125_000)));
     assert_eq!(read(&scan, false), Ok(vec![RedisError::TooCostly.into()]));
@@ -191,28 +201,28 @@ fn a_read_is_refused_like_a_write() {
 #[test]
 fn older_levels_have_no_budget() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_LASTING_REVOCATIONS)).unwrap();
-    state.ask(transaction(steps(1, |_| "SET text x*250000".to_owned()))).unwrap();
-    let copies = transaction(steps(40, |at| format!("COPY text {at} REPLACE")));
+    state.execute(Operation::RaiseLevel(Level::OF_LASTING_REVOCATIONS)).unwrap();
+    state.execute(transaction(steps(1, |_| "SET text x*250000".to_owned()))).unwrap();
+    let copies = transaction(steps(40, |index| format!("COPY text {index} REPLACE")));
     let report = apply(&mut state, vec![copies.clone(), copies]);
     assert!(report.outcomes.len() == 2 && report.outcomes.iter().all(Result::is_ok));
 }
 
 #[test]
-fn an_entry_ends_when_its_budget_is_spent_but_holds_a_full_batch_of_logins() {
+fn entry_stops_at_its_budget_but_fits_a_full_batch_of_logins() {
     let mut state = state();
-    let write = |at| transaction(steps(1, |_| format!("SETRANGE k{at} 250000 x")));
+    let write = |index| transaction(steps(1, |_| format!("SETRANGE k{index} 250000 x")));
     let report = apply(&mut state, (0..1_000).map(write).collect());
     let applied = report.outcomes.len();
     assert!((2..20).contains(&applied), "{applied}");
-    let exists = |at: usize| {
-        let name = format!("k{at}");
+    let exists = |index: usize| {
+        let name = format!("k{index}");
         redis::find(&state.tables, state.now, &acme(), 0, name.as_bytes()).unwrap().is_some()
     };
     assert!(exists(applied - 1) && !exists(applied));
 
-    let logins = (0..limits::BATCH_COMMANDS_MAX as u64).map(|at| {
-        family(|new| (new.family, new.payload) = (FamilyId(number(at)), vec![0; 500].into()))
+    let logins = (0..limits::BATCH_COMMANDS_MAX as u64).map(|index| {
+        family(|new| (new.family, new.payload) = (FamilyId(number(index)), vec![0; 500].into()))
     });
     let report = apply(&mut state, logins.collect());
     assert_eq!((report.outcomes.len(), report.work), (limits::BATCH_COMMANDS_MAX, Work::NONE));
@@ -227,26 +237,27 @@ fn grant() -> GrantId {
 /// Returns a state in which alice has many families of one grant, each with the largest payload.
 fn with_large_families() -> State {
     let mut state = state();
-    for at in 0..LARGE_FAMILIES {
+    for index in 0..LARGE_FAMILIES {
         let new = family(|new| {
-            (new.family, new.grant) = (FamilyId(number(at)), Some(grant()));
+            (new.family, new.grant) = (FamilyId(number(index)), Some(grant()));
             new.payload = vec![0; limits::PAYLOAD_BYTES_MAX].into();
         });
-        state.ask(new).unwrap();
+        state.execute(new).unwrap();
     }
     state
 }
 
 fn active_families(state: &State) -> u64 {
-    let view = |at| read::family(&state.tables, state.now, &acme(), FamilyId(number(at)));
-    (0..LARGE_FAMILIES).filter(|at| view(*at).is_ok_and(|it| it.dead.is_none())).count() as u64
+    let view = |index| read::family(&state.tables, state.now, &acme(), FamilyId(number(index)));
+    (0..LARGE_FAMILIES).filter(|index| view(*index).is_ok_and(|found| found.dead.is_none())).count()
+        as u64
 }
 
 /// Repeats a step until it reports that there is no more. Returns the number of steps.
-fn finish(state: &mut State, step: &Operation) -> usize {
+fn run_to_completion(state: &mut State, step: &Operation) -> usize {
     for steps in 1..1_000 {
         state.now = state.now.plus(DurationMs(1));
-        match within_budget(state, step.clone()).unwrap() {
+        match apply_within_budget(state, step.clone()).unwrap() {
             Done::Swept { more: true, .. } | Done::Collected { more: true, .. } => {}
             _ => return steps,
         }
@@ -255,15 +266,15 @@ fn finish(state: &mut State, step: &Operation) -> usize {
 }
 
 #[test]
-fn a_cap_that_would_evict_too_much_is_refused_and_evicts_nothing() {
+fn cap_eviction_over_budget_is_refused_and_evicts_nothing() {
     let mut state = with_large_families();
     let cap = FamilyCap { max: 1, scope: CapScope::Subject, policy: CapPolicy::EvictOldest };
-    assert_eq!(within_budget(&mut state, family(|new| new.cap = Some(cap))), too_costly());
+    assert_eq!(apply_within_budget(&mut state, family(|new| new.cap = Some(cap))), too_costly());
     assert_eq!(active_families(&state), LARGE_FAMILIES);
 }
 
 #[test]
-fn a_grant_of_large_families_is_revoked_whole_and_watchers_learn_of_each() {
+fn revoking_a_large_grant_revokes_and_reports_every_family() {
     let mut state = with_large_families();
     let report = apply(
         &mut state,
@@ -281,20 +292,20 @@ fn sweeps_over_large_families_take_small_steps_and_miss_none() {
     state.now = state.now.plus(DurationMs(1));
     let matching = Criteria { created_before: Some(state.now), ..Criteria::default() };
     state
-        .ask(Operation::RevokeWhere(RevokeWhere { matching, ..RevokeWhere::default() }.into()))
+        .execute(Operation::RevokeWhere(RevokeWhere { matching, ..RevokeWhere::default() }.into()))
         .unwrap();
     let revocation = state.machine.meta().position;
     let step = SweepRevocation { tenant: acme(), revocation, rows_max: 1_000 };
-    assert!(finish(&mut state, &Operation::SweepRevocation(step)) > 10);
+    assert!(run_to_completion(&mut state, &Operation::SweepRevocation(step)) > 10);
     assert_eq!(active_families(&state), 0);
 
     state.now = state.now.plus(DurationMs(3 * limits::FAMILY_LIFETIME_MAX.0));
     // A sweep does nothing soon after a jump of the clock.
-    for _ in 0..=clock::DOUBTED.0 / 30_000 {
-        state.ask(Operation::DigestAt).unwrap();
+    for _ in 0..=clock::JUMP_DOUBT_PERIOD.0 / 30_000 {
+        state.execute(Operation::DigestAt).unwrap();
         state.now = state.now.plus(DurationMs(30_000));
     }
-    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 1);
+    assert!(run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 1);
     assert!(state.tables.rows().all(|(_, row)| row.len() < limits::PAYLOAD_BYTES_MAX));
 }
 
@@ -316,12 +327,12 @@ fn listings_and_counts_find_everything_with_the_smallest_budget() {
         }
     }
     let matching = Criteria { subject, ..Criteria::default() };
-    let mut walk = MatchWalk::new(matching, MatchScope::Would(Except::default()));
-    let mut looks = std::iter::repeat_with(|| {
+    let mut counter = MatchCounter::new(matching, MatchScope::Proposed(Except::default()));
+    let mut count_steps = std::iter::repeat_with(|| {
         let budget = Budget::new(Work::NONE);
-        walk.count_more(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
+        counter.count_more(&Metered::new(&state.tables, &budget), state.now, &acme(), 32).unwrap()
     });
-    let count = looks.by_ref().take(1_000).flatten().next().unwrap();
+    let count = count_steps.by_ref().take(1_000).flatten().next().unwrap();
     assert_eq!((listed, count.families, count.exact), (LARGE_FAMILIES, LARGE_FAMILIES, true));
 }
 
@@ -331,18 +342,18 @@ fn kind() -> RecordKind {
     RecordKind::new("large").unwrap()
 }
 
-fn key(at: u64) -> KeyDigest {
-    KeyDigest(number(at))
+fn key(index: u64) -> KeyDigest {
+    KeyDigest(number(index))
 }
 
 /// Returns a state with many records of the largest size under one index key.
 fn with_large_records() -> State {
     let mut state = state();
     let value = Bytes::from(vec![0; limits::RECORD_VALUE_BYTES_MAX]);
-    for at in 0..LARGE_RECORDS {
+    for index in 0..LARGE_RECORDS {
         let new = PutRecord {
             kind: kind(),
-            key: key(at),
+            key: key(index),
             when: PutWhen::Absent,
             value: value.clone(),
             lifetime: None,
@@ -356,7 +367,7 @@ fn with_large_records() -> State {
             made_from: None,
             created: None,
         };
-        state.ask(new.into()).unwrap();
+        state.execute(new.into()).unwrap();
     }
     state
 }
@@ -369,18 +380,18 @@ fn large_records_are_refused_in_bulk_and_removed_in_steps() {
     let newest = read::newest_record(&rows, state.now, &acme(), &kind(), &key(0));
     assert_eq!(newest.unwrap_err().refusal().unwrap(), too_costly().unwrap_err());
 
-    let update = |at| {
-        let touch = UpdateRecord::touch(kind(), key(at));
+    let update = |index| {
+        let touch = UpdateRecord::touch(kind(), key(index));
         Part::UpdateRecord(UpdateRecord { lifetime: Some(DurationMs(60_000)), ..touch }.into())
     };
     let then = (0..limits::TRANSACTION_OPERATIONS_MAX as u64).map(update).collect();
     let all = Transact { compare: Vec::new(), then, otherwise: Vec::new() };
-    assert_eq!(within_budget(&mut state, Operation::Transact(all.into())), too_costly());
+    assert_eq!(apply_within_budget(&mut state, Operation::Transact(all.into())), too_costly());
     let first = read::record(&state.tables, state.now, &acme(), &kind(), &key(0)).unwrap();
     assert_eq!(first.version, 1);
 
-    state.ask(DeleteRecords { kind: kind(), index: key(0) }.into()).unwrap();
-    assert!(finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 5);
+    state.execute(DeleteRecords { kind: kind(), index: key(0) }.into()).unwrap();
+    assert!(run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 })) > 5);
     assert!(state.tables.rows().all(|(_, row)| row.len() < limits::RECORD_VALUE_BYTES_MAX));
 }
 
@@ -388,7 +399,7 @@ fn large_records_are_refused_in_bulk_and_removed_in_steps() {
 fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     let mut state = with_full_keys();
     for part in 0..20 {
-        succeeds(&mut state, steps(10, |at| format!("COPY text {part}:{at}")));
+        assert_succeeds(&mut state, steps(10, |index| format!("COPY text {part}:{index}")));
     }
     let budget = Budget::new(Work::COMMAND);
     let rows = Metered::new(&state.tables, &budget);
@@ -397,10 +408,10 @@ fn large_keys_are_flushed_in_steps_and_cost_little_to_watch() {
     let guard = redis::guard(&rows, state.now, &acme(), 0, b"text").unwrap();
     let guards = vec![guard; 1_000];
     let run = RunKeys { db: 0, guards, steps: Vec::new(), whole: true, ..RunKeys::default() };
-    assert_eq!(within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
+    assert_eq!(apply_within_budget(&mut state, Operation::RunKeys(Box::new(run))), too_costly());
 
-    succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
-    let steps = finish(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
+    assert_succeeds(&mut state, steps(1, |_| "FLUSHDB".to_owned()));
+    let steps = run_to_completion(&mut state, &Operation::Sweep(Sweep { rows_max: 1_000 }));
     assert!((3..15).contains(&steps), "{steps}: each step removes the keys that it reads");
     assert!(state.tables.rows().all(|(_, row)| row.len() < 50_000));
 }

@@ -12,7 +12,7 @@ use jeton_core::{inspect, read};
 use crate::story::store::{Memory, Store as _};
 use crate::story::{self, Story};
 
-const BEFORE: &str = "
+const BEFORE_JUMP: &str = "
 tenant acme
 level 8
 create old
@@ -27,7 +27,7 @@ clock +50s
 digest";
 
 /// Commands that run while the clock is wrong, on both existing and new objects.
-const MEANWHILE: &str = "
+const DURING_JUMP: &str = "
 rotate old.1 id=again
 rotate older.0
 touch old.2
@@ -58,7 +58,7 @@ rotate old.2";
 
 /// Commands whose rows are corrected only from level 13 on. The first script runs before the jump,
 /// and the second while the clock is wrong.
-const EXACT: [&str; 2] = [
+const LEVEL_13_SCRIPTS: [&str; 2] = [
     "
 level 13
 put session/of-seven-letters lifetime=90d
@@ -87,9 +87,13 @@ cut subject=frank",
 ];
 
 /// Runs the scripts and returns the rows, except for cached replies and recorded clock jumps.
-fn rows([before, meanwhile]: [&str; 2], jump: &str, end: &str) -> BTreeMap<Bytes, Bytes> {
+fn rows_after_scripts(
+    [before, meanwhile]: [&str; 2],
+    jump: &str,
+    end: &str,
+) -> BTreeMap<Bytes, Bytes> {
     let mut story = Story::over(Memory::default());
-    let parts = [BEFORE, before, jump, MEANWHILE, meanwhile, end];
+    let parts = [BEFORE_JUMP, before, jump, DURING_JUMP, meanwhile, end];
     for line in parts.into_iter().flat_map(str::lines) {
         if !line.is_empty() {
             story.execute(line);
@@ -100,27 +104,27 @@ fn rows([before, meanwhile]: [&str; 2], jump: &str, end: &str) -> BTreeMap<Bytes
 }
 
 #[test]
-fn after_it_was_set_back_the_state_is_as_if_the_clock_had_been_right() {
-    compare(["", ""]);
-    compare(EXACT);
+fn setting_the_clock_back_undoes_a_jump() {
+    assert_jump_leaves_no_trace(["", ""]);
+    assert_jump_leaves_no_trace(LEVEL_13_SCRIPTS);
 }
 
-fn compare(more: [&str; 2]) {
-    let right = rows(more, "clock +0s", "digest");
+fn assert_jump_leaves_no_trace(extra_scripts: [&str; 2]) {
+    let expected = rows_after_scripts(extra_scripts, "clock +0s", "digest");
     for jump in ["clock +2h", "clock +2d", "clock +20d"] {
-        let wrong = rows(more, jump, "back +0s");
-        for (key, value) in &right {
+        let actual = rows_after_scripts(extra_scripts, jump, "back +0s");
+        for (key, value) in &expected {
             let line = inspect::json(key, value);
-            let other = wrong.get(key).map(|value| inspect::json(key, value));
+            let other = actual.get(key).map(|value| inspect::json(key, value));
             assert_eq!(other, Some(line), "after {jump}");
         }
-        assert_eq!(right.len(), wrong.len(), "after {jump}");
+        assert_eq!(expected.len(), actual.len(), "after {jump}");
     }
 }
 
 /// Below level 13, setting the clock back moves the entries of some records in the expiry index.
 #[test]
-fn the_sweep_survives_what_an_older_release_has_moved() {
+fn sweep_handles_expiry_entries_moved_by_an_older_release() {
     let mut story = Story::over(Memory::default());
     let mut records_after = |lines: &str| {
         for line in lines.split(", ") {
@@ -135,9 +139,9 @@ fn the_sweep_survives_what_an_older_release_has_moved() {
 }
 
 /// Reads the Redis keys of a story in the way that a Lua script on a node does.
-struct KeysOf<'a>(&'a Memory, &'a TenantId);
+struct StoryKeySource<'a>(&'a Memory, &'a TenantId);
 
-impl KeySource for KeysOf<'_> {
+impl KeySource for StoryKeySource<'_> {
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
         Ok(redis::find(self.0, self.0.meta().clock, self.1, 0, name).unwrap())
     }
@@ -149,7 +153,7 @@ impl KeySource for KeysOf<'_> {
 
 /// Nodes read first, and propose no deletion if they find nothing to delete.
 #[test]
-fn nodes_see_something_to_delete_in_what_a_jump_has_expired() {
+fn entries_expired_by_a_clock_jump_can_still_be_deleted() {
     let mut story = Story::over(Memory::default());
     let before = ["tenant acme", "level 13", "put at/t lifetime=1h", "redis SET s 1 EX 100"];
     for line in before.into_iter().chain(["clock +40d", "digest"]) {
@@ -163,7 +167,7 @@ fn nodes_see_something_to_delete_in_what_a_jump_has_expired() {
     assert!(read::record(rows, now, &tenant, &kind, &key).is_err());
     assert!(!read::record_to_delete(rows, now, &tenant, &kind, &key).unwrap().expired);
 
-    let mut script = Draft::new(KeysOf(rows, &tenant), now, Position::default());
+    let mut script = Draft::new(StoryKeySource(rows, &tenant), now, Position::default());
     script.run(&story::redis::parse("DEL s", 0).0.unwrap()).unwrap();
     assert!(!script.is_unchanged());
 }

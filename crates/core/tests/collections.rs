@@ -12,10 +12,10 @@ use proptest::prelude::*;
 
 use crate::fixture::{State, acme};
 use crate::golden::golden;
-use crate::story::redis::{parse, show};
+use crate::story::redis::{format_reply, parse};
 
 /// The commands that need level 13.
-pub const NEWER_LINES: &[&str] = &[
+pub const LEVEL_13_COMMANDS: &[&str] = &[
     "HSETEX h FNX PX 9000 FIELDS 2 f v g w",
     "HTTL h FIELDS 1 f",
     "HPTTL h FIELDS 1 f",
@@ -44,7 +44,7 @@ pub const NEWER_LINES: &[&str] = &[
 
 /// Command templates. `#` is a number, `%` a signed number, and `?` is 0 or 1. The text after `|`
 /// is repeated.
-const FORMS: &[&str] = &[
+const COMMAND_TEMPLATES: &[&str] = &[
     "SADD s?| m#",
     "SREM s?| m#",
     "SMOVE s? s? m# ; SISMEMBER s? m# ; SCARD s?",
@@ -67,8 +67,9 @@ const FORMS: &[&str] = &[
     "COPY z1 z0 REPLACE ; COPY h0 h1 ; PEXPIRE s? #",
     "SET l? text ; DEL l? h? ; RPUSH l?| e#",
 ];
-const CONTENTS: &str = "SMEMBERS s? ; HGETALL h? ; ZRANGE z? 0 -1 WITHSCORES ; LRANGE l? 0 -1";
-const FIELD_FORMS: &[&str] = &[
+const READ_ALL_TEMPLATE: &str =
+    "SMEMBERS s? ; HGETALL h? ; ZRANGE z? 0 -1 WITHSCORES ; LRANGE l? 0 -1";
+const HASH_FIELD_TEMPLATES: &[&str] = &[
     "HSET h?| f# v",
     "HSETEX h? PX # FIELDS 200| f# v",
     "HPEXPIRE h? # FIELDS 200| f#",
@@ -79,8 +80,8 @@ const FIELD_FORMS: &[&str] = &[
     "COPY h0 h1 REPLACE",
 ];
 
-fn fill(form: &str, mut seed: u64) -> String {
-    let (start, repeated) = form.split_once('|').unwrap_or((form, ""));
+fn expand_template(template: &str, mut seed: u64) -> String {
+    let (start, repeated) = template.split_once('|').unwrap_or((template, ""));
     let letter = |letter| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let number = (seed >> 33) as i64;
@@ -94,16 +95,16 @@ fn fill(form: &str, mut seed: u64) -> String {
     start.chars().chain(repeated.repeat(200).chars()).map(letter).collect()
 }
 
-fn state(level: Level) -> State {
+fn state_at_level(level: Level) -> State {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(level)).unwrap();
+    state.execute(Operation::RaiseLevel(level)).unwrap();
     state
 }
 
 fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
     let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
     let run = RunKeys { steps, whole: true, ..RunKeys::default() };
-    match state.ask(Operation::RunKeys(Box::new(run))) {
+    match state.execute(Operation::RunKeys(Box::new(run))) {
         Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
         other => panic!("{lines:.80}: {other:?}"),
     }
@@ -111,23 +112,27 @@ fn run(state: &mut State, lines: &str) -> Vec<RedisAnswer> {
 
 fn sweep(state: &mut State) {
     let step = || Operation::Sweep(Sweep { rows_max: 20 });
-    while matches!(state.ask(step()), Ok(Done::Swept { more: true, .. })) {}
+    while matches!(state.execute(step()), Ok(Done::Swept { more: true, .. })) {}
 }
 
 fn rows(state: &State) -> Vec<(String, String)> {
-    let ours = state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("redis"));
-    ours.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect()
+    let redis_rows =
+        state.tables.rows().filter(|(key, _)| inspect::kind_name(key).starts_with("redis"));
+    redis_rows.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect()
 }
 
-fn words(numbers: std::ops::Range<usize>, form: &str) -> String {
-    numbers.map(|number| form.replace('#', &number.to_string())).collect()
+fn repeat_numbered(numbers: std::ops::Range<usize>, template: &str) -> String {
+    numbers.map(|number| template.replace('#', &number.to_string())).collect()
 }
 
 /// Runs the same commands on two states and sweeps only the first. Asserts that the replies are
 /// equal, and that no row remains after `FLUSHALL`.
-fn compare(mut states: [State; 2], forms: &[&str], steps: &[(usize, u64)]) {
-    for (form, seed) in steps {
-        for lines in [fill(forms[form % forms.len()], *seed), fill(CONTENTS, *seed)] {
+fn assert_same_replies(mut states: [State; 2], templates: &[&str], steps: &[(usize, u64)]) {
+    for (template, seed) in steps {
+        for lines in [
+            expand_template(templates[template % templates.len()], *seed),
+            expand_template(READ_ALL_TEMPLATE, *seed),
+        ] {
             states.iter_mut().for_each(|state| state.now = state.now.plus(DurationMs(40)));
             sweep(&mut states[0]);
             assert!(run(&mut states[0], &lines) == run(&mut states[1], &lines), "{lines:.200}");
@@ -147,32 +152,41 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..crate::properties::config() })]
 
     #[test]
-    fn pages_change_no_answer(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
-        compare([Level::KNOWN, Level::OF_KEYS].map(state), FORMS, &steps);
+    fn paging_does_not_change_replies(steps in prop::collection::vec(any::<(usize, u64)>(), 60)) {
+        let states = [Level::KNOWN, Level::OF_KEYS].map(state_at_level);
+        assert_same_replies(states, COMMAND_TEMPLATES, &steps);
     }
 
     #[test]
-    fn the_sweep_changes_no_field(steps in prop::collection::vec(any::<(usize, u64)>(), 30)) {
-        compare([Level::KNOWN; 2].map(state), FIELD_FORMS, &steps);
+    fn sweep_does_not_change_hash_fields(
+        steps in prop::collection::vec(any::<(usize, u64)>(), 30)
+    ) {
+        assert_same_replies([Level::KNOWN; 2].map(state_at_level), HASH_FIELD_TEMPLATES, &steps);
     }
 }
 
 #[test]
-fn a_full_set_of_an_older_level_grows_and_a_command_reads_only_its_part() {
-    let mut state = state(Level::OF_KEYS);
+fn full_set_grows_after_upgrade_and_reads_stay_within_budget() {
+    let mut state = state_at_level(Level::OF_KEYS);
     let member = " #-padded-to-a-long-identifier";
-    let add = |part: usize| format!("SADD s{}", words(part * 4_000..(part + 1) * 4_000, member));
+    let add = |part: usize| {
+        format!("SADD s{}", repeat_numbered(part * 4_000..(part + 1) * 4_000, member))
+    };
     assert_eq!(run(&mut state, &add(0)), [RedisAnswer::Int(4_000)]);
-    assert!(show(&run(&mut state, &add(1))[0]).contains("a value has at most"));
-    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    assert!(format_reply(&run(&mut state, &add(1))[0]).contains("a value has at most"));
+    state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     (1..8).for_each(|part| assert_eq!(run(&mut state, &add(part)), [RedisAnswer::Int(4_000)]));
     run(&mut state, "SADD few 7-padded-to-a-long-identifier");
-    for (line, is) in [("SCARD s", 32_000), ("SISMEMBER s x", 0), ("SINTERCARD 2 s few", 1)] {
+    for (line, expected) in [("SCARD s", 32_000), ("SISMEMBER s x", 0), ("SINTERCARD 2 s few", 1)] {
         let budget = Budget::new(Work::ORDINARY);
         let steps = [parse(line, 0).0.unwrap()];
         let rows = Metered::new(&state.tables, &budget);
-        let answers = redis::answer(&rows, state.now, &acme(), 0, &steps, true).unwrap();
-        assert_eq!((answers, budget.is_spent()), (vec![RedisAnswer::Int(is)], false), "{line}");
+        let replies = redis::run_reads(&rows, state.now, &acme(), 0, &steps, true).unwrap();
+        assert_eq!(
+            (replies, budget.is_spent()),
+            (vec![RedisAnswer::Int(expected)], false),
+            "{line}"
+        );
     }
     let before = rows(&state).len();
     run(&mut state, "DEL s");
@@ -182,14 +196,14 @@ fn a_full_set_of_an_older_level_grows_and_a_command_reads_only_its_part() {
 }
 
 #[test]
-fn a_scan_finds_each_member_that_stays_while_others_come_and_go() {
-    let mut state = state(Level::KNOWN);
+fn scan_returns_each_stable_member_once_despite_concurrent_writes() {
+    let mut state = state_at_level(Level::KNOWN);
     let mut cursor = "0".to_owned();
     let mut found = Vec::new();
-    run(&mut state, &format!("SADD s{}", words(0..2_000, " stays#")));
+    run(&mut state, &format!("SADD s{}", repeat_numbered(0..2_000, " stays#")));
     for step in 0.. {
-        run(&mut state, &fill(["SADD s| m#", "SREM s| m#"][step % 2], step as u64));
-        let page = show(&run(&mut state, &format!("SSCAN s {cursor} MATCH stays*"))[0]);
+        run(&mut state, &expand_template(["SADD s| m#", "SREM s| m#"][step % 2], step as u64));
+        let page = format_reply(&run(&mut state, &format!("SSCAN s {cursor} MATCH stays*"))[0]);
         let mut texts = page.split('"').skip(1).step_by(2).map(str::to_owned);
         cursor = texts.next().unwrap();
         found.extend(texts);
@@ -202,34 +216,37 @@ fn a_scan_finds_each_member_that_stays_while_others_come_and_go() {
 }
 
 #[test]
-fn members_of_the_largest_size_may_differ_only_at_their_end() {
-    let mut state = state(Level::KNOWN);
+fn max_size_members_are_distinguished_by_their_last_byte() {
+    let mut state = state_at_level(Level::KNOWN);
     let start = "x".repeat(256 * 1024 - 1);
     for command in ["ZADD z 1", "ZREM z"] {
         for last in "314059268".chars() {
             assert_eq!(run(&mut state, &format!("{command} {start}{last}")), [true.into()]);
         }
     }
-    let answers = run(&mut state, "HSET h f*262144 v*262144 ; HSET h a b c v*262145");
-    assert!(show(&answers[1]).contains("a value has at most"));
+    let replies = run(&mut state, "HSET h f*262144 v*262144 ; HSET h a b c v*262145");
+    assert!(format_reply(&replies[1]).contains("a value has at most"));
     assert_eq!(run(&mut state, "HSTRLEN h f*262144 ; HLEN h"), [262_144, 1].map(RedisAnswer::Int));
 }
 
 #[test]
-fn newer_commands_and_pages_keep_their_bytes() {
-    let mut state = state(Level::KNOWN);
+fn level_13_command_and_page_encodings_are_stable() {
+    let mut state = state_at_level(Level::KNOWN);
     let mut lines = Vec::new();
-    for line in NEWER_LINES {
+    for line in LEVEL_13_COMMANDS {
         let command = parse(line, 0).0.unwrap();
         assert_eq!(command.level(), Level::OF_BUDGETS, "{line}");
         lines.push(((*line).to_owned(), hex::encode(&codec::encode(&command))));
         run(&mut state, line);
     }
-    run(&mut state, &format!("SET n*1025 v ; COPY h dropped ; ZADD z{}", words(0..129, " # #")));
+    run(
+        &mut state,
+        &format!("SET n*1025 v ; COPY h dropped ; ZADD z{}", repeat_numbered(0..129, " # #")),
+    );
     run(&mut state, "DEL dropped");
     lines.extend(rows(&state));
-    for (key, row) in &golden("pages-1.txt", &lines)[NEWER_LINES.len()..] {
-        let shown = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
-        assert!(!shown.contains("damaged") && !shown.contains("nnn"), "{shown}");
+    for (key, row) in &golden("pages-1.txt", &lines)[LEVEL_13_COMMANDS.len()..] {
+        let json = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
+        assert!(!json.contains("damaged") && !json.contains("nnn"), "{json}");
     }
 }

@@ -10,11 +10,11 @@ use jeton_core::{inspect, read};
 
 use crate::fixture::{State, T0, acme, family, number};
 
-const MANY: u64 = 300;
+const SESSION_COUNT: u64 = 300;
 
-fn upgraded() -> State {
+fn upgraded_state() -> State {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     state
 }
 
@@ -33,7 +33,7 @@ fn add_stream(state: &mut State) -> StreamId {
         redirected: false,
     };
     let set = SetStream { tenant: acme(), id: id.clone(), stream: Some(stream), version: 0 };
-    state.ask(Operation::SetStream(Box::new(set))).unwrap();
+    state.execute(Operation::SetStream(Box::new(set))).unwrap();
     id
 }
 
@@ -60,25 +60,25 @@ fn phone() -> Criteria {
 }
 
 fn revoke(state: &mut State, matching: Criteria) {
-    let cut = RevokeWhere { matching, ..RevokeWhere::default() };
-    state.ask(Operation::RevokeWhere(Box::new(cut))).unwrap();
+    let revocation = RevokeWhere { matching, ..RevokeWhere::default() };
+    state.execute(Operation::RevokeWhere(Box::new(revocation))).unwrap();
 }
 
 fn finish_sweeps(state: &mut State) {
     while let Some(due) = read::next_revocation_sweep(&state.tables, None).unwrap() {
         let step = SweepRevocation { tenant: due.tenant, revocation: due.revocation, rows_max: 40 };
-        state.ask(Operation::SweepRevocation(step)).unwrap();
+        state.execute(Operation::SweepRevocation(step)).unwrap();
     }
 }
 
 /// Advances the clock in steps too small to count as jumps, and sweeps every hour.
-fn pass_hours(state: &mut State, hours: u64) {
+fn advance_hours(state: &mut State, hours: u64) {
     for _ in 0..hours {
         for _ in 0..60 {
             state.now = state.now.plus(DurationMs::from_secs(60));
-            state.enter(Vec::new());
+            state.apply_entry(Vec::new());
         }
-        state.ask(Operation::Sweep(Sweep { rows_max: 1_000 })).unwrap();
+        state.execute(Operation::Sweep(Sweep { rows_max: 1_000 })).unwrap();
     }
 }
 
@@ -104,50 +104,50 @@ fn count_rows(state: &State, kind: &str) -> usize {
 }
 
 #[test]
-fn each_ended_session_gets_one_logout_and_spared_or_later_ones_get_none() {
+fn logout_event_is_sent_once_and_only_for_revoked_sessions() {
     let except = Except { sessions: vec![SessionId::new("0").unwrap()], families: Vec::new() };
-    for cut in [
+    for revocation in [
         RevokeWhere::default(),
         RevokeWhere { all_users: true, ..RevokeWhere::default() },
         RevokeWhere { matching: phone(), ..RevokeWhere::default() },
         RevokeWhere { matching: alice(), ..RevokeWhere::default() },
         RevokeWhere { matching: alice(), except, ..RevokeWhere::default() },
     ] {
-        let mut state = upgraded();
+        let mut state = upgraded_state();
         add_stream(&mut state);
-        state.ask_all((0..MANY).map(session).collect());
-        state.ask(Operation::RevokeWhere(Box::new(cut.clone()))).unwrap();
+        state.execute_batch((0..SESSION_COUNT).map(session).collect());
+        state.execute(Operation::RevokeWhere(Box::new(revocation.clone()))).unwrap();
         let views_wait = feed::is_incomplete(&state.tables, &acme()).unwrap();
-        assert_eq!(views_wait, cut.matching.device.is_some(), "{cut:?}");
-        state.ask(session(MANY)).unwrap();
+        assert_eq!(views_wait, revocation.matching.device.is_some(), "{revocation:?}");
+        state.execute(session(SESSION_COUNT)).unwrap();
         finish_sweeps(&mut state);
-        let first = cut.except.sessions.len() as u64;
-        assert_eq!(logouts(&state), Vec::from_iter(first..MANY), "{cut:?}");
+        let first = revocation.except.sessions.len() as u64;
+        assert_eq!(logouts(&state), Vec::from_iter(first..SESSION_COUNT), "{revocation:?}");
     }
 }
 
 #[test]
 fn repeated_revocations_share_one_report_that_misses_no_session() {
-    let mut state = upgraded();
+    let mut state = upgraded_state();
     add_stream(&mut state);
-    state.ask_all((5..MANY).map(session).collect());
+    state.execute_batch((5..SESSION_COUNT).map(session).collect());
     for name in 0..5 {
-        state.ask(session(name)).unwrap();
+        state.execute(session(name)).unwrap();
         revoke(&mut state, Criteria::default());
     }
     assert_eq!(count_rows(&state, "report"), 1);
     finish_sweeps(&mut state);
-    assert_eq!(logouts(&state), Vec::from_iter(0..MANY));
+    assert_eq!(logouts(&state), Vec::from_iter(0..SESSION_COUNT));
 }
 
 #[test]
-fn a_session_of_an_earlier_release_ends_with_its_device_before_and_after_the_backfill() {
+fn device_revocation_ends_legacy_session_before_and_after_backfill() {
     for is_indexed in [false, true] {
         let mut state = State::new();
-        state.ask(Operation::RaiseLevel(Level::RELEASE_0_3)).unwrap();
+        state.execute(Operation::RaiseLevel(Level::RELEASE_0_3)).unwrap();
         add_stream(&mut state);
-        state.ask(session(7)).unwrap();
-        state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        state.execute(session(7)).unwrap();
+        state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         assert!(!feed::is_incomplete(&state.tables, &acme()).unwrap());
         if is_indexed {
             finish_sweeps(&mut state);
@@ -162,17 +162,17 @@ fn a_session_of_an_earlier_release_ends_with_its_device_before_and_after_the_bac
 
 /// Returns a state with a device session and an exchanged family, which expire within an hour.
 fn with_indexed_logins() -> State {
-    let mut state = upgraded();
+    let mut state = upgraded_state();
     let lifetime = Some(DurationMs::from_secs(3_600));
     let Operation::CreateSession(mut short) = session(0) else { unreachable!() };
     short.lifetime = lifetime;
-    state.ask(Operation::CreateSession(short)).unwrap();
-    state.ask(family(|parent| parent.lifetime = lifetime)).unwrap();
+    state.execute(Operation::CreateSession(short)).unwrap();
+    state.execute(family(|parent| parent.lifetime = lifetime)).unwrap();
     let child = family(|child| {
         child.parent = Some(child.family);
         child.family = FamilyId(number(1));
     });
-    state.ask(child).unwrap();
+    state.execute(child).unwrap();
     state
 }
 
@@ -180,8 +180,8 @@ fn with_indexed_logins() -> State {
 pub fn with_all_rows() -> State {
     let mut state = with_indexed_logins();
     revoke(&mut state, Criteria { client: ClientId::new("other").ok(), ..Criteria::default() });
-    pass_hours(&mut state, 25);
-    state.ask_all((1..MANY).map(session).collect());
+    advance_hours(&mut state, 25);
+    state.execute_batch((1..SESSION_COUNT).map(session).collect());
     revoke(&mut state, phone());
     state
 }
@@ -193,43 +193,43 @@ fn index_entries_are_removed_with_expired_and_with_erased_logins() {
     };
     let mut state = with_indexed_logins();
     assert_eq!(entries(&state), [1, 3, 1]);
-    pass_hours(&mut state, 27);
+    advance_hours(&mut state, 27);
     assert_eq!(entries(&state), [0; 3]);
 
     let mut state = with_indexed_logins();
     let subject = SubjectId::new("alice").unwrap();
     let erase = EraseSubject { tenant: acme(), subject, place: None, rows_max: 1_000 };
-    state.ask(Operation::EraseSubject(Box::new(erase))).unwrap();
+    state.execute(Operation::EraseSubject(Box::new(erase))).unwrap();
     assert_eq!(entries(&state), [0; 3]);
 }
 
 #[test]
-fn events_wait_a_week_for_a_receiver_that_is_away() {
-    let mut state = upgraded();
+fn events_are_retained_for_a_week_for_an_offline_receiver() {
+    let mut state = upgraded_state();
     let id = add_stream(&mut state);
     let has_missed = |state: &State| {
-        let (_, progress) = stream::of(&state.tables, &acme(), &id).unwrap().unwrap();
+        let (_, progress) = stream::load(&state.tables, &acme(), &id).unwrap().unwrap();
         stream::has_missed_events(&state.tables, &acme(), &progress, state.now).unwrap()
     };
     revoke(&mut state, alice());
-    pass_hours(&mut state, 7 * 24 - 1);
+    advance_hours(&mut state, 7 * 24 - 1);
     assert_eq!((changes(&state).len(), has_missed(&state)), (1, false));
-    pass_hours(&mut state, 1);
+    advance_hours(&mut state, 1);
     assert_eq!((changes(&state).len(), has_missed(&state)), (0, true));
 }
 
 #[test]
 fn a_raised_access_ttl_leaves_the_horizon_at_the_last_removed_event() {
-    let mut state = upgraded();
+    let mut state = upgraded_state();
     revoke(&mut state, alice());
     let revoked = state.machine.meta().position;
     // A new stream doesn't retain events from before its creation.
     add_stream(&mut state);
-    pass_hours(&mut state, 25);
+    advance_hours(&mut state, 25);
     assert_eq!(changes(&state), []);
     let mut raise = SetTenant { version: None, changes: Default::default() };
     raise.changes.access_ttl_max = Some(DurationMs::from_secs(7 * 24 * 3_600));
-    state.ask(Operation::SetTenant(raise)).unwrap();
+    state.execute(Operation::SetTenant(raise)).unwrap();
     let mut cursor = HorizonCursor::default();
     let horizon = cursor.advance(&state.tables, state.machine.meta(), &acme(), state.now).unwrap();
     assert_eq!((horizon.position, horizon.issued_at), (revoked, T0.plus(DurationMs(5_000))));

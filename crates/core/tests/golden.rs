@@ -16,7 +16,7 @@ use jeton_core::audit::{ChainId, chain};
 use jeton_core::clock::Jump;
 use jeton_core::codec::{self, DecodeError};
 use jeton_core::command::*;
-use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role, changes, identities};
+use jeton_core::identity::{ApiKey, Grant, Identity, KeyHash, Role, change_count, identities};
 use jeton_core::ids::*;
 use jeton_core::issuer::{Hidden, Issuer, SigningKey};
 use jeton_core::level::{self, Level};
@@ -38,21 +38,22 @@ fn path(name: &str) -> PathBuf {
 /// Asserts that `lines` match the golden file, and returns the file's lines. With
 /// `JETON_GOLDEN=write`, writes the file first.
 pub fn golden(name: &str, lines: &[(String, String)]) -> Vec<(String, String)> {
-    if std::env::var("JETON_GOLDEN").is_ok_and(|how| how == "write") {
+    if std::env::var("JETON_GOLDEN").is_ok_and(|mode| mode == "write") {
         let text: String = lines.iter().map(|(name, text)| format!("{name} {text}\n")).collect();
         std::fs::write(path(name), text).unwrap();
     }
     let text = std::fs::read_to_string(path(name)).unwrap();
-    let kept = text.lines().map(|line| line.rsplit_once(' ').unwrap());
-    let kept: Vec<_> = kept.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
-    assert_eq!(kept, lines, "{name} changed: that breaks what is on disks");
-    kept
+    let golden_lines = text.lines().map(|line| line.rsplit_once(' ').unwrap());
+    let golden_lines: Vec<_> =
+        golden_lines.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
+    assert_eq!(golden_lines, lines, "{name} changed: that breaks what is on disks");
+    golden_lines
 }
 
-struct Ignored(Vec<Reply>);
+struct ReplyCollector(Vec<Reply>);
 
-impl Replies for Ignored {
-    fn wanted(&self) -> bool {
+impl Replies for ReplyCollector {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -61,7 +62,7 @@ impl Replies for Ignored {
     fn event(&mut self, _: Event) {}
 }
 
-const STAMP: UnixMs = UnixMs(1_800_000_000_000);
+const TIMESTAMP: UnixMs = UnixMs(1_800_000_000_000);
 
 fn acme() -> TenantId {
     TenantId::new("acme").unwrap()
@@ -179,12 +180,12 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     let settings = RecordKindSettings { on_expiry: OnExpiry::Keep, attempts: Some(attempts) };
     let by = RecordName::Index(KeyDigest([0xc1; 16]));
     let issuer = IssuerId::new("https://client.example").unwrap();
-    let expires_at = STAMP.plus(DurationMs(60_000));
+    let expires_at = TIMESTAMP.plus(DurationMs(60_000));
     let set = SetRecordKind { kind: kind.clone(), settings, logins: None };
     let look_up = LookUpRecord { kind: kind.clone(), by, guesser };
     let delete = DeleteRecord { kind: kind.clone(), key, version: Some(1), created: None };
     let cut = DeleteRecords { kind: kind.clone(), index: KeyDigest([0xc1; 16]) };
-    let collect = CollectExpired { kind: kind.clone(), before: STAMP, rows_max: 10 };
+    let collect = CollectExpired { kind: kind.clone(), before: TIMESTAMP, rows_max: 10 };
     vec![
         ("set record kind", Operation::SetRecordKind(set)),
         ("put record", Operation::PutRecord(Box::new(put_record(Some(DurationMs::from_secs(60)))))),
@@ -200,10 +201,10 @@ fn record_operations() -> Vec<(&'static str, Operation)> {
     ]
 }
 
-fn deny() -> RevokeAccessToken {
+fn revoke_access_token() -> RevokeAccessToken {
     let jti = Jti::new("jti-1").unwrap();
     let client = ClientId::new("web").unwrap();
-    RevokeAccessToken { jti, client, expires_at: Some(STAMP.plus(DurationMs::from_secs(60))) }
+    RevokeAccessToken { jti, client, expires_at: Some(TIMESTAMP.plus(DurationMs::from_secs(60))) }
 }
 
 /// The roles of release 0.2.0.
@@ -211,7 +212,8 @@ const ROLES: &[Role] =
     &[Role::AuthServer, Role::ResourceServer, Role::Auditor, Role::Backup, Role::Operator];
 
 fn set_identity(roles: &[Role]) -> SetIdentity {
-    let key = ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: STAMP, ends_at: Some(STAMP) };
+    let key =
+        ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: TIMESTAMP, ends_at: Some(TIMESTAMP) };
     let grant = |role: Role| Grant { role, tenant: role.is_of_tenants().then(acme) };
     SetIdentity {
         name: IdentityName::new("web").unwrap(),
@@ -300,9 +302,9 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("create bound family", Operation::CreateFamily(Box::new(bound))),
     ];
     operations.extend(record_operations());
-    operations.push(("revoke access token", Operation::RevokeAccessToken(deny())));
+    operations.push(("revoke access token", Operation::RevokeAccessToken(revoke_access_token())));
     operations.push(("transact", Operation::Transact(Box::new(transact()))));
-    operations.push(("set clock back", Operation::SetClockBack(SetClockBack { to: STAMP })));
+    operations.push(("set clock back", Operation::SetClockBack(SetClockBack { to: TIMESTAMP })));
     operations.push(("set identity", Operation::SetIdentity(Box::new(set_identity(ROLES)))));
     let named = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
     operations.push(("name member", Operation::NameMember(named)));
@@ -311,7 +313,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
 
 /// Returns the operations that gained fields later, and the operations added at the same time,
 /// ordered by their encoding tags.
-fn grown_operations() -> Vec<(&'static str, Operation)> {
+fn extended_operations() -> Vec<(&'static str, Operation)> {
     let grant = || Some(GrantId::new("consent-1").unwrap());
     let RecordKey { kind, key } = source();
     let family = FamilyId([0xfd; 16]);
@@ -326,10 +328,10 @@ fn grown_operations() -> Vec<(&'static str, Operation)> {
     let proof = Proof {
         methods: vec![Arc::from("pwd"), Arc::from("otp")],
         context: Some(Arc::from("gold")),
-        at: Some(STAMP),
+        at: Some(TIMESTAMP),
     };
     let session = SessionId::new("sid-2").unwrap();
-    let begin =
+    let new_session =
         CreateSession { session: session.clone(), proof: Some(proof.clone()), ..create_session() };
     let touch = TouchSession {
         session,
@@ -341,9 +343,9 @@ fn grown_operations() -> Vec<(&'static str, Operation)> {
     };
     let mut put = put_record(None);
     put.roots.grant = grant();
-    put.ends_at = Some(STAMP.plus(DurationMs::from_secs(3_600)));
+    put.ends_at = Some(TIMESTAMP.plus(DurationMs::from_secs(3_600)));
     put.idle = Some(DurationMs::from_secs(60));
-    let from = PutRecord {
+    let derived = PutRecord {
         key: KeyDigest([0xc4; 16]),
         made_from: Some(source()),
         preconditions: Vec::new(),
@@ -355,7 +357,7 @@ fn grown_operations() -> Vec<(&'static str, Operation)> {
         version: Some(1),
         value: Some(Bytes::from_static(b"new")),
         lifetime: None,
-        ends_at: Some(STAMP.plus(DurationMs::from_secs(1_800))),
+        ends_at: Some(TIMESTAMP.plus(DurationMs::from_secs(1_800))),
         index: Some(vec![KeyDigest([0xc1; 16])]),
         created: None,
     };
@@ -363,11 +365,11 @@ fn grown_operations() -> Vec<(&'static str, Operation)> {
     let revoke = RevokeGrant { grant: grant().unwrap(), reason: Some(Arc::from("why")) };
     vec![
         ("put record whole", put.into()),
-        ("put record from another", from.into()),
+        ("put record from another", derived.into()),
         ("update record", Operation::UpdateRecord(Box::new(update))),
         ("create family whole", create.into()),
         ("consume whole", consume.into()),
-        ("create session whole", begin.into()),
+        ("create session whole", new_session.into()),
         ("touch session whole", touch.into()),
         ("revoke grant", Operation::RevokeGrant(revoke)),
     ]
@@ -379,15 +381,19 @@ fn source() -> RecordKey {
 }
 
 #[test]
-fn what_has_grown_keeps_its_bytes() {
-    let operations = grown_operations();
-    let parts = operations.iter().filter_map(|(_, it)| Part::try_from(it.clone()).ok()).collect();
+fn extended_operation_encodings_are_stable() {
+    let operations = extended_operations();
+    let parts = operations
+        .iter()
+        .filter_map(|(_, operation)| Part::try_from(operation.clone()).ok())
+        .collect();
     let all = Transact { compare: Vec::new(), then: parts, otherwise: Vec::new() };
     let all = ("transact", Operation::Transact(Box::new(all)));
     let support = Operation::SetIdentity(Box::new(set_identity(&[Role::Support])));
     let last = [all, ("set identity", support)];
     let entries: Vec<_> = operations.iter().cloned().chain(last).enumerate().collect();
-    let entries = entries.into_iter().map(|(at, (name, what))| (name, entry(at, what)));
+    let entries =
+        entries.into_iter().map(|(index, (name, operation))| (name, entry(index, operation)));
     let entries: Vec<_> = entries.collect();
     let lines: Vec<_> = entries
         .iter()
@@ -409,30 +415,30 @@ fn what_has_grown_keeps_its_bytes() {
         Operation::RaiseLevel(Level::OF_GRANTS),
         Operation::CreateFamily(Box::new(CreateFamily { cap: None, ..create() })),
     ];
-    let mut replies = Ignored(Vec::new());
-    let asked = first.into_iter().chain(operations.into_iter().map(|(_, operation)| operation));
-    for (index, operation) in asked.enumerate() {
+    let mut replies = ReplyCollector(Vec::new());
+    let steps = first.into_iter().chain(operations.into_iter().map(|(_, operation)| operation));
+    for (index, operation) in steps.enumerate() {
         let entry = entry(60 + index, operation);
         machine.apply(&mut tables, LogIndex(index as u64 + 1), &entry, &mut replies).unwrap();
     }
     // Creating the family already consumed the code, so the second use is refused.
     let refused: Vec<_> = replies.0.iter().filter(|reply| reply.outcome.is_err()).collect();
     assert!(matches!(refused[..], [Reply { outcome: Err(Refusal::Already { .. }), .. }]));
-    let ours = |key: &[u8]| {
+    let is_relevant = |key: &[u8]| {
         matches!(inspect::kind_name(key), "record" | "family" | "session" | "grant_cut" | "denied")
     };
     let lines: Vec<_> = tables
         .rows()
-        .filter(|(key, _)| ours(key))
+        .filter(|(key, _)| is_relevant(key))
         .map(|(key, value)| (hex::encode(key), hex::encode(value)))
         .collect();
-    let kept = golden("rows-2.txt", &lines);
-    for (key, value) in kept {
+    let golden_lines = golden("rows-2.txt", &lines);
+    for (key, value) in golden_lines {
         let key = hex::decode(&key).unwrap();
         let value = hex::decode(&value).unwrap();
         inspect::check(&key, &value.clone().into()).unwrap();
-        let shown = inspect::json(&key, &value.into());
-        assert!(!shown.contains("damaged"), "{shown}");
+        let json = inspect::json(&key, &value.into());
+        assert!(!json.contains("damaged"), "{json}");
     }
 }
 
@@ -494,101 +500,107 @@ fn create_session() -> CreateSession {
     }
 }
 
-pub fn entry(place: usize, operation: Operation) -> Entry {
-    let name = RequestName { id: RequestId([place as u8; 16]), age: DurationMs(5) };
+pub fn entry(request_number: usize, operation: Operation) -> Entry {
+    let name = RequestName { id: RequestId([request_number as u8; 16]), age: DurationMs(5) };
     let command = Command { tenant: Some(acme()), request: Some(name), operation };
-    Entry { stamp: STAMP, lease_advance: DurationMs(2), commands: vec![Arc::new(command)] }
+    Entry { stamp: TIMESTAMP, lease_advance: DurationMs(2), commands: vec![Arc::new(command)] }
 }
 
 #[test]
-fn entries_keep_their_bytes() {
+fn entry_encodings_are_stable() {
     let entries = operations().into_iter().enumerate();
-    let entries: Vec<_> = entries.map(|(at, (name, what))| (name, entry(at, what))).collect();
+    let entries: Vec<_> =
+        entries.map(|(index, (name, operation))| (name, entry(index, operation))).collect();
     let lines: Vec<_> = entries
         .iter()
         .map(|(name, entry)| ((*name).to_owned(), hex::encode(&codec::encode_entry(entry))))
         .collect();
-    let kept = golden("entries-1.txt", &lines);
-    for ((_, entry), (name, bytes)) in entries.iter().zip(kept) {
+    let golden_lines = golden("entries-1.txt", &lines);
+    for ((_, entry), (name, bytes)) in entries.iter().zip(golden_lines) {
         assert_eq!(codec::decode_entry(&hex::decode(&bytes).unwrap()).unwrap(), *entry, "{name}");
     }
 }
 
 /// Builds a state with many kinds of rows: a tenant, its keys, cutoffs, a suspension, a session,
 /// families (one with a full ring), replies, a lock with a waiter and a result, and all indexes.
-fn history() -> (Machine, MemTables) {
+fn populated_state() -> (Machine, MemTables) {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let order = [0, 2, 3, 4, 5, 5, 5, 5, 5, 5, 7, 10, 13, 20, 21, 25, 22, 23];
-    let mut replies = Ignored(Vec::new());
-    for (at, operation) in order.into_iter().enumerate() {
+    let mut replies = ReplyCollector(Vec::new());
+    for (step, operation) in order.into_iter().enumerate() {
         let what = match operation {
-            5 => Operation::Rotate(Box::new(rotate(at as u64 - 4))),
+            5 => Operation::Rotate(Box::new(rotate(step as u64 - 4))),
             other => operations().swap_remove(other).1,
         };
-        let index = LogIndex(at as u64 + 1);
-        machine.apply(&mut tables, index, &entry(at, what), &mut replies).unwrap();
+        let index = LogIndex(step as u64 + 1);
+        machine.apply(&mut tables, index, &entry(step, what), &mut replies).unwrap();
     }
     // Add a held lock with a waiter and a result, and a revoked access token.
-    let at = order.len() as u64 + 1;
+    let next_index = order.len() as u64 + 1;
     let rest = [
         Operation::Acquire(acquire("a", 0)),
         Operation::Acquire(acquire("b", 60_000)),
-        Operation::Publish(publish(at)),
-        Operation::RevokeAccessToken(deny()),
+        Operation::Publish(publish(next_index)),
+        Operation::RevokeAccessToken(revoke_access_token()),
     ];
-    for (more, what) in (0..).zip(rest) {
-        let entry = entry(40 + more, what);
-        let index = LogIndex(at + more as u64);
+    for (offset, what) in (0..).zip(rest) {
+        let entry = entry(40 + offset, what);
+        let index = LogIndex(next_index + offset as u64);
         machine.apply(&mut tables, index, &entry, &mut replies).unwrap();
     }
     assert!(replies.0.iter().all(|reply| reply.outcome.is_ok()), "{:?}", replies.0);
     // Add a record kind, a record, a failed lookup, a one-time proof and a bulk deletion.
     let records = record_operations();
     let records = [0, 1, 2, 7, 4].map(|at| records[at].1.clone());
-    for (more, what) in (0..).zip(records) {
-        let index = LogIndex(at + 10 + more as u64);
+    for (offset, what) in (0..).zip(records) {
+        let index = LogIndex(next_index + 10 + offset as u64);
         let mut what = what;
         if let Operation::LookUpRecord(operation) = &mut what {
             operation.by = RecordName::Key(KeyDigest([0; 16]));
         }
-        machine.apply(&mut tables, index, &entry(50 + more, what), &mut replies).unwrap();
+        machine.apply(&mut tables, index, &entry(50 + offset, what), &mut replies).unwrap();
     }
     (machine, tables)
 }
 
 #[test]
-fn a_command_says_how_many_bytes_it_takes_in_an_entry() {
+fn command_reports_its_encoded_size() {
     for (name, operation) in operations() {
-        let one = entry(0, operation);
-        let none = Entry { commands: Vec::new(), ..one.clone() };
-        let taken = codec::encode_entry(&one).len() - codec::encode_entry(&none).len();
-        assert_eq!(codec::Needs::of(&one.commands[0]).bytes, taken, "{name}");
+        let with_command = entry(0, operation);
+        let empty = Entry { commands: Vec::new(), ..with_command.clone() };
+        let command_bytes =
+            codec::encode_entry(&with_command).len() - codec::encode_entry(&empty).len();
+        assert_eq!(
+            codec::CommandRequirements::new(&with_command.commands[0]).bytes,
+            command_bytes,
+            "{name}"
+        );
     }
 }
 
 #[test]
-fn rows_keep_their_bytes_and_still_decode() {
-    let (machine, tables) = history();
+fn row_encodings_are_stable_and_decode() {
+    let (machine, tables) = populated_state();
     let mut lines: Vec<_> =
         tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
     lines.push(("meta".to_owned(), hex::encode(&codec::encode(machine.meta()))));
-    let mut kept = golden("rows-1.txt", &lines);
-    let (_, meta) = kept.pop().unwrap();
+    let mut golden_lines = golden("rows-1.txt", &lines);
+    let (_, meta) = golden_lines.pop().unwrap();
     let meta: Meta = codec::decode(&hex::decode(&meta).unwrap(), 1_024).unwrap();
 
     // The golden rows form a state that accepts further commands.
     let mut tables = MemTables::new();
-    kept.iter().for_each(|(key, value)| {
+    golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
     let rows = tables.rows().map(|(key, value)| row_digest(key, value));
     assert_eq!(rows.fold(0, u128::wrapping_add), meta.rows);
     assert_eq!(meta.digest().to_string(), machine.meta().digest().to_string());
     let family = FamilyId([0xfa; 16]);
-    let view = read::family(&tables, STAMP, &acme(), family).unwrap();
+    let view = read::family(&tables, TIMESTAMP, &acme(), family).unwrap();
     assert_eq!((view.generation, view.version), (Generation(6), 2));
-    let mut replies = Ignored(Vec::new());
+    let mut replies = ReplyCollector(Vec::new());
     let next = entry(99, Operation::Rotate(Box::new(rotate(6))));
     Machine::restore(&meta).apply(&mut tables, LogIndex(100), &next, &mut replies).unwrap();
     assert!(matches!(&replies.0[0].outcome, Ok(Done::Rotated(_))));
@@ -597,24 +609,24 @@ fn rows_keep_their_bytes_and_still_decode() {
 /// An older release detects an unsupported level from this entry and this row, so their encodings
 /// must never change.
 #[test]
-fn the_level_keeps_its_bytes() {
+fn level_encoding_is_stable() {
     let command =
         Command { tenant: None, request: None, operation: Operation::RaiseLevel(Level(1)) };
     let entry = Entry { commands: vec![Arc::new(command)], ..entry(0, Operation::DigestAt) };
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
-    machine.apply(&mut tables, LogIndex(1), &entry, &mut Ignored(Vec::new())).unwrap();
+    machine.apply(&mut tables, LogIndex(1), &entry, &mut ReplyCollector(Vec::new())).unwrap();
     let mut lines = vec![("raise level".to_owned(), hex::encode(&codec::encode_entry(&entry)))];
     lines.extend(tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))));
-    let kept = golden("levels-1.txt", &lines);
-    assert_eq!(codec::decode_entry(&hex::decode(&kept[0].1).unwrap()).unwrap(), entry);
+    let golden_lines = golden("levels-1.txt", &lines);
+    assert_eq!(codec::decode_entry(&hex::decode(&golden_lines[0].1).unwrap()).unwrap(), entry);
     let mut tables = MemTables::new();
-    tables.put(hex::decode(&kept[1].0).unwrap(), hex::decode(&kept[1].1).unwrap());
+    tables.put(hex::decode(&golden_lines[1].0).unwrap(), hex::decode(&golden_lines[1].1).unwrap());
     assert_eq!(level::in_force(&tables).unwrap(), Level(1));
 }
 
 #[test]
-fn identities_and_names_of_members_keep_their_bytes() {
+fn identity_and_member_name_encodings_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let named = NameMember { member: 1, name: Some(Arc::from("node1.example")) };
@@ -623,63 +635,72 @@ fn identities_and_names_of_members_keep_their_bytes() {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
-    let asked = [
+    let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_IDENTITIES),
         Operation::SetIdentity(Box::new(set_identity(ROLES))),
         Operation::NameMember(named),
     ];
-    for (index, operation) in (1..).zip(asked) {
+    for (index, operation) in (1..).zip(steps) {
         machine
-            .apply(&mut tables, LogIndex(index), &entry(0, operation), &mut Ignored(Vec::new()))
+            .apply(
+                &mut tables,
+                LogIndex(index),
+                &entry(0, operation),
+                &mut ReplyCollector(Vec::new()),
+            )
             .unwrap();
     }
-    let ours = |key: &[u8]| matches!(inspect::kind_name(key), "identity" | "member_name");
+    let is_relevant = |key: &[u8]| matches!(inspect::kind_name(key), "identity" | "member_name");
     let lines: Vec<_> = tables
         .rows()
-        .filter(|(key, _)| ours(key))
+        .filter(|(key, _)| is_relevant(key))
         .map(|(key, value)| (hex::encode(key), hex::encode(value)))
         .collect();
-    let kept = golden("identities-1.txt", &lines);
+    let golden_lines = golden("identities-1.txt", &lines);
     let mut tables = MemTables::new();
-    kept.iter().for_each(|(key, value)| {
+    golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
-    let known = identities(&tables).unwrap();
-    assert_eq!(Some(&known[0].1.identity), set_identity(ROLES).identity.as_ref());
-    assert_eq!(changes(&tables).unwrap(), 1);
+    let stored = identities(&tables).unwrap();
+    assert_eq!(Some(&stored[0].1.identity), set_identity(ROLES).identity.as_ref());
+    assert_eq!(change_count(&tables).unwrap(), 1);
     assert_eq!(member_names(&tables).unwrap()[&1], Arc::from("node1.example"));
 }
 
 #[test]
-fn how_far_audit_logs_have_come_keeps_its_bytes() {
+fn audit_log_progress_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let key = KeyMaterial([0xa5; 32]);
     let code = Mac([0xc0; 16]);
     let note = NoteAudit { node: 2, key: key.clone(), sequence: 300, code };
-    let asked = [Operation::RaiseLevel(Level::OF_AUDIT), Operation::NoteAudit(note.clone())];
-    let entries = asked.map(|operation| entry(0, operation));
+    let steps = [Operation::RaiseLevel(Level::OF_AUDIT), Operation::NoteAudit(note.clone())];
+    let entries = steps.map(|operation| entry(0, operation));
     for (index, entry) in (1..).zip(&entries) {
-        machine.apply(&mut tables, LogIndex(index), entry, &mut Ignored(Vec::new())).unwrap();
+        machine
+            .apply(&mut tables, LogIndex(index), entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let bytes = hex::encode(&codec::encode_entry(&entries[1]));
     let mut lines = vec![("note audit".to_owned(), bytes)];
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "audit");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
-    let kept = golden("audit-1.txt", &lines);
-    assert_eq!(codec::decode_entry(&hex::decode(&kept[0].1).unwrap()).unwrap(), entries[1]);
+    let golden_lines = golden("audit-1.txt", &lines);
+    assert_eq!(codec::decode_entry(&hex::decode(&golden_lines[0].1).unwrap()).unwrap(), entries[1]);
     let mut tables = MemTables::new();
-    tables.put(hex::decode(&kept[1].0).unwrap(), hex::decode(&kept[1].1).unwrap());
-    let id = ChainId::of(&key);
-    assert_eq!(chain(&tables, id).unwrap().map(|it| (it.node, it.sequence)), Some((2, 300)));
-    let shown =
-        inspect::json(&hex::decode(&kept[1].0).unwrap(), &hex::decode(&kept[1].1).unwrap().into());
-    assert!(shown.contains(&id.to_string()) && !shown.contains("165"), "{shown}");
+    tables.put(hex::decode(&golden_lines[1].0).unwrap(), hex::decode(&golden_lines[1].1).unwrap());
+    let id = ChainId::from_key(&key);
+    assert_eq!(chain(&tables, id).unwrap().map(|head| (head.node, head.sequence)), Some((2, 300)));
+    let json = inspect::json(
+        &hex::decode(&golden_lines[1].0).unwrap(),
+        &hex::decode(&golden_lines[1].1).unwrap().into(),
+    );
+    assert!(json.contains(&id.to_string()) && !json.contains("165"), "{json}");
 }
 
 #[test]
-fn clients_of_oauth_keep_their_bytes() {
+fn oauth_client_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -687,7 +708,8 @@ fn clients_of_oauth_keep_their_bytes() {
         key: KeyMaterial([7; 32]),
         reuse_name: false,
     };
-    let secret = ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: STAMP, ends_at: Some(STAMP) };
+    let secret =
+        ApiKey { number: 1, hash: KeyHash([7; 32]), made_at: TIMESTAMP, ends_at: Some(TIMESTAMP) };
     let set = SetOauthClient {
         tenant: acme(),
         id: ClientId::new("api").unwrap(),
@@ -700,32 +722,34 @@ fn clients_of_oauth_keep_their_bytes() {
         }),
         version: 0,
     };
-    let asked = [
+    let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_OAUTH_CLIENTS),
         Operation::SetOauthClient(Box::new(set.clone())),
     ];
-    let entries = asked.map(|operation| entry(0, operation));
+    let entries = steps.map(|operation| entry(0, operation));
     for (index, entry) in (1..).zip(&entries) {
-        machine.apply(&mut tables, LogIndex(index), entry, &mut Ignored(Vec::new())).unwrap();
+        machine
+            .apply(&mut tables, LogIndex(index), entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let bytes = hex::encode(&codec::encode_entry(&entries[2]));
     let mut lines = vec![("set oauth client".to_owned(), bytes)];
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "oauth_client");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
-    let kept = golden("oauth-1.txt", &lines);
-    assert_eq!(codec::decode_entry(&hex::decode(&kept[0].1).unwrap()).unwrap(), entries[2]);
+    let golden_lines = golden("oauth-1.txt", &lines);
+    assert_eq!(codec::decode_entry(&hex::decode(&golden_lines[0].1).unwrap()).unwrap(), entries[2]);
     let mut tables = MemTables::new();
-    kept[1..].iter().for_each(|(key, value)| {
+    golden_lines[1..].iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
-    let known = oauth_client::of(&tables, &set.tenant, &set.id).unwrap().unwrap();
-    assert_eq!((Some(known.client), known.version), (set.client, 1));
+    let stored = oauth_client::get(&tables, &set.tenant, &set.id).unwrap().unwrap();
+    assert_eq!((Some(stored.client), stored.version), (set.client, 1));
     assert_eq!(oauth_client::page(&tables, None, None).unwrap().len(), 1);
 }
 
 #[test]
-fn rows_of_issuers_and_streams_keep_their_bytes() {
+fn issuer_and_stream_encodings_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -736,8 +760,8 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     let key = SigningKey {
         id: "k1".into(),
         private: Hidden(vec![165; 3]),
-        signs_from: STAMP,
-        ends_at: Some(STAMP),
+        signs_from: TIMESTAMP,
+        ends_at: Some(TIMESTAMP),
     };
     let url = "https://id.example".into();
     let endpoints = "https://jeton.example".into();
@@ -758,14 +782,14 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     let id = StreamId::new("s").unwrap();
     let acknowledged = Acknowledged {
         through: EventPosition { position: Position(9_000), part: 7 },
-        at: STAMP,
+        at: TIMESTAMP,
         ahead: vec![EventPosition { position: Position(9_001), part: 2 }],
     };
     let claims = AccessClaims {
         jti: Some(Jti::new("t").unwrap()),
         subject: Some(SubjectId::new("alice").unwrap()),
         client: Some(ClientId::new("web").unwrap()),
-        issued_at: Some(STAMP),
+        issued_at: Some(TIMESTAMP),
         ..AccessClaims::default()
     };
     let signal = Signal {
@@ -774,34 +798,36 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
         event: "https://event".into(),
         details: "{}".into(),
     };
-    let of = acme;
-    let set = SetStream { tenant: of(), id: id.clone(), stream: Some(stream), version: 0 };
-    let asked = [
+    let tenant_id = acme;
+    let set = SetStream { tenant: tenant_id(), id: id.clone(), stream: Some(stream), version: 0 };
+    let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_SIGNALS),
-        Operation::SetIssuer(Box::new(SetIssuer { tenant: of(), issuer, version: 0 })),
+        Operation::SetIssuer(Box::new(SetIssuer { tenant: tenant_id(), issuer, version: 0 })),
         Operation::SetStream(Box::new(set)),
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents {
-            tenant: of(),
+            tenant: tenant_id(),
             id,
             acknowledged,
         })),
         Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at: None })),
         Operation::SendSignal(Box::new(signal)),
     ];
-    let entries = asked.into_iter().enumerate().map(|(place, it)| entry(place, it));
+    let entries = steps.into_iter().enumerate().map(|(index, operation)| entry(index, operation));
     let entries: Vec<_> = entries.collect();
     for (index, entry) in (1..).zip(&entries) {
-        machine.apply(&mut tables, LogIndex(index), entry, &mut Ignored(Vec::new())).unwrap();
+        machine
+            .apply(&mut tables, LogIndex(index), entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let name = |entry: &Entry| entry.commands[0].operation.name().to_owned();
     let bytes = |entry: &Entry| hex::encode(&codec::encode_entry(entry));
-    let mut lines: Vec<_> = entries[2..].iter().map(|it| (name(it), bytes(it))).collect();
+    let mut lines: Vec<_> = entries[2..].iter().map(|entry| (name(entry), bytes(entry))).collect();
     let kinds = ["issuer", "stream", "heard", "tracked", "feed"];
     let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
-    let kept = golden("signals-1.txt", &lines);
-    let (commands, rows) = kept.split_at(5);
+    let golden_lines = golden("signals-1.txt", &lines);
+    let (commands, rows) = golden_lines.split_at(5);
     for ((_, bytes), entry) in commands.iter().zip(&entries[2..]) {
         assert_eq!(codec::decode_entry(&hex::decode(bytes).unwrap()).unwrap(), *entry);
     }
@@ -809,16 +835,16 @@ fn rows_of_issuers_and_streams_keep_their_bytes() {
     for (key, value) in rows {
         let key = hex::decode(key).unwrap();
         let value = hex::decode(value).unwrap().into();
-        let shown = inspect::json(&key, &value);
-        let hidden = !shown.contains("secret") && !shown.contains("165");
-        assert!(hidden && !shown.contains("damaged"), "{shown}");
+        let json = inspect::json(&key, &value);
+        let hidden = !json.contains("secret") && !json.contains("165");
+        assert!(hidden && !json.contains("damaged"), "{json}");
     }
 }
 
 /// Covers the kinds of rows that no golden file above contains. To add a kind, add operations that
 /// write it.
 #[test]
-fn other_kinds_of_rows_keep_their_bytes() {
+fn remaining_row_encodings_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -834,7 +860,7 @@ fn other_kinds_of_rows_keep_their_bytes() {
     let sweep = SweepRevocation { tenant: acme(), revocation, rows_max: 10 };
     let subject = SubjectId::new("bob").unwrap();
     let erase = EraseSubject { tenant: acme(), subject, place: None, rows_max: 10 };
-    let asked = [
+    let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_OAUTH_CLIENTS),
         CreateFamily { opaque: true, ..create() }.into(),
@@ -844,10 +870,10 @@ fn other_kinds_of_rows_keep_their_bytes() {
         revoke("192.0.2.0/24"),
         Operation::EraseSubject(Box::new(erase)),
     ];
-    let mut replies = Ignored(Vec::new());
-    for (at, operation) in asked.into_iter().enumerate() {
-        let index = LogIndex(at as u64 + 1);
-        machine.apply(&mut tables, index, &entry(at, operation), &mut replies).unwrap();
+    let mut replies = ReplyCollector(Vec::new());
+    for (step, operation) in steps.into_iter().enumerate() {
+        let index = LogIndex(step as u64 + 1);
+        machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
     assert!(replies.0.iter().all(|reply| reply.outcome.is_ok()), "{:?}", replies.0);
     let kinds = ["predicate", "ancestor", "revocation", "erased"];
@@ -857,7 +883,7 @@ fn other_kinds_of_rows_keep_their_bytes() {
 }
 
 #[test]
-fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
+fn tenant_tombstone_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -866,11 +892,11 @@ fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
         reuse_name: false,
     };
     let delete = Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 1 });
-    let asked = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS), delete];
-    for (at, operation) in asked.into_iter().enumerate() {
-        let index = LogIndex(at as u64 + 1);
-        let entry = entry(at, operation);
-        machine.apply(&mut tables, index, &entry, &mut Ignored(Vec::new())).unwrap();
+    let steps = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS), delete];
+    for (step, operation) in steps.into_iter().enumerate() {
+        let index = LogIndex(step as u64 + 1);
+        let entry = entry(step, operation);
+        machine.apply(&mut tables, index, &entry, &mut ReplyCollector(Vec::new())).unwrap();
     }
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
@@ -878,45 +904,45 @@ fn the_mark_of_a_deleted_tenant_keeps_its_bytes() {
 }
 
 #[test]
-fn the_setting_for_local_checks_keeps_its_bytes() {
+fn local_checks_setting_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let mut lines = Vec::new();
     let [first, second] = ["session", "at"].map(|kind| RecordKind::new(kind).unwrap());
     let all =
         [SetLocalChecks::Off, SetLocalChecks::On(vec![first]), SetLocalChecks::AddKind(second)];
-    for (at, set) in all.into_iter().enumerate() {
-        let index = LogIndex(at as u64 + 1);
-        let entry = entry(at, Operation::SetLocalChecks(set));
-        machine.apply(&mut tables, index, &entry, &mut Ignored(Vec::new())).unwrap();
-        lines.push((format!("entry {at}"), hex::encode(&codec::encode_entry(&entry))));
+    for (step, set) in all.into_iter().enumerate() {
+        let index = LogIndex(step as u64 + 1);
+        let entry = entry(step, Operation::SetLocalChecks(set));
+        machine.apply(&mut tables, index, &entry, &mut ReplyCollector(Vec::new())).unwrap();
+        lines.push((format!("entry {step}"), hex::encode(&codec::encode_entry(&entry))));
     }
     lines.extend(tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))));
     golden("local-checks.txt", &lines);
 }
 
 #[test]
-fn reports_and_their_indexes_keep_their_bytes() {
+fn report_and_report_index_encodings_are_stable() {
     let state = crate::feed::with_all_rows();
-    let first_of = |kind: &str| {
+    let first_row = |kind: &str| {
         let mut rows = state.tables.rows();
         let (key, value) = rows.find(|(key, _)| inspect::kind_name(key) == kind).expect(kind);
         (hex::encode(key), hex::encode(value))
     };
     let kinds = ["report", "feed_start", "exchange", "exchange_index", "device_session"];
-    assert_eq!(golden("reports-1.txt", &kinds.map(first_of)).len(), kinds.len());
+    assert_eq!(golden("reports-1.txt", &kinds.map(first_row)).len(), kinds.len());
 }
 
 #[test]
-fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
+fn trail_encoding_is_stable_and_old_trails_are_removed() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let mut index = 0;
     let mut apply = |tables: &mut MemTables, after_s, operation| {
         index += 1;
         let mut entry = entry(index, operation);
-        entry.stamp = STAMP.plus(DurationMs::from_secs(after_s));
-        let mut replies = Ignored(Vec::new());
+        entry.stamp = TIMESTAMP.plus(DurationMs::from_secs(after_s));
+        let mut replies = ReplyCollector(Vec::new());
         machine.apply(tables, LogIndex(index as u64), &entry, &mut replies).unwrap();
         assert!(replies.0[0].outcome.is_ok(), "{:?}", replies.0);
     };
@@ -936,20 +962,23 @@ fn trails_keep_their_bytes_and_are_removed_when_they_are_old() {
     for generation in 0..22 {
         apply(&mut tables, generation, Operation::Rotate(Box::new(rotate(generation))));
     }
-    let kept = golden("trails-1.txt", &rows(&tables));
-    assert_eq!(kept.len(), 2);
+    let golden_lines = golden("trails-1.txt", &rows(&tables));
+    assert_eq!(golden_lines.len(), 2);
     // Advance in small steps, because a clock jump delays the sweep.
     for minutes in 1..=25 * 60 {
         apply(&mut tables, minutes * 60, Operation::Sweep(Sweep { rows_max: 100 }));
     }
-    let left = rows(&tables);
-    assert_eq!(left.len(), 1, "the page has expired");
+    let remaining = rows(&tables);
+    assert_eq!(remaining.len(), 1, "the page has expired");
     let payload = hex::encode(&create().payload);
-    assert!(left[0].1.ends_with(&payload) && !kept[0].1.ends_with(&payload), "no trail follows");
+    assert!(
+        remaining[0].1.ends_with(&payload) && !golden_lines[0].1.ends_with(&payload),
+        "no trail follows"
+    );
 }
 
 #[test]
-fn a_logout_of_all_users_and_a_declared_kind_keep_their_bytes() {
+fn all_users_logout_and_record_kind_encodings_are_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -968,10 +997,12 @@ fn a_logout_of_all_users_and_a_declared_kind_keep_their_bytes() {
         Operation::SetRecordKind(SetRecordKind { kind, settings, logins: Some(false) }),
     ];
     let mut lines = Vec::new();
-    for (at, operation) in operations.into_iter().enumerate() {
-        lines.push((format!("operation {at}"), hex::encode(&codec::encode(&operation))));
-        let index = LogIndex(at as u64 + 1);
-        machine.apply(&mut tables, index, &entry(at, operation), &mut Ignored(Vec::new())).unwrap();
+    for (step, operation) in operations.into_iter().enumerate() {
+        lines.push((format!("operation {step}"), hex::encode(&codec::encode(&operation))));
+        let index = LogIndex(step as u64 + 1);
+        machine
+            .apply(&mut tables, index, &entry(step, operation), &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let kinds = ["tenant", "record_kind"];
     let rows = tables.rows().filter(|(key, _)| kinds.contains(&inspect::kind_name(key)));
@@ -980,7 +1011,7 @@ fn a_logout_of_all_users_and_a_declared_kind_keep_their_bytes() {
 }
 
 #[test]
-fn a_reusable_name_of_a_tenant_keeps_its_bytes() {
+fn reusable_tenant_name_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let settings = TenantSettings::default();
@@ -991,9 +1022,11 @@ fn a_reusable_name_of_a_tenant_keeps_its_bytes() {
         Operation::CreateTenant(create),
         Operation::DeleteTenant(DeleteTenant { tenant: acme(), rows_max: 100 }),
     ];
-    for (at, operation) in operations.into_iter().enumerate() {
-        let index = LogIndex(at as u64 + 1);
-        machine.apply(&mut tables, index, &entry(at, operation), &mut Ignored(Vec::new())).unwrap();
+    for (step, operation) in operations.into_iter().enumerate() {
+        let index = LogIndex(step as u64 + 1);
+        machine
+            .apply(&mut tables, index, &entry(step, operation), &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "deleted_tenant");
     lines.extend(rows.map(|(key, value)| (hex::encode(key), hex::encode(value))));
@@ -1001,7 +1034,7 @@ fn a_reusable_name_of_a_tenant_keeps_its_bytes() {
 }
 
 #[test]
-fn a_repeated_cutoff_keeps_its_bytes() {
+fn repeated_cutoff_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -1016,11 +1049,11 @@ fn a_repeated_cutoff_keeps_its_bytes() {
         Operation::RevokeWhere(Box::new(revoke))
     };
     let raise = Operation::RaiseLevel(Level::OF_BUDGETS);
-    let asked = [Operation::CreateTenant(tenant), raise, revoke("first"), revoke("second")];
-    let mut replies = Ignored(Vec::new());
-    for (at, operation) in asked.into_iter().enumerate() {
-        let index = LogIndex(at as u64 + 1);
-        machine.apply(&mut tables, index, &entry(at, operation), &mut replies).unwrap();
+    let steps = [Operation::CreateTenant(tenant), raise, revoke("first"), revoke("second")];
+    let mut replies = ReplyCollector(Vec::new());
+    for (step, operation) in steps.into_iter().enumerate() {
+        let index = LogIndex(step as u64 + 1);
+        machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key).ends_with("cutoff"));
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
@@ -1029,7 +1062,7 @@ fn a_repeated_cutoff_keeps_its_bytes() {
 }
 
 #[test]
-fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
+fn revoked_unknown_tokens_row_is_stable_and_bounded() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -1042,10 +1075,10 @@ fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
         Operation::RevokeToken(RevokeToken { token, client: ClientId::new("web").unwrap() })
     };
     let first = [Operation::CreateTenant(tenant), Operation::RaiseLevel(Level::OF_BUDGETS)];
-    let mut replies = Ignored(Vec::new());
-    for (at, operation) in first.into_iter().chain((0..20).map(revoke)).enumerate() {
-        let index = LogIndex(at as u64 + 1);
-        machine.apply(&mut tables, index, &entry(at, operation), &mut replies).unwrap();
+    let mut replies = ReplyCollector(Vec::new());
+    for (step, operation) in first.into_iter().chain((0..20).map(revoke)).enumerate() {
+        let index = LogIndex(step as u64 + 1);
+        machine.apply(&mut tables, index, &entry(step, operation), &mut replies).unwrap();
     }
     let rows = tables.rows().filter(|(key, _)| inspect::kind_name(key) == "unknown_tokens");
     let lines: Vec<_> = rows.map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
@@ -1055,7 +1088,7 @@ fn revoked_unknown_tokens_keep_their_bytes_and_their_number_is_bounded() {
 
 /// Issued tokens contain their indices, so the assignment of indices must never change.
 #[test]
-fn indices_in_status_lists_are_spread_and_stay() {
+fn status_list_indices_are_evenly_spread_and_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let tenant = CreateTenant {
@@ -1064,24 +1097,24 @@ fn indices_in_status_lists_are_spread_and_stay() {
         reuse_name: false,
     };
     let private = Hidden(vec![165; 3]);
-    let signs_from = STAMP;
+    let signs_from = TIMESTAMP;
     let key = SigningKey { id: "k1".into(), private, signs_from, ends_at: None };
     let url = "https://id.example".into();
     let endpoints = "https://jeton.example".into();
     let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
     let token = || TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
-    let asked = [
+    let steps = [
         Operation::CreateTenant(tenant),
         Operation::RaiseLevel(Level::OF_SHUFFLED_LISTS),
         Operation::SetIssuer(Box::new(SetIssuer { tenant: acme(), issuer, version: 0 })),
     ];
     let tokens = (0..1_000).map(|_| Operation::TrackAccessToken(Box::new(token())));
-    let mut replies = Ignored(Vec::new());
-    for (index, operation) in (1..).zip(asked.into_iter().chain(tokens)) {
+    let mut replies = ReplyCollector(Vec::new());
+    for (index, operation) in (1..).zip(steps.into_iter().chain(tokens)) {
         let id = RequestId(u128::from(index).to_be_bytes());
         let request = Some(RequestName { id, age: DurationMs(1) });
         let commands = vec![Arc::new(Command { tenant: Some(acme()), request, operation })];
-        let entry = Entry { stamp: STAMP, lease_advance: DurationMs(1), commands };
+        let entry = Entry { stamp: TIMESTAMP, lease_advance: DurationMs(1), commands };
         machine.apply(&mut tables, LogIndex(index), &entry, &mut replies).unwrap();
     }
     let index = |reply: &Reply| match &reply.outcome {
@@ -1094,21 +1127,22 @@ fn indices_in_status_lists_are_spread_and_stay() {
     assert!(parts.iter().all(|tokens| (30..100).contains(tokens)), "{parts:?}");
 
     let first = indices.iter().take(20).enumerate();
-    let mut lines: Vec<_> = first.map(|(at, it)| (format!("index {at}"), it.to_string())).collect();
+    let mut lines: Vec<_> =
+        first.map(|(number, value)| (format!("index {number}"), value.to_string())).collect();
     let places = tables.rows().find(|(key, _)| inspect::kind_name(key) == "tracked").unwrap();
     lines.push((hex::encode(places.0), hex::encode(places.1)));
     golden("status-lists-1.txt", &lines);
 }
 
 #[test]
-fn every_kind_of_rows_has_an_example_that_still_decodes() {
+fn every_row_kind_has_a_golden_example_that_decodes() {
     let mut missing: Vec<&str> = inspect::kinds().collect();
     for file in std::fs::read_dir(path("")).unwrap() {
         let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
         for (key, value) in text.lines().filter_map(|line| line.split_once(' ')) {
             let (Some(key), Some(value)) = (hex::decode(key), hex::decode(value)) else { continue };
-            let shown = inspect::json(&key, &value.into());
-            assert!(!shown.contains("damaged"), "{shown}");
+            let json = inspect::json(&key, &value.into());
+            assert!(!json.contains("damaged"), "{json}");
             missing.retain(|kind| *kind != inspect::kind_name(&key));
         }
     }
@@ -1116,7 +1150,7 @@ fn every_kind_of_rows_has_an_example_that_still_decodes() {
 }
 
 #[test]
-fn interruptions_and_the_default_grace_keep_their_bytes() {
+fn interruption_and_default_grace_encodings_are_stable() {
     let settings = TenantSettings { grace_until_used: true, ..TenantSettings::default() };
     let operations = [
         Operation::RaiseLevel(Level::OF_INTERRUPTED_GRACE),
@@ -1133,7 +1167,9 @@ fn interruptions_and_the_default_grace_keep_their_bytes() {
     for (index, operation) in (1..).zip(operations) {
         let mut entry = entry(index as usize, operation);
         entry.stamp = entry.stamp.plus(DurationMs::from_secs(10 * index));
-        machine.apply(&mut tables, LogIndex(index), &entry, &mut Ignored(Vec::new())).unwrap();
+        machine
+            .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let lines: Vec<_> = tables
         .rows()
@@ -1144,20 +1180,22 @@ fn interruptions_and_the_default_grace_keep_their_bytes() {
 }
 
 #[test]
-fn a_jump_of_the_clock_keeps_its_bytes() {
+fn clock_jump_encoding_is_stable() {
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
     let raise = entry(0, Operation::RaiseLevel(Level::OF_CLOCK));
     let mut later = entry(1, Operation::DigestAt);
     later.stamp = later.stamp.plus(DurationMs::from_secs(3_600));
     for (index, entry) in (1..).zip([raise, later]) {
-        machine.apply(&mut tables, LogIndex(index), &entry, &mut Ignored(Vec::new())).unwrap();
+        machine
+            .apply(&mut tables, LogIndex(index), &entry, &mut ReplyCollector(Vec::new()))
+            .unwrap();
     }
     let lines: Vec<_> =
         tables.rows().map(|(key, value)| (hex::encode(key), hex::encode(value))).collect();
-    let kept = golden("clock-1.txt", &lines);
+    let golden_lines = golden("clock-1.txt", &lines);
     let mut tables = MemTables::new();
-    kept.iter().for_each(|(key, value)| {
+    golden_lines.iter().for_each(|(key, value)| {
         tables.put(hex::decode(key).unwrap(), hex::decode(value).unwrap())
     });
     let jump = Jump::last(&tables).unwrap().unwrap();
@@ -1165,8 +1203,8 @@ fn a_jump_of_the_clock_keeps_its_bytes() {
 }
 
 #[test]
-fn tokens_keep_their_text() {
-    let key = KeyMaterial(std::array::from_fn(|at| at as u8));
+fn token_text_format_is_stable() {
+    let key = KeyMaterial(std::array::from_fn(|index| index as u8));
     let secret = Secret::new([0x5e; 32]);
     let family = FamilyId([0xfa; 16]);
     let generation = Generation(258);
@@ -1180,14 +1218,14 @@ fn tokens_keep_their_text() {
         ("mac".to_owned(), hex::encode(&mac.0)),
         ("token".to_owned(), text.expose().to_owned()),
     ];
-    let kept = golden("token-1.txt", &lines);
-    assert_eq!(NativeToken::parse(&kept[3].1).unwrap(), token);
+    let golden_lines = golden("token-1.txt", &lines);
+    assert_eq!(NativeToken::parse(&golden_lines[3].1).unwrap(), token);
 }
 
 #[test]
-fn only_the_one_spelling_of_a_token_is_taken() {
-    let kept = std::fs::read_to_string(path("token-1.txt")).unwrap();
-    let text = kept.lines().last().unwrap().rsplit_once(' ').unwrap().1;
+fn only_canonical_token_text_is_accepted() {
+    let golden_lines = std::fs::read_to_string(path("token-1.txt")).unwrap();
+    let text = golden_lines.lines().last().unwrap().rsplit_once(' ').unwrap().1;
     assert!(NativeToken::parse(text).is_ok());
     assert_eq!(NativeToken::parse(&text[4..]), Err(TokenError::Prefix));
     assert_eq!(NativeToken::parse(""), Err(TokenError::Prefix));
@@ -1200,15 +1238,15 @@ fn only_the_one_spelling_of_a_token_is_taken() {
     let others =
         ('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['-', '_', '+', '/', '.', 'é']);
     let others = others.filter(|other| !text.ends_with(*other));
-    let taken =
+    let accepted =
         others.filter(|other| NativeToken::parse(&format!("{}{other}", &text[..last])).is_ok());
-    assert_eq!(taken.count(), 3, "four of 64 characters carry two bits each");
+    assert_eq!(accepted.count(), 3, "four of 64 characters carry two bits each");
 }
 
 #[test]
-fn secrets_can_not_be_printed() {
-    let kept = std::fs::read_to_string(path("token-1.txt")).unwrap();
-    let text = kept.lines().last().unwrap().rsplit_once(' ').unwrap().1;
+fn debug_output_hides_secrets() {
+    let golden_lines = std::fs::read_to_string(path("token-1.txt")).unwrap();
+    let text = golden_lines.lines().last().unwrap().rsplit_once(' ').unwrap().1;
     let token = NativeToken::parse(text).unwrap();
     let (presented, mac) = token.presented();
     let printed =
@@ -1219,7 +1257,7 @@ fn secrets_can_not_be_printed() {
 }
 
 #[test]
-fn a_mac_knows_every_part() {
+fn mac_depends_on_every_input() {
     let key = |byte| KeyMaterial([byte; 32]);
     let other = TenantId::new("acm").unwrap();
     let macs = [
@@ -1230,14 +1268,14 @@ fn a_mac_knows_every_part() {
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(2), SecretDigest([1; 16])),
         mac::compute(&key(1), &acme(), FamilyId([1; 16]), Generation(1), SecretDigest([2; 16])),
     ];
-    for (at, mac) in macs.iter().enumerate() {
-        assert!(macs[..at].iter().all(|earlier| earlier != mac));
+    for (index, mac) in macs.iter().enumerate() {
+        assert!(macs[..index].iter().all(|earlier| earlier != mac));
     }
 }
 
 #[test]
-fn nodes_verify_with_the_keys_that_the_state_keeps() {
-    let (_, tables) = history();
+fn stored_tenant_keys_verify_token_macs() {
+    let (_, tables) = populated_state();
     let keys = read::tenant_keys(&tables, &acme()).unwrap().unwrap();
     let token = token(4);
     let mac = keys.mac(Kid(1), token.family, token.generation, token.digest).unwrap();
@@ -1254,7 +1292,7 @@ fn nodes_verify_with_the_keys_that_the_state_keeps() {
 }
 
 #[test]
-fn bytes_that_are_no_value_are_refused_with_the_reason() {
+fn malformed_bytes_fail_to_decode_with_a_specific_error() {
     let good = codec::encode_entry(&entry(1, Operation::DigestAt));
     assert!(matches!(codec::decode_entry(&[]), Err(DecodeError::Empty)));
     assert!(matches!(codec::decode_entry(&[4, 0]), Err(DecodeError::Format { found: 4 })));

@@ -5,7 +5,7 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::level::Level;
 use jeton_core::machine::Machine;
-use jeton_core::read::{MatchScope, MatchWalk};
+use jeton_core::read::{MatchCounter, MatchScope};
 use jeton_core::redis::owner::{self, OwnerReport};
 use jeton_core::reply::*;
 use jeton_core::tables::{MemTables, Tables};
@@ -14,19 +14,19 @@ use jeton_core::{codec, inspect, limits, redis};
 
 use crate::fixture::{State, acme};
 use crate::golden::golden;
-use crate::story::redis::{parse, show};
+use crate::story::redis::{format_reply, parse};
 
-const PLAIN: &[&str] = &["id"];
-const PREFIXED: &[&str] = &["prefix=s id"];
-const UNIQUE: &[&str] = &["prefix=s names=unique id"];
-pub const ADOPT: &str = "JETON.ADOPT s 1000";
+const PLAIN_RULES: &[&str] = &["id"];
+const PREFIX_RULES: &[&str] = &["prefix=s id"];
+const UNIQUE_NAME_RULES: &[&str] = &["prefix=s names=unique id"];
+pub const ADOPT_COMMAND: &str = "JETON.ADOPT s 1000";
 const DAY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 fn alice() -> SubjectId {
     SubjectId::new("alice").unwrap()
 }
 
-fn of_alice() -> Criteria {
+fn alice_criteria() -> Criteria {
     Criteria { subject: Some(alice()), ..Criteria::default() }
 }
 
@@ -39,7 +39,7 @@ struct App {
 impl App {
     fn new(entries: &[&str]) -> Self {
         let mut app = Self { state: State::new(), rules: Vec::new() };
-        app.state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        app.state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
         app.configure(entries);
         app
     }
@@ -49,15 +49,15 @@ impl App {
     }
 
     /// Parses `lines` into a command. `@alice` and `@bob` expand to those users' session values.
-    fn command(&self, lines: &str, whole: bool) -> RunKeys {
+    fn command(&self, lines: &str, atomic: bool) -> RunKeys {
         let lines = lines.replace("@alice", r#"{"id":"alice"}"#).replace("@bob", r#"{"id":"bob"}"#);
         let steps = lines.split(" ; ").map(|line| parse(line, 0).0.unwrap()).collect();
-        RunKeys { steps, whole, owner_rules: self.rules.clone(), ..RunKeys::default() }
+        RunKeys { steps, whole: atomic, owner_rules: self.rules.clone(), ..RunKeys::default() }
     }
 
-    fn try_run(&mut self, lines: &str, whole: bool) -> Result<KeysRan, Refusal> {
-        match self.state.ask(Operation::RunKeys(Box::new(self.command(lines, whole))))? {
-            Done::KeysRan(ran) => Ok(*ran),
+    fn try_run(&mut self, lines: &str, atomic: bool) -> Result<KeysRan, Refusal> {
+        match self.state.execute(Operation::RunKeys(Box::new(self.command(lines, atomic))))? {
+            Done::KeysRan(result) => Ok(*result),
             other => panic!("{other:?}"),
         }
     }
@@ -66,33 +66,36 @@ impl App {
         self.try_run(lines, false).unwrap()
     }
 
-    fn answers(&mut self, lines: &str) -> Vec<String> {
-        self.run(lines).answers.unwrap().iter().map(show).collect()
+    fn replies(&mut self, lines: &str) -> Vec<String> {
+        self.run(lines).answers.unwrap().iter().map(format_reply).collect()
     }
 
     /// Returns the key's owner, `nobody` if the key has no owner, or `gone` if it doesn't exist.
     fn owner(&self, name: &str) -> String {
         let found = redis::find(&self.state.tables, self.state.now, &acme(), 0, name.as_bytes());
         match found.unwrap().as_ref().and_then(|found| found.key()) {
-            Some(key) => key.owner.as_ref().map_or("nobody".into(), |it| it.subject.to_string()),
+            Some(key) => {
+                key.owner.as_ref().map_or("nobody".into(), |owner| owner.subject.to_string())
+            }
             None => "gone".into(),
         }
     }
 
     fn revoke(&mut self) -> Position {
-        let revoke = RevokeWhere { matching: of_alice(), ..RevokeWhere::default() };
+        let revoke = RevokeWhere { matching: alice_criteria(), ..RevokeWhere::default() };
         let command =
             self.state.command("acme", Operation::RevokeWhere(Box::new(revoke)), DurationMs(0));
-        self.state.enter(vec![command])[0].position
+        self.state.apply_entry(vec![command])[0].position
     }
 
     fn erase(&mut self) {
-        let mut place = None;
+        let mut cursor = None;
         loop {
-            let step = EraseSubject { tenant: acme(), subject: alice(), place, rows_max: 100 };
-            match self.state.ask(Operation::EraseSubject(Box::new(step))).unwrap() {
+            let step =
+                EraseSubject { tenant: acme(), subject: alice(), place: cursor, rows_max: 100 };
+            match self.state.execute(Operation::EraseSubject(Box::new(step))).unwrap() {
                 Done::SubjectErased { next: None, .. } => return,
-                Done::SubjectErased { next, .. } => place = next,
+                Done::SubjectErased { next, .. } => cursor = next,
                 other => panic!("{other:?}"),
             }
         }
@@ -121,7 +124,7 @@ impl App {
             now,
             proofs_until: now,
             keep,
-            ends_credentials: false,
+            revokes_credentials: false,
         };
         let meta = backup::restore(&mut copy, &header, &survey, &plan).unwrap();
         (*machine, *tables, *index) = (Machine::restore(&meta), copy, 2);
@@ -130,12 +133,12 @@ impl App {
     }
 
     /// Advances the clock and runs the sweep to completion.
-    fn wait(&mut self, time: DurationMs) {
+    fn advance_and_sweep(&mut self, time: DurationMs) {
         self.state.now = self.state.now.plus(time);
         // After a clock jump, the sweep waits until the new time is accepted.
         for _ in 0..if time > DurationMs::from_secs(60) { 30 } else { 1 } {
             let sweep = || Operation::Sweep(Sweep { rows_max: 100 });
-            while matches!(self.state.ask(sweep()), Ok(Done::Swept { more: true, .. })) {}
+            while matches!(self.state.execute(sweep()), Ok(Done::Swept { more: true, .. })) {}
             if time > DurationMs::from_secs(60) {
                 self.state.now = self.state.now.plus(DurationMs::from_secs(30));
             }
@@ -148,9 +151,9 @@ impl App {
     }
 
     fn count(&self, matching: Criteria, scope: MatchScope) -> (u64, u64, bool) {
-        let mut walk = MatchWalk::new(matching, scope);
+        let mut scan = MatchCounter::new(matching, scope);
         loop {
-            let count = walk.count_more(&self.state.tables, self.state.now, &acme(), 3).unwrap();
+            let count = scan.count_more(&self.state.tables, self.state.now, &acme(), 3).unwrap();
             if let Some(count) = count {
                 return (count.records, count.redis_keys, count.others_exact);
             }
@@ -159,7 +162,7 @@ impl App {
 }
 
 #[test]
-fn the_final_value_decides_whichever_commands_wrote_it() {
+fn owner_is_derived_from_the_final_value() {
     for (lines, owner) in [
         ("MSET t @bob s @alice", "alice"),
         ("MSETNX s @alice", "alice"),
@@ -176,7 +179,7 @@ fn the_final_value_decides_whichever_commands_wrote_it() {
         ("SET s @alice ; SET s {}", "nobody"),
         ("HSET s id alice x 1 ; HDEL s id", "nobody"),
     ] {
-        for entries in [PLAIN, PREFIXED] {
+        for entries in [PLAIN_RULES, PREFIX_RULES] {
             let mut together = App::new(entries);
             let mut singly = App::new(entries);
             together.run(lines);
@@ -187,7 +190,7 @@ fn the_final_value_decides_whichever_commands_wrote_it() {
 }
 
 #[test]
-fn a_value_that_can_not_be_read_keeps_its_owner_and_is_counted() {
+fn unparsable_value_keeps_its_owner_and_is_counted() {
     for (first, then) in [
         ("SET s @alice", "SET s compressed"),
         ("SET s @alice", r#"MSET s {"id":"bob""#),
@@ -196,26 +199,26 @@ fn a_value_that_can_not_be_read_keeps_its_owner_and_is_counted() {
         ("SET t @alice", "APPEND t x ; RENAME t s"),
         ("HSET s data @alice", "HSET s data compressed typed @bob"),
     ] {
-        let mut app = App::new(PLAIN);
+        let mut app = App::new(PLAIN_RULES);
         assert_eq!(app.run(first).unreadable, 0);
         assert_eq!((app.run(then).unreadable, app.owner("s")), (1, "alice".into()), "{then}");
     }
-    assert_eq!(App::new(PLAIN).run("INCR s").unreadable, 0, "it may be any counter");
-    assert_eq!(App::new(PREFIXED).run("SET s compressed ; INCR t").unreadable, 1);
+    assert_eq!(App::new(PLAIN_RULES).run("INCR s").unreadable, 0, "it may be any counter");
+    assert_eq!(App::new(PREFIX_RULES).run("SET s compressed ; INCR t").unreadable, 1);
 }
 
 #[test]
-fn a_logout_removes_only_what_is_the_users_alone() {
-    let mut app = App::new(PLAIN);
-    let stay = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
+fn logout_removes_only_keys_owned_solely_by_the_user() {
+    let mut app = App::new(PLAIN_RULES);
+    let surviving = ["jwt:blacklist:1", "denylist_1", "lock:order:1", "all", "list", "set"];
     app.run("MSET jwt:blacklist:1 @alice denylist_1 @alice lock:order:1 @alice");
     app.run("MSET jwtBlacklist:1 @alice revokedTokens:1 @alice userLock:1 @alice a:xDenyA @alice");
     app.run("HSET all 1 @alice ; RPUSH list @alice ; SADD set @alice");
     app.run("HSET all 2 @bob ; MSET smart-lock:sess:1 @alice clock @alice ; HSET h any @alice");
     app.revoke();
-    assert_eq!(stay.map(|name| app.owner(name)), ["nobody"; 6]);
-    let humped = ["jwtBlacklist:1", "revokedTokens:1", "userLock:1"];
-    assert_eq!(humped.map(|name| app.owner(name)), ["nobody"; 3]);
+    assert_eq!(surviving.map(|name| app.owner(name)), ["nobody"; 6]);
+    let camel_case = ["jwtBlacklist:1", "revokedTokens:1", "userLock:1"];
+    assert_eq!(camel_case.map(|name| app.owner(name)), ["nobody"; 3]);
     let gone = ["smart-lock:sess:1", "clock", "h", "a:xDenyA"];
     assert_eq!(gone.map(|name| app.owner(name)), ["gone"; 4]);
 
@@ -228,24 +231,27 @@ fn a_logout_removes_only_what_is_the_users_alone() {
 }
 
 #[test]
-fn a_late_save_stays_ended_whatever_came_between() {
-    let ends: [fn(&mut App); 3] = [|app| _ = app.revoke(), App::erase, App::restore];
+fn late_save_is_dropped_regardless_of_intervening_commands() {
+    let terminations: [fn(&mut App); 3] = [|app| _ = app.revoke(), App::erase, App::restore];
     let between = ["GET s", "DEL s", "HSET s seen 1", "SET s {}", "SET s @bob", "FLUSHDB"];
-    for (entries, time) in [(PLAIN, DurationMs::from_secs(9)), (PREFIXED, DurationMs(29 * DAY.0))] {
-        for (number, end) in ends.iter().enumerate() {
+    for (entries, time) in
+        [(PLAIN_RULES, DurationMs::from_secs(9)), (PREFIX_RULES, DurationMs(29 * DAY.0))]
+    {
+        for (number, end) in terminations.iter().enumerate() {
             for line in between {
                 let mut app = App::new(entries);
                 app.run("SET s @alice EX 5 ; SET s2 @bob");
                 end(&mut app);
                 app.run(line);
-                app.wait(time);
+                app.advance_and_sweep(time);
                 let before = app.owner("s");
-                let is_stored = line == "SET s @bob" || line == "SET s {}" && entries == PLAIN;
+                let is_stored =
+                    line == "SET s @bob" || line == "SET s {}" && entries == PLAIN_RULES;
                 assert_eq!(before != "gone", is_stored, "{number}, {line}");
                 for late in ["SET s @alice EX 900", "DEL t ; HSET t id alice ; RENAME t s"] {
-                    let ran = app.run(late);
+                    let result = app.run(late);
                     let case = format!("{entries:?}, end {number}, {line}, {late}");
-                    assert_eq!((ran.late, app.owner("s")), (1, before.clone()), "{case}");
+                    assert_eq!((result.late, app.owner("s")), (1, before.clone()), "{case}");
                 }
                 assert_eq!(app.owner("s2") == "bob", number < 2 && line != "FLUSHDB");
                 app.run("SET s3 @alice");
@@ -256,18 +262,18 @@ fn a_late_save_stays_ended_whatever_came_between() {
 }
 
 #[test]
-fn a_session_that_was_logged_out_just_before_its_user_was_revoked_stays_ended() {
-    let ends: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
+fn late_save_is_dropped_when_logout_precedes_revocation() {
+    let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
     for logout in ["DEL s", "SET s {}", "SET s @bob", "RENAME s t", "FLUSHDB"] {
-        for (entries, end) in [PLAIN, PREFIXED].into_iter().zip(ends) {
+        for (entries, end) in [PLAIN_RULES, PREFIX_RULES].into_iter().zip(terminations) {
             let mut app = App::new(entries);
             app.run("SET s @alice");
             app.run(logout);
-            app.wait(DurationMs(1));
+            app.advance_and_sweep(DurationMs(1));
             end(&mut app);
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
             assert_eq!(app.run("SET s {}").late, 0, "{logout}: the browser keeps its session");
-            app.wait(limits::KEY_ENDED_REUSED);
+            app.advance_and_sweep(limits::KEY_ENDED_REUSED);
             app.run("SET s @alice");
             assert_eq!(app.owner("s"), "alice", "{logout}: she can log in under that name");
             assert_eq!(app.rows("redis_ended"), []);
@@ -276,14 +282,14 @@ fn a_session_that_was_logged_out_just_before_its_user_was_revoked_stays_ended() 
 }
 
 #[test]
-fn a_session_that_only_seemed_expired_when_it_ended_stays_ended() {
-    let ends: [fn(&mut App); 3] = [
+fn late_save_is_dropped_when_session_was_revoked_during_clock_jump() {
+    let terminations: [fn(&mut App); 3] = [
         App::erase,
         |app| _ = (app.revoke(), app.run("DEL s")),
         |app| _ = (app.run("DEL s"), app.revoke()),
     ];
-    for (number, end) in ends.into_iter().enumerate() {
-        let mut app = App::new(PREFIXED);
+    for (number, end) in terminations.into_iter().enumerate() {
+        let mut app = App::new(PREFIX_RULES);
         app.run("SET s @alice EX 3600");
         app.state.now = app.state.now.plus(DAY);
         end(&mut app);
@@ -292,9 +298,12 @@ fn a_session_that_only_seemed_expired_when_it_ended_stays_ended() {
 }
 
 #[test]
-fn a_jump_of_the_clock_opens_no_closed_name() {
-    let ends: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
-    for (entries, end) in [PLAIN, PREFIXED].into_iter().flat_map(|it| ends.map(|end| (it, end))) {
+fn clock_jump_does_not_unblock_a_revoked_key_name() {
+    let terminations: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
+    for (entries, end) in [PLAIN_RULES, PREFIX_RULES]
+        .into_iter()
+        .flat_map(|rules| terminations.map(|end| (rules, end)))
+    {
         let mut app = App::new(entries);
         app.run("SET s @alice EX 3600");
         end(&mut app);
@@ -305,8 +314,8 @@ fn a_jump_of_the_clock_opens_no_closed_name() {
 }
 
 #[test]
-fn logouts_under_a_name_do_not_displace_its_revoked_session() {
-    let mut app = App::new(PREFIXED);
+fn repeated_logouts_do_not_evict_a_revoked_sessions_tombstone() {
+    let mut app = App::new(PREFIX_RULES);
     app.run("SET s @alice");
     app.revoke();
     for line in ["SET s @bob", "DEL s"].repeat(10) {
@@ -316,7 +325,7 @@ fn logouts_under_a_name_do_not_displace_its_revoked_session() {
 }
 
 #[test]
-fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
+fn every_kind_of_logout_blocks_a_unique_key_name_for_an_hour() {
     for logout in [
         "DEL s",
         "GETDEL s",
@@ -331,19 +340,19 @@ fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
         "SET s {} ; DEL s",
     ] {
         // The session may have been created before `names=unique` was configured.
-        for entries in [UNIQUE, PREFIXED] {
+        for entries in [UNIQUE_NAME_RULES, PREFIX_RULES] {
             let mut app = App::new(entries);
             app.run("SET s @alice");
-            app.configure(UNIQUE);
+            app.configure(UNIQUE_NAME_RULES);
             for line in logout.split(" ; ") {
                 app.run(line);
             }
             app.state.now = app.state.now.plus(DurationMs::from_secs(20));
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}, before the sweep");
-            app.wait(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
+            app.advance_and_sweep(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
             assert_eq!(app.run("SET s @alice").late, 1, "{logout}");
             assert_eq!(app.run("SET s {} ; SET s3 @alice").late, 0, "{logout}");
-            app.wait(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
+            app.advance_and_sweep(DurationMs(limits::KEY_LOGGED_OUT.0 / 2));
             assert_eq!(app.rows("redis_ended"), [], "{logout}");
         }
     }
@@ -351,23 +360,25 @@ fn every_kind_of_logout_closes_a_unique_name_for_an_hour() {
 
 #[test]
 fn a_late_change_does_not_bring_back_parts_of_a_deleted_hash() {
-    let mut app = App::new(UNIQUE);
+    let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("HSET s id alice");
     app.run("DEL s");
     assert_eq!((app.run("HSET s seen 1").late, app.owner("s")), (1, "gone".into()));
 }
 
 #[test]
-fn a_flush_an_impersonation_and_a_corrected_entry_leave_a_unique_name_open() {
-    for (line, entries) in [("FLUSHDB", UNIQUE), ("SET s @bob", UNIQUE), ("DEL s", PREFIXED)] {
+fn flush_impersonation_and_rule_change_do_not_block_a_unique_key_name() {
+    for (line, entries) in
+        [("FLUSHDB", UNIQUE_NAME_RULES), ("SET s @bob", UNIQUE_NAME_RULES), ("DEL s", PREFIX_RULES)]
+    {
         for sweeps in [false, true] {
-            let mut app = App::new(UNIQUE);
+            let mut app = App::new(UNIQUE_NAME_RULES);
             app.run("SET s @alice EX 5");
             app.run(line);
             app.configure(entries);
             app.state.now = app.state.now.plus(DurationMs::from_secs(6));
             if sweeps {
-                app.wait(DurationMs(1));
+                app.advance_and_sweep(DurationMs(1));
             }
             app.run("SET s @alice");
             assert_eq!(app.owner("s"), "alice", "{line}");
@@ -377,10 +388,10 @@ fn a_flush_an_impersonation_and_a_corrected_entry_leave_a_unique_name_open() {
 
 #[test]
 fn a_logout_of_all_users_ends_their_sessions_and_keeps_other_keys() {
-    let mut app = App::new(UNIQUE);
+    let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("MSET s1 @alice s2 @bob s3 {} denied @alice");
     let revoke = RevokeWhere { all_users: true, ..RevokeWhere::default() };
-    app.state.ask(Operation::RevokeWhere(Box::new(revoke))).unwrap();
+    app.state.execute(Operation::RevokeWhere(Box::new(revoke))).unwrap();
     app.run("MSET s1 @alice s4 @alice");
     let owners = ["s1", "s2", "s3", "denied", "s4"].map(|name| app.owner(name));
     assert_eq!(owners, ["gone", "gone", "nobody", "nobody", "alice"]);
@@ -392,19 +403,20 @@ const EXPIRING_LOGIN: &str = "HSET s id alice cart 1 ; HEXPIRE s 5 FIELDS 1 id";
 
 /// Runs `line` while the session `s` is suspended. Returns `ended`, or, if the session's rows are
 /// unchanged, `refused` or `ignored`.
-fn outcome_while_suspended(login: &str, line: &str, whole: bool) -> &'static str {
-    let mut app = App::new(PREFIXED);
+fn outcome_while_suspended(login: &str, line: &str, atomic: bool) -> &'static str {
+    let mut app = App::new(PREFIX_RULES);
     app.run(login);
     let session = [app.rows("redis_key"), app.rows("redis_page")].concat();
     app.run("SET text {} ; RPUSH list 1 ; SADD members 1");
     let what = Suspendable::Subject(alice());
-    app.state.ask(Operation::Suspend(Suspend { what, reason: None })).unwrap();
-    let ran = app.try_run(line, whole).unwrap();
+    app.state.execute(Operation::Suspend(Suspend { what, reason: None })).unwrap();
+    let result = app.try_run(line, atomic).unwrap();
     let rows = [app.rows("redis_key"), app.rows("redis_page")].concat();
     let refusal = RedisAnswer::from(RedisError::OwnerSuspended);
     if !session.iter().all(|row| rows.contains(row)) {
         "ended"
-    } else if ran.refused == Some(RedisError::OwnerSuspended) || ran.answers == Some(vec![refusal])
+    } else if result.refused == Some(RedisError::OwnerSuspended)
+        || result.answers == Some(vec![refusal])
     {
         "refused"
     } else {
@@ -430,27 +442,27 @@ fn a_logout_ends_a_suspended_session_and_other_changes_are_refused() {
         (EXPIRING_LOGIN, "ignored", "HGETEX s EX 900 FIELDS 1 id, HEXPIRE s 900 FIELDS 1 id"),
     ] {
         for line in lines.split(", ") {
-            for whole in [false, true] {
-                assert_eq!(outcome_while_suspended(login, line, whole), outcome, "{line}");
+            for atomic in [false, true] {
+                assert_eq!(outcome_while_suspended(login, line, atomic), outcome, "{line}");
             }
         }
     }
 }
 
 #[test]
-fn no_write_command_ends_a_suspended_session_that_it_would_leave_active() {
+fn only_logout_commands_end_a_suspended_session() {
     let arguments = "s, s 1, s 1 1, s text, text s, list s, members s 1, s 1 members, \
         list s LEFT LEFT, s BEFORE 1 1, s - +, s FIELDS 1 cart, s 1 FIELDS 1 cart, \
         s FIELDS 1 cart 2, 1 s LEFT, 1 s MIN, s none 0 1, SYNC";
     for spec in RedisCommandSpec::all().filter(|spec| spec.writes) {
-        let lines = arguments.split(", ").map(|words| format!("{} {words}", spec.name));
+        let lines = arguments.split(", ").map(|args| format!("{} {args}", spec.name));
         let lines: Vec<_> = lines.filter(|line| parse(line, 0).0.is_ok()).collect();
         assert!(!lines.is_empty(), "add arguments for {}", spec.name);
         for line in lines {
             if outcome_while_suspended(HASH_LOGIN, &line, true) == "ended" {
                 // Some deletions accept only strings.
                 let is_logout = [HASH_LOGIN, TEXT_LOGIN].into_iter().any(|login| {
-                    let mut app = App::new(PREFIXED);
+                    let mut app = App::new(PREFIX_RULES);
                     app.run(&format!("{login} ; SET text {{}} ; RPUSH list 1 ; SADD members 1"));
                     app.run(&line);
                     app.owner("s") != "alice"
@@ -462,14 +474,14 @@ fn no_write_command_ends_a_suspended_session_that_it_would_leave_active() {
 }
 
 #[test]
-fn the_expiry_of_the_users_field_closes_a_unique_name() {
+fn expiry_of_the_user_field_blocks_a_unique_key_name() {
     for sweeps in [false, true] {
-        let mut app = App::new(UNIQUE);
+        let mut app = App::new(UNIQUE_NAME_RULES);
         app.run(EXPIRING_LOGIN);
         assert_eq!(app.run("HSET s cart 2").late, 0);
         app.state.now = app.state.now.plus(DurationMs::from_secs(6));
         if sweeps {
-            app.wait(DurationMs(1));
+            app.advance_and_sweep(DurationMs(1));
         }
         assert_eq!(app.run("HSET s id alice").late, 1);
         assert_eq!(app.run("HSET s cart 3").late, 0);
@@ -478,9 +490,9 @@ fn the_expiry_of_the_users_field_closes_a_unique_name() {
 }
 
 #[test]
-fn a_revocation_closes_a_unique_name_to_the_earlier_user_of_the_session() {
+fn revocation_blocks_a_unique_key_name_for_its_previous_owner() {
     for line in ["GET s", "DEL s"] {
-        let mut app = App::new(UNIQUE);
+        let mut app = App::new(UNIQUE_NAME_RULES);
         app.run("SET s @bob");
         app.run("SET s @alice");
         app.revoke();
@@ -491,47 +503,47 @@ fn a_revocation_closes_a_unique_name_to_the_earlier_user_of_the_session() {
 }
 
 #[test]
-fn a_unique_name_may_contain_its_user() {
-    let mut app = App::new(UNIQUE);
+fn unique_key_name_may_contain_the_subject() {
+    let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("SET s:alice:7f3a @alice");
     app.revoke();
-    app.wait(DAY);
+    app.advance_and_sweep(DAY);
     assert_eq!(app.run("SET s:alice:7f3a @alice").late, 1);
 }
 
 #[test]
-fn an_adopted_key_gets_its_user_or_ends_if_that_user_was_revoked_since() {
+fn adopting_a_key_assigns_its_owner_and_applies_revocations() {
     let mut app = App::new(&[]);
     app.run("MSET s1 @alice s2 @alice s3 @bob s4 {}");
     app.revoke();
-    app.configure(UNIQUE);
+    app.configure(UNIQUE_NAME_RULES);
     app.run(&format!("JETON.ADOPT s2 {}", app.state.now.0 + 1));
     let micros = app.state.now.0 * 1_000;
-    assert!(app.answers(&format!("JETON.ADOPT s1 {micros}"))[0].contains("in the future"));
+    assert!(app.replies(&format!("JETON.ADOPT s1 {micros}"))[0].contains("in the future"));
     let names = ["s1", "s2", "s3", "s4", "s5"];
     for name in names {
-        assert_eq!(app.answers(&format!("JETON.ADOPT {name} 0")), ["OK"]);
+        assert_eq!(app.replies(&format!("JETON.ADOPT {name} 0")), ["OK"]);
     }
     assert_eq!(names.map(|name| app.owner(name)), ["gone", "alice", "bob", "nobody", "gone"]);
 }
 
 #[test]
-fn closed_names_keep_their_bytes() {
-    let mut app = App::new(UNIQUE);
+fn blocked_key_name_encoding_is_stable() {
+    let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("MSET s1 @alice s2 @bob");
     app.run("DEL s1");
-    let command = app.command(ADOPT, false);
+    let command = app.command(ADOPT_COMMAND, false);
     let mut lines = vec![("command".to_owned(), hex::encode(&codec::encode(&command)))];
     let rows = [app.rows("redis_key"), app.rows("redis_ended")].concat();
     lines.extend(rows.iter().map(|(key, row)| (hex::encode(key), hex::encode(row))));
-    let kept = golden("closed-names-1.txt", &lines);
-    let bytes = hex::decode(&kept[0].1).unwrap();
+    let golden_lines = golden("closed-names-1.txt", &lines);
+    let bytes = hex::decode(&golden_lines[0].1).unwrap();
     assert_eq!(codec::decode::<RunKeys>(&bytes, 1_000).unwrap(), command);
 }
 
 #[test]
-fn a_logout_alone_does_not_close_the_name() {
-    let mut app = App::new(PREFIXED);
+fn logout_without_revocation_does_not_block_the_key_name() {
+    let mut app = App::new(PREFIX_RULES);
     app.revoke();
     for line in ["SET s @alice", "DEL s", "SET s @alice"] {
         assert_eq!(app.run(line).late, 0);
@@ -540,9 +552,9 @@ fn a_logout_alone_does_not_close_the_name() {
 }
 
 #[test]
-fn a_late_save_that_names_no_user_does_not_bring_back_parts_of_the_session() {
+fn late_save_without_a_user_does_not_restore_the_session() {
     for late in ["HSET s cart 1", "SET s compressed"] {
-        let mut app = App::new(PLAIN);
+        let mut app = App::new(PLAIN_RULES);
         app.run("HSET s id alice");
         app.erase();
         assert_eq!((app.run(late).late, app.owner("s")), (1, "gone".into()), "{late}");
@@ -550,52 +562,52 @@ fn a_late_save_that_names_no_user_does_not_bring_back_parts_of_the_session() {
 }
 
 #[test]
-fn the_rest_of_a_session_does_not_keep_its_closed_name_in_use() {
-    let mut app = App::new(PREFIXED);
+fn anonymous_save_to_a_revoked_key_is_blocked_only_briefly() {
+    let mut app = App::new(PREFIX_RULES);
     app.run("SET s @alice");
     app.revoke();
     assert_eq!((app.run("SET s {}").late, app.owner("s")), (1, "gone".into()));
-    app.wait(DurationMs::from_secs(11));
+    app.advance_and_sweep(DurationMs::from_secs(11));
     assert_eq!((app.run("SET s {}").late, app.owner("s")), (0, "nobody".into()));
 }
 
 #[test]
-fn two_users_of_one_name_both_stay_ended() {
-    let mut app = App::new(PREFIXED);
+fn key_name_stays_blocked_for_both_revoked_owners() {
+    let mut app = App::new(PREFIX_RULES);
     for session in ["@alice", "@bob"] {
         app.run(&format!("SET s {session}"));
-        app.state.ask(Operation::RevokeWhere(Box::default())).unwrap();
+        app.state.execute(Operation::RevokeWhere(Box::default())).unwrap();
         app.run("DEL s");
     }
     assert_eq!([app.run("SET s @alice").late, app.run("SET s @bob").late], [1, 1]);
 }
 
 #[test]
-fn a_name_that_logins_share_is_free_again_after_ten_seconds() {
+fn reused_key_name_is_unblocked_after_ten_seconds() {
     let reused: &[&str] = &["prefix=s names=reused id"];
     for (before, after, name) in [
-        (PLAIN, PLAIN, "s"),
+        (PLAIN_RULES, PLAIN_RULES, "s"),
         (reused, reused, "s"),
-        (PREFIXED, reused, "s"),
-        (PREFIXED, PREFIXED, "s:alice:web"),
+        (PREFIX_RULES, reused, "s"),
+        (PREFIX_RULES, PREFIX_RULES, "s:alice:web"),
     ] {
         let mut app = App::new(before);
         app.run(&format!("SET {name} @alice"));
         app.erase();
         app.configure(after);
-        app.wait(limits::KEY_ENDED_REUSED);
+        app.advance_and_sweep(limits::KEY_ENDED_REUSED);
         app.run(&format!("SET {name} @alice"));
         assert_eq!(app.owner(name), "alice", "{before:?}, {after:?}");
     }
 }
 
 #[test]
-fn the_mark_outlasts_an_erasure_without_personal_data_and_is_removed_in_the_end() {
-    let mut app = App::new(PREFIXED);
+fn erasure_tombstone_has_no_personal_data_and_eventually_expires() {
+    let mut app = App::new(PREFIX_RULES);
     app.run("SET secret @alice");
     app.erase();
     app.run("SET secret @alice");
-    app.wait(DurationMs(20 * DAY.0));
+    app.advance_and_sweep(DurationMs(20 * DAY.0));
     let report = owner::report(&app.state.tables, app.state.now, &acme(), 0, b"secret", &app.rules);
     assert_eq!(report.unwrap(), OwnerReport::Ended);
     assert_eq!((app.rows("cutoff").len(), app.rows("redis_ended").len()), (0, 1));
@@ -603,43 +615,43 @@ fn the_mark_outlasts_an_erasure_without_personal_data_and_is_removed_in_the_end(
         let bytes = String::from_utf8_lossy(&[&key[..], &row[..]].concat()).into_owned();
         assert!(!bytes.contains("alice") && !bytes.contains("secret"), "{bytes}");
     }
-    app.wait(DurationMs(10 * DAY.0));
+    app.advance_and_sweep(DurationMs(10 * DAY.0));
     assert_eq!(app.rows("redis_ended"), []);
 }
 
 #[test]
-fn a_write_that_would_be_hidden_is_refused_and_its_neighbours_are_not() {
-    let mut app = App::new(PLAIN);
+fn write_for_blocked_owner_is_refused_without_affecting_other_commands() {
+    let mut app = App::new(PLAIN_RULES);
     app.run("SET s @alice");
     app.revoke();
     let revoked = [RedisError::OwnerRevoked.to_string()];
     for line in ["SET s @alice NX", "SETNX s @alice", "MSETNX t 1 s @alice", "HSETNX s id alice"] {
-        assert_eq!(app.answers(line), revoked, "{line}");
+        assert_eq!(app.replies(line), revoked, "{line}");
     }
     app.run("SET old @alice");
     let what = Suspendable::Subject(alice());
-    app.state.ask(Operation::Suspend(Suspend { what, reason: None })).unwrap();
+    app.state.execute(Operation::Suspend(Suspend { what, reason: None })).unwrap();
     let suspended = [RedisError::OwnerSuspended.to_string()];
-    assert_eq!(app.answers("SET a @bob ; SET t @alice NX ; SET b 1"), ["OK"]);
-    assert_eq!(app.answers("SET t @alice NX ; SET b 1"), suspended);
-    assert_eq!(app.answers("SET old compressed"), suspended);
+    assert_eq!(app.replies("SET a @bob ; SET t @alice NX ; SET b 1"), ["OK"]);
+    assert_eq!(app.replies("SET t @alice NX ; SET b 1"), suspended);
+    assert_eq!(app.replies("SET old compressed"), suspended);
     let whole = app.try_run("SET b 1 ; SET t @alice", true).unwrap();
     assert_eq!(whole.refused, Some(RedisError::OwnerSuspended));
     assert_eq!(["a", "b", "t"].map(|name| app.owner(name)), ["bob", "gone", "gone"]);
 }
 
 #[test]
-fn reading_values_is_paid_from_the_budget() {
+fn parsing_values_is_charged_to_the_budget() {
     let mut app = App::new(&["id"; 40]);
-    assert_eq!(app.answers("SET a 1 ; SET s x*250000"), ["OK"]);
-    assert_eq!(app.answers("SET s x*250000"), [RedisError::TooCostly.to_string()]);
+    assert_eq!(app.replies("SET a 1 ; SET s x*250000"), ["OK"]);
+    assert_eq!(app.replies("SET s x*250000"), [RedisError::TooCostly.to_string()]);
     assert!(matches!(app.try_run("SET s x*250000", true), Err(Refusal::LimitReached { .. })));
     assert_eq!(app.owner("s"), "gone");
 }
 
 #[test]
 fn a_revocation_counts_its_records_and_keys() {
-    let mut app = App::new(PLAIN);
+    let mut app = App::new(PLAIN_RULES);
     app.run("SET flushed @alice");
     app.run("FLUSHDB");
     app.run("SET expired @alice EX 1 ; SET other @bob ; SET counter 1");
@@ -650,76 +662,76 @@ fn a_revocation_counts_its_records_and_keys() {
         let subject = SubjectId::new(subject).ok();
         let client = ClientId::new(client).ok();
         let roots = RecordRoots { subject, client, ..RecordRoots::default() };
-        app.state.ask(crate::erasure::record(number, "value", roots)).unwrap();
+        app.state.execute(crate::erasure::record(number, "value", roots)).unwrap();
     }
     app.state.now = app.state.now.plus(DurationMs::from_secs(2));
-    let would = || MatchScope::Would(Except::default());
-    assert_eq!(app.count(of_alice(), would()), (2, 20, true));
-    assert_eq!(app.count(Criteria::default(), would()), (3, 21, true));
+    let dry_run = || MatchScope::Proposed(Except::default());
+    assert_eq!(app.count(alice_criteria(), dry_run()), (2, 20, true));
+    assert_eq!(app.count(Criteria::default(), dry_run()), (3, 21, true));
     let web = Criteria { client: ClientId::new("web").ok(), ..Criteria::default() };
-    assert_eq!(app.count(web, would()), (2, 0, true));
+    assert_eq!(app.count(web, dry_run()), (2, 0, true));
     assert_eq!(
-        app.count(Criteria { region: Some("eu".into()), ..of_alice() }, would()),
+        app.count(Criteria { region: Some("eu".into()), ..alice_criteria() }, dry_run()),
         (0, 0, true)
     );
     let position = app.revoke();
-    assert_eq!(app.count(of_alice(), MatchScope::Has(position)), (2, 20, true));
-    assert_eq!(app.count(of_alice(), would()), (0, 0, true));
+    assert_eq!(app.count(alice_criteria(), MatchScope::Applied(position)), (2, 20, true));
+    assert_eq!(app.count(alice_criteria(), dry_run()), (0, 0, true));
 }
 
 #[test]
-fn rules_owners_and_marks_keep_their_bytes() {
-    let mut app = App::new(PREFIXED);
+fn owner_rule_owner_and_tombstone_encodings_are_stable() {
+    let mut app = App::new(PREFIX_RULES);
     app.run("SET s1 @alice ; SET s2 @bob");
     app.erase();
     let command = app.command("SET s1 @alice ; SET s3 compressed", false);
-    let ran = app.run("SET s1 @alice ; SET s3 compressed");
+    let result = app.run("SET s1 @alice ; SET s3 compressed");
     let mut lines = vec![
         ("command".to_owned(), hex::encode(&codec::encode(&command))),
-        ("reply".to_owned(), hex::encode(&codec::encode(&ran))),
+        ("reply".to_owned(), hex::encode(&codec::encode(&result))),
     ];
     let rows = [app.rows("redis_key"), app.rows("redis_ended")].concat();
     lines.extend(rows.iter().map(|(key, row)| (hex::encode(key), hex::encode(row))));
-    let kept = golden("key-owners-1.txt", &lines);
-    let bytes = |line: usize| hex::decode(&kept[line].1).unwrap();
+    let golden_lines = golden("key-owners-1.txt", &lines);
+    let bytes = |line: usize| hex::decode(&golden_lines[line].1).unwrap();
     assert_eq!(codec::decode::<RunKeys>(&bytes(0), 1_000).unwrap(), command);
-    assert_eq!(codec::decode::<KeysRan>(&bytes(1), 1_000).unwrap(), ran);
-    for (key, row) in &kept[2..] {
-        let shown = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
-        assert!(!shown.contains("damaged"), "{shown}");
+    assert_eq!(codec::decode::<KeysRan>(&bytes(1), 1_000).unwrap(), result);
+    for (key, row) in &golden_lines[2..] {
+        let json = inspect::json(&hex::decode(key).unwrap(), &hex::decode(row).unwrap().into());
+        assert!(!json.contains("damaged"), "{json}");
     }
 }
 
 #[test]
-fn a_session_in_pages_or_with_a_long_name_ends_with_its_user_and_can_not_outgrow_that() {
-    let many = String::from_iter((0..300).map(|at| format!(" f{at} v")));
+fn paged_session_with_long_name_is_size_limited_and_erased_with_its_user() {
+    let extra_fields = String::from_iter((0..300).map(|index| format!(" f{index} v")));
     let name = "s".repeat(9_000);
-    for (rules, field) in [(PREFIXED, "id alice"), (&["id"], "any @alice")] {
+    for (rules, field) in [(PREFIX_RULES, "id alice"), (&["id"], "any @alice")] {
         let mut app = App::new(rules);
-        app.run(&format!("HSET {name} {field}{many}"));
+        app.run(&format!("HSET {name} {field}{extra_fields}"));
         app.run(&format!("HSETEX {name} EX 100 FIELDS 1 more 1"));
-        assert!(app.answers(&format!("HSET {name} large x*260000"))[0].contains("has at most"));
+        assert!(app.replies(&format!("HSET {name} large x*260000"))[0].contains("has at most"));
         assert_eq!(app.owner(&name), "alice");
         app.erase();
-        assert_eq!(app.run(&format!("HSET {name} {field}{many}")).late, 1);
+        assert_eq!(app.run(&format!("HSET {name} {field}{extra_fields}")).late, 1);
         assert_eq!([app.rows("redis_key"), app.rows("redis_page")].concat(), []);
     }
 }
 
 #[test]
 fn a_late_save_never_leaves_two_keys_with_the_same_pages() {
-    let mut app = App::new(PREFIXED);
+    let mut app = App::new(PREFIX_RULES);
     app.run("SET s1 @alice");
     app.revoke();
     app.run("RPUSH s1 x*20000");
-    let ran = app.try_run("RENAME s1 other ; SET s1 @alice", true).unwrap();
-    assert_eq!(ran.refused, Some(RedisError::OwnerRevoked));
+    let result = app.try_run("RENAME s1 other ; SET s1 @alice", true).unwrap();
+    assert_eq!(result.refused, Some(RedisError::OwnerRevoked));
 }
 
 #[test]
-fn a_hash_that_is_too_large_for_a_session_does_not_become_one_by_its_name() {
-    let mut app = App::new(PREFIXED);
+fn oversized_hash_cannot_be_renamed_to_a_session_key() {
+    let mut app = App::new(PREFIX_RULES);
     app.run("HSET large id alice a x*200000 b x*200000");
-    assert!(app.answers("RENAME large s")[0].contains("has at most"));
+    assert!(app.replies("RENAME large s")[0].contains("has at most"));
     assert_eq!([app.owner("large"), app.owner("s")], ["nobody", "gone"]);
 }

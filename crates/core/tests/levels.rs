@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jeton_core::backup::{self, Survey};
 use jeton_core::command::{Command, Entry, Operation};
 use jeton_core::ids::{DurationMs, LogIndex, UnixMs};
-use jeton_core::level::{self, BeyondLevel, Level};
+use jeton_core::level::{self, Level, UnsupportedLevel};
 use jeton_core::machine::{ApplyError, Machine};
 use jeton_core::reply::{Done, Event, Replies, Reply};
 use jeton_core::tables::{MemTables, Tables as _};
@@ -15,12 +15,12 @@ use jeton_core::{codec, inspect};
 use crate::fixture::State;
 
 /// A level that only a future release supports.
-const NEXT: Level = Level(Level::KNOWN.0 + 1);
+const FUTURE_LEVEL: Level = Level(Level::KNOWN.0 + 1);
 
-struct Nobody;
+struct DiscardedReplies;
 
-impl Replies for Nobody {
-    fn wanted(&self) -> bool {
+impl Replies for DiscardedReplies {
+    fn wants_replies(&self) -> bool {
         false
     }
     fn reply(&mut self, _: usize, _: Reply) {}
@@ -39,17 +39,17 @@ fn apply(
     index: u64,
     operation: Operation,
 ) -> Result<(), ApplyError> {
-    machine.apply(tables, LogIndex(index), &entry(operation), &mut Nobody)
+    machine.apply(tables, LogIndex(index), &entry(operation), &mut DiscardedReplies)
 }
 
 #[test]
 fn a_level_is_raised_and_never_lowered() {
     let mut state = State::new();
-    state.machine = Machine::restore(state.machine.meta()).knowing(NEXT);
+    state.machine = Machine::restore(state.machine.meta()).with_supported_level(FUTURE_LEVEL);
     assert_eq!(level::in_force(&state.tables).unwrap(), Level::FIRST);
     let rows = state.tables.clone();
     for (raised, in_force) in [(0, 0), (2, 2), (1, 2), (2, 2)] {
-        let done = state.ask(Operation::RaiseLevel(Level(raised)));
+        let done = state.execute(Operation::RaiseLevel(Level(raised)));
         assert_eq!(done, Ok(Done::LevelInForce(Level(in_force))), "raised to {raised}");
         assert_eq!(state.machine.level(), Some(Level(in_force)));
         assert_eq!(level::in_force(&state.tables).unwrap(), Level(in_force));
@@ -61,64 +61,64 @@ fn a_level_is_raised_and_never_lowered() {
 }
 
 #[test]
-fn a_release_that_knows_less_stops_at_the_entry_and_at_the_state() {
-    let mut machine = Machine::new().knowing(NEXT);
+fn older_release_refuses_entry_and_state_of_a_newer_level() {
+    let mut machine = Machine::new().with_supported_level(FUTURE_LEVEL);
     let mut tables = MemTables::new();
     let mut older = Machine::new();
-    let beyond = BeyondLevel { in_force: NEXT, known: Level::KNOWN };
-    let refused = apply(&mut older, &mut tables, 1, Operation::RaiseLevel(NEXT)).unwrap_err();
-    assert!(matches!(refused, ApplyError::Beyond(words) if words == beyond), "{refused}");
+    let expected = UnsupportedLevel { in_force: FUTURE_LEVEL, known: Level::KNOWN };
+    let error = apply(&mut older, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap_err();
+    assert!(matches!(error, ApplyError::UnsupportedLevel(actual) if actual == expected), "{error}");
     assert_eq!(tables, MemTables::new(), "nothing was written");
-    apply(&mut machine, &mut tables, 1, Operation::RaiseLevel(NEXT)).unwrap();
+    apply(&mut machine, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
     // Start an older release on the state that the newer release wrote.
     let mut older = Machine::restore(machine.meta());
-    let refused = apply(&mut older, &mut tables, 2, Operation::DigestAt).unwrap_err();
-    assert!(matches!(refused, ApplyError::Beyond(words) if words == beyond), "{refused}");
-    let words = refused.to_string();
-    assert!(words.contains("start the release that the other members run"), "{words}");
+    let error = apply(&mut older, &mut tables, 2, Operation::DigestAt).unwrap_err();
+    assert!(matches!(error, ApplyError::UnsupportedLevel(actual) if actual == expected), "{error}");
+    let message = error.to_string();
+    assert!(message.contains("start the release that the other members run"), "{message}");
     // The newer release applies the next entry.
-    let mut same = Machine::restore(machine.meta()).knowing(NEXT);
-    apply(&mut same, &mut tables, 2, Operation::DigestAt).unwrap();
-    assert_eq!(same.level(), Some(NEXT));
+    let mut restarted = Machine::restore(machine.meta()).with_supported_level(FUTURE_LEVEL);
+    apply(&mut restarted, &mut tables, 2, Operation::DigestAt).unwrap();
+    assert_eq!(restarted.level(), Some(FUTURE_LEVEL));
 }
 
 #[test]
-fn a_backup_keeps_the_level_and_one_of_a_newer_release_is_refused() {
+fn backup_preserves_the_level_and_newer_levels_are_refused() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let mut survey = Survey::default();
     for (key, value) in state.tables.rows() {
-        let kept = backup::strip(key, value).unwrap();
-        kept.into_iter().for_each(|value| survey.add(key, &value).unwrap());
+        let stripped = backup::strip(key, value).unwrap();
+        stripped.into_iter().for_each(|value| survey.add(key, &value).unwrap());
     }
     assert_eq!(survey.level, Level::KNOWN);
 
-    let mut newer = Machine::new().knowing(NEXT);
+    let mut newer = Machine::new().with_supported_level(FUTURE_LEVEL);
     let mut tables = MemTables::new();
-    apply(&mut newer, &mut tables, 1, Operation::RaiseLevel(NEXT)).unwrap();
+    apply(&mut newer, &mut tables, 1, Operation::RaiseLevel(FUTURE_LEVEL)).unwrap();
     // The level comes first, so it is reported before any row that this release can't read.
     tables.put(vec![0x3f, 0, 0], vec![9, 9, 9]);
     let (key, value) = tables.rows().next().unwrap();
-    let refused = Survey::default().add(key, value).unwrap_err();
-    assert!(refused.to_string().contains(&format!("level {NEXT} is in force")), "{refused}");
+    let error = Survey::default().add(key, value).unwrap_err();
+    assert!(error.to_string().contains(&format!("level {FUTURE_LEVEL} is in force")), "{error}");
 }
 
 #[test]
-fn a_row_of_an_unknown_kind_names_a_newer_release() {
+fn unknown_row_kind_error_mentions_a_newer_release() {
     let key = [0x3f, 0, 0];
     let value = vec![9, 9, 9].into();
-    let refused = inspect::check(&key, &value).unwrap_err();
-    assert!(refused.to_string().contains("a newer release wrote it"), "{refused}");
+    let error = inspect::check(&key, &value).unwrap_err();
+    assert!(error.to_string().contains("a newer release wrote it"), "{error}");
     assert!(inspect::json(&key, &value).contains("a newer release wrote it"));
 }
 
 #[test]
-fn an_entry_of_a_newer_release_is_refused_as_such() {
+fn unknown_operation_error_mentions_a_newer_release() {
     let mut bytes = codec::encode_entry(&entry(Operation::RaiseLevel(Level(1)))).to_vec();
     // The operation's tag is the byte before the level.
-    let at = bytes.len() - 2;
+    let tag_offset = bytes.len() - 2;
     assert_eq!(codec::decode_entry(&bytes).unwrap(), entry(Operation::RaiseLevel(Level(1))));
-    bytes[at] = 250;
-    let refused = codec::decode_entry(&bytes).unwrap_err();
-    assert!(refused.to_string().contains("a newer release wrote it"), "{refused}");
+    bytes[tag_offset] = 250;
+    let error = codec::decode_entry(&bytes).unwrap_err();
+    assert!(error.to_string().contains("a newer release wrote it"), "{error}");
 }

@@ -30,7 +30,7 @@ fn bytes(len: usize) -> Bytes {
     Bytes::from(vec![0; len])
 }
 
-fn longer(span: DurationMs) -> DurationMs {
+fn plus_one_ms(span: DurationMs) -> DurationMs {
     DurationMs(span.0 + 1)
 }
 
@@ -94,12 +94,12 @@ fn kind(name: &str, attempts: Option<AttemptLimits>) -> Operation {
     Operation::SetRecordKind(SetRecordKind { kind, settings, logins: None })
 }
 
-fn signed_in(methods: usize) -> Operation {
+fn session_with_method_count(methods: usize) -> Operation {
     let methods = vec![text(3); methods];
-    signed_in_as("s", methods)
+    session_with_methods("s", methods)
 }
 
-fn signed_in_as(session: &str, methods: Vec<Arc<str>>) -> Operation {
+fn session_with_methods(session: &str, methods: Vec<Arc<str>>) -> Operation {
     let create = CreateSession {
         session: SessionId::new(session).unwrap(),
         subject: SubjectId::new("alice").unwrap(),
@@ -119,12 +119,12 @@ fn attempts(misses: u32, window: DurationMs) -> Operation {
     kind("user_code", Some(limits))
 }
 
-fn seen(until: DurationMs) -> Operation {
+fn seen_once(lifetime: DurationMs) -> Operation {
     Operation::SeenOnce(SeenOnce {
         kind: RecordKind::new("jti").unwrap(),
         issuer: IssuerId::new("rp").unwrap(),
         key: KeyDigest([9; 16]),
-        expires_at: T0.plus(until),
+        expires_at: T0.plus(lifetime),
         issued_at: None,
     })
 }
@@ -151,15 +151,16 @@ type Case = (&'static str, Operation, Operation);
 fn cases() -> Vec<Case> {
     let minute = DurationMs(60_000);
     let none = SettingsChange::default();
-    let life = |n| settings(SettingsChange { family_lifetime_max: Some(n), ..none.clone() });
+    let family_lifetime =
+        |n| settings(SettingsChange { family_lifetime_max: Some(n), ..none.clone() });
     let access = |n| settings(SettingsChange { access_ttl_max: Some(n), ..none.clone() });
     let burst = |n| settings(SettingsChange { rotation_burst: Some(n), ..none.clone() });
     let rate = |n| settings(SettingsChange { rotations_per_s: Some(n), ..none.clone() });
-    let kept = |n| settings(SettingsChange { ancestors_max: Some(n), ..none.clone() });
+    let ancestors = |n| settings(SettingsChange { ancestors_max: Some(n), ..none.clone() });
     let payload = |n| family(|f| f.payload = bytes(n));
     let ip = |n| family(|f| f.ip = Some(text(n)));
-    let thumb = |n| family(|f| f.binding.jkt = Some(text(n)));
-    let many = |n| family(|f| f.attributes = attributes(n));
+    let thumbprint = |n| family(|f| f.binding.jkt = Some(text(n)));
+    let attribute_count = |n| family(|f| f.attributes = attributes(n));
     let name = |n| family(|f| f.attributes = vec![(text(n), text(1))]);
     let value = |n| family(|f| f.attributes = vec![(text(1), text(n))]);
     let grace = |n: DurationMs| family(|f| f.grace = Some(n.into()));
@@ -177,58 +178,74 @@ fn cases() -> Vec<Case> {
     };
     let stored = |n| record(|r| r.value = bytes(n));
     let index = |n: usize| record(|r| r.index = (0..n).map(|n| KeyDigest([n as u8; 16])).collect());
-    let asked = |n| record(|r| r.preconditions = preconditions(n, 4));
-    let named = |n| record(|r| r.preconditions = preconditions(1, n));
-    let lasting = |n| record(|r| r.lifetime = Some(n));
+    let precondition_count = |n| record(|r| r.preconditions = preconditions(n, 4));
+    let precondition_name = |n| record(|r| r.preconditions = preconditions(1, n));
+    let record_lifetime = |n| record(|r| r.lifetime = Some(n));
     let ttl = |n| acquire("l", "a", n, DurationMs(0));
     let wait = |n| acquire("l", "a", minute, n);
     let renew = |n| Operation::Renew(Renew { leases: vec![lease(); n] });
     vec![
         (
             "settings.family_lifetime_max_ms",
-            life(FAMILY_LIFETIME_MAX),
-            life(longer(FAMILY_LIFETIME_MAX)),
+            family_lifetime(FAMILY_LIFETIME_MAX),
+            family_lifetime(plus_one_ms(FAMILY_LIFETIME_MAX)),
         ),
-        ("settings.access_ttl_max_ms", access(ACCESS_TTL_MAX), access(longer(ACCESS_TTL_MAX))),
+        ("settings.access_ttl_max_ms", access(ACCESS_TTL_MAX), access(plus_one_ms(ACCESS_TTL_MAX))),
         ("settings.rotation_burst", burst(ROTATION_BURST_MAX), burst(ROTATION_BURST_MAX + 1)),
         ("settings.rotations_per_s", rate(ROTATIONS_PER_S_MAX), rate(ROTATIONS_PER_S_MAX + 1)),
-        ("settings.ancestors_max", kept(ANCESTORS_MAX), kept(ANCESTORS_MAX + 1)),
-        ("settings.ancestors_max", kept(ANCESTORS_MIN), kept(ANCESTORS_MIN - 1)),
+        ("settings.ancestors_max", ancestors(ANCESTORS_MAX), ancestors(ANCESTORS_MAX + 1)),
+        ("settings.ancestors_max", ancestors(ANCESTORS_MIN), ancestors(ANCESTORS_MIN - 1)),
         ("payload", payload(PAYLOAD_BYTES_MAX), payload(PAYLOAD_BYTES_MAX + 1)),
         ("ip", ip(IP_BYTES_MAX), ip(IP_BYTES_MAX + 1)),
-        ("binding.jkt", thumb(THUMBPRINT_BYTES_MAX), thumb(THUMBPRINT_BYTES_MAX + 1)),
-        ("attributes", many(ATTRIBUTES_MAX), many(ATTRIBUTES_MAX + 1)),
+        ("binding.jkt", thumbprint(THUMBPRINT_BYTES_MAX), thumbprint(THUMBPRINT_BYTES_MAX + 1)),
+        ("attributes", attribute_count(ATTRIBUTES_MAX), attribute_count(ATTRIBUTES_MAX + 1)),
         ("attributes[0]", name(ATTRIBUTE_NAME_BYTES_MAX), name(ATTRIBUTE_NAME_BYTES_MAX + 1)),
         ("attributes[0]", value(ATTRIBUTE_VALUE_BYTES_MAX), value(ATTRIBUTE_VALUE_BYTES_MAX + 1)),
-        ("grace_ms", grace(GRACE_MAX), grace(longer(GRACE_MAX))),
+        ("grace_ms", grace(GRACE_MAX), grace(plus_one_ms(GRACE_MAX))),
         ("cap.max", cap(CAP_FAMILIES_MAX), cap(CAP_FAMILIES_MAX + 1)),
         ("successor.seal", seal(SEAL_BYTES_MAX), seal(SEAL_BYTES_MAX + 1)),
         ("reason", reason(REASON_BYTES_MAX), reason(REASON_BYTES_MAX + 1)),
         ("except_family_ids", except(EXCEPTIONS_MAX), except(EXCEPTIONS_MAX + 1)),
         ("value", stored(RECORD_VALUE_BYTES_MAX), stored(RECORD_VALUE_BYTES_MAX + 1)),
         ("index_keys", index(INDEX_KEYS_MAX), index(INDEX_KEYS_MAX + 1)),
-        ("preconditions", asked(PRECONDITIONS_MAX), asked(PRECONDITIONS_MAX + 1)),
-        ("preconditions[0].name", named(PRECONDITION_NAME_BYTES_MAX), named(65)),
-        ("lifetime_ms", lasting(RECORD_LIFETIME_MAX), lasting(longer(RECORD_LIFETIME_MAX))),
+        (
+            "preconditions",
+            precondition_count(PRECONDITIONS_MAX),
+            precondition_count(PRECONDITIONS_MAX + 1),
+        ),
+        (
+            "preconditions[0].name",
+            precondition_name(PRECONDITION_NAME_BYTES_MAX),
+            precondition_name(65),
+        ),
+        (
+            "lifetime_ms",
+            record_lifetime(RECORD_LIFETIME_MAX),
+            record_lifetime(plus_one_ms(RECORD_LIFETIME_MAX)),
+        ),
         (
             "misses_per_guesser",
             attempts(ATTEMPTS_MISSES_MAX, minute),
             attempts(ATTEMPTS_MISSES_MAX + 1, minute),
         ),
-        ("window", attempts(1, ATTEMPTS_WINDOW_MAX), attempts(1, longer(ATTEMPTS_WINDOW_MAX))),
-        ("proof.methods", signed_in(PROOF_METHODS_MAX), signed_in(PROOF_METHODS_MAX + 1)),
-        ("expires_at", seen(SEEN_LIFETIME_MAX), seen(longer(SEEN_LIFETIME_MAX))),
-        ("ttl_ms", ttl(LEASE_TTL_MAX), ttl(longer(LEASE_TTL_MAX))),
+        ("window", attempts(1, ATTEMPTS_WINDOW_MAX), attempts(1, plus_one_ms(ATTEMPTS_WINDOW_MAX))),
+        (
+            "proof.methods",
+            session_with_method_count(PROOF_METHODS_MAX),
+            session_with_method_count(PROOF_METHODS_MAX + 1),
+        ),
+        ("expires_at", seen_once(SEEN_LIFETIME_MAX), seen_once(plus_one_ms(SEEN_LIFETIME_MAX))),
+        ("ttl_ms", ttl(LEASE_TTL_MAX), ttl(plus_one_ms(LEASE_TTL_MAX))),
         ("ttl_ms", ttl(LEASE_TTL_MIN), ttl(DurationMs(LEASE_TTL_MIN.0 - 1))),
-        ("wait_ms", wait(LOCK_WAIT_MAX), wait(longer(LOCK_WAIT_MAX))),
+        ("wait_ms", wait(LOCK_WAIT_MAX), wait(plus_one_ms(LOCK_WAIT_MAX))),
         ("leases", renew(RENEW_LEASES_MAX), renew(RENEW_LEASES_MAX + 1)),
         ("sealed_result", publish(RESULT_BYTES_MAX, minute), publish(65_537, minute)),
-        ("ttl_ms", publish(1, RESULT_TTL_MAX), publish(1, longer(RESULT_TTL_MAX))),
+        ("ttl_ms", publish(1, RESULT_TTL_MAX), publish(1, plus_one_ms(RESULT_TTL_MAX))),
     ]
 }
 
 /// Returns the limit or field that the request violated, if any.
-fn blamed(outcome: &Result<Done, Refusal>) -> Option<&str> {
+fn violated_limit(outcome: &Result<Done, Refusal>) -> Option<&str> {
     match outcome {
         Err(Refusal::LimitReached { limit, .. }) => Some(limit),
         Err(Refusal::Invalid { field, .. }) => Some(field),
@@ -237,10 +254,14 @@ fn blamed(outcome: &Result<Done, Refusal>) -> Option<&str> {
 }
 
 #[test]
-fn what_is_at_a_limit_is_taken_and_one_more_is_refused_by_its_name() {
-    for (limit, within, beyond) in cases() {
-        assert_eq!(blamed(&State::new().ask(within)), None, "{limit}: at the limit");
-        assert_eq!(blamed(&State::new().ask(beyond)), Some(limit), "{limit}: beyond it");
+fn value_at_limit_is_accepted_and_value_over_limit_is_refused() {
+    for (limit, at_limit, over_limit) in cases() {
+        assert_eq!(violated_limit(&State::new().execute(at_limit)), None, "{limit}: at the limit");
+        assert_eq!(
+            violated_limit(&State::new().execute(over_limit)),
+            Some(limit),
+            "{limit}: beyond it"
+        );
     }
 }
 
@@ -252,34 +273,34 @@ fn a_name_has_at_most_256_bytes() {
 }
 
 #[test]
-fn a_request_is_known_for_ten_minutes() {
-    let ask = |age| State::new().ask_as("acme", family(|_| {}), age);
-    assert!(ask(REQUEST_TTL).is_ok());
-    assert!(matches!(ask(longer(REQUEST_TTL)), Err(Refusal::StaleRequest)));
+fn request_older_than_ten_minutes_is_stale() {
+    let execute_with_age = |age| State::new().execute_as("acme", family(|_| {}), age);
+    assert!(execute_with_age(REQUEST_TTL).is_ok());
+    assert!(matches!(execute_with_age(plus_one_ms(REQUEST_TTL)), Err(Refusal::StaleRequest)));
 }
 
 #[test]
-fn a_cluster_has_4096_tenants() {
+fn cluster_has_at_most_4096_tenants() {
     let mut state = State::new();
     for n in 1..TENANTS_MAX {
-        state.ask_as(&format!("tenant {n}"), tenant(), DurationMs(0)).unwrap();
+        state.execute_as(&format!("tenant {n}"), tenant(), DurationMs(0)).unwrap();
     }
-    let refused = state.ask_as("one more", tenant(), DurationMs(0));
-    assert_eq!(blamed(&refused), Some("TENANTS_MAX"));
+    let refused = state.execute_as("one more", tenant(), DurationMs(0));
+    assert_eq!(violated_limit(&refused), Some("TENANTS_MAX"));
 }
 
 #[test]
-fn a_tenant_has_64_keys() {
+fn tenant_has_at_most_64_keys() {
     let mut state = State::new();
     let key = || Operation::RotateTenantKey(RotateTenantKey { key: KeyMaterial([8; 32]) });
     for _ in 1..TENANT_KEYS_MAX {
-        state.ask(key()).unwrap();
+        state.execute(key()).unwrap();
     }
-    assert_eq!(blamed(&state.ask(key())), Some("TENANT_KEYS_MAX"));
+    assert_eq!(violated_limit(&state.execute(key())), Some("TENANT_KEYS_MAX"));
 }
 
 /// Returns an operation that creates family `n` with an optional grant and parent.
-fn linked(n: usize, grant: Option<&str>, parent: Option<usize>) -> Operation {
+fn linked_family(n: usize, grant: Option<&str>, parent: Option<usize>) -> Operation {
     let id = |n: usize| FamilyId(fixture::number(n as u64));
     family(|f| {
         f.family = id(n);
@@ -289,37 +310,37 @@ fn linked(n: usize, grant: Option<&str>, parent: Option<usize>) -> Operation {
 }
 
 #[test]
-fn a_thousand_families_hang_on_one_grant() {
+fn grant_has_at_most_1000_families() {
     let mut state = State::new();
     for n in 0..GRANT_FAMILIES_MAX {
-        state.ask(linked(n, Some("g"), None)).unwrap();
+        state.execute(linked_family(n, Some("g"), None)).unwrap();
     }
-    let one_more = |grant| linked(GRANT_FAMILIES_MAX, Some(grant), None);
-    assert_eq!(blamed(&state.ask(one_more("g"))), Some("GRANT_FAMILIES_MAX"));
-    assert_eq!(blamed(&state.ask(one_more("h"))), None);
+    let one_more = |grant| linked_family(GRANT_FAMILIES_MAX, Some(grant), None);
+    assert_eq!(violated_limit(&state.execute(one_more("g"))), Some("GRANT_FAMILIES_MAX"));
+    assert_eq!(violated_limit(&state.execute(one_more("h"))), None);
     let revoke = RevokeGrant { grant: GrantId::new("g").unwrap(), reason: None };
-    state.ask(Operation::RevokeGrant(revoke)).unwrap();
-    let alive = |state: &State, n| {
+    state.execute(Operation::RevokeGrant(revoke)).unwrap();
+    let end_reason = |state: &State, n| {
         let id = FamilyId(fixture::number(n));
         jeton_core::read::family(&state.tables, state.now, &fixture::acme(), id).unwrap().dead
     };
-    assert!((0..GRANT_FAMILIES_MAX as u64).all(|n| alive(&state, n).is_some()));
-    assert_eq!(alive(&state, GRANT_FAMILIES_MAX as u64), None);
+    assert!((0..GRANT_FAMILIES_MAX as u64).all(|n| end_reason(&state, n).is_some()));
+    assert_eq!(end_reason(&state, GRANT_FAMILIES_MAX as u64), None);
 }
 
 #[test]
-fn sixty_four_families_come_of_each_other() {
+fn family_has_at_most_64_ancestors() {
     let mut state = State::new();
-    state.ask(linked(0, None, None)).unwrap();
+    state.execute(linked_family(0, None, None)).unwrap();
     for n in 1..=PARENTS_MAX {
-        state.ask(linked(n, None, Some(n - 1))).unwrap();
+        state.execute(linked_family(n, None, Some(n - 1))).unwrap();
     }
-    let refused = state.ask(linked(PARENTS_MAX + 1, None, Some(PARENTS_MAX)));
-    assert_eq!(blamed(&refused), Some("PARENTS_MAX"));
+    let refused = state.execute(linked_family(PARENTS_MAX + 1, None, Some(PARENTS_MAX)));
+    assert_eq!(violated_limit(&refused), Some("PARENTS_MAX"));
 }
 
 #[test]
-fn the_newest_is_found_among_a_thousand() {
+fn newest_record_lookup_scans_at_most_1000_records() {
     let mut state = State::new();
     let index = KeyDigest([1; 16]);
     let put = |n: usize| {
@@ -331,52 +352,52 @@ fn the_newest_is_found_among_a_thousand() {
         jeton_core::read::newest_record(&state.tables, state.now, &acme, &kind, &index)
     };
     for n in (0..NEWEST_RECORDS_MAX).rev() {
-        state.ask(put(n)).unwrap();
+        state.execute(put(n)).unwrap();
     }
     assert_eq!(newest(&state).unwrap().key, KeyDigest([0; 16]));
-    state.ask(put(NEWEST_RECORDS_MAX)).unwrap();
+    state.execute(put(NEWEST_RECORDS_MAX)).unwrap();
     let refused = newest(&state).unwrap_err().refusal().unwrap();
-    assert_eq!(blamed(&Err(refused)), Some("NEWEST_RECORDS_MAX"));
+    assert_eq!(violated_limit(&Err(refused)), Some("NEWEST_RECORDS_MAX"));
 }
 
 #[test]
 fn local_checks_cover_at_most_64_kinds() {
     let mut state = State::new();
     let kind = |n: usize| RecordKind::new(&n.to_string()).unwrap();
-    let mut set = |set| state.ask(Operation::SetLocalChecks(set));
+    let mut set = |set| state.execute(Operation::SetLocalChecks(set));
     let on = |count| SetLocalChecks::On((0..count).map(kind).collect());
-    assert_eq!(blamed(&set(on(LOCAL_KINDS_MAX + 1))), Some("LOCAL_KINDS_MAX"));
+    assert_eq!(violated_limit(&set(on(LOCAL_KINDS_MAX + 1))), Some("LOCAL_KINDS_MAX"));
     set(on(LOCAL_KINDS_MAX)).unwrap();
     let one_more = set(SetLocalChecks::AddKind(kind(LOCAL_KINDS_MAX)));
     assert_eq!(one_more, Ok(Done::LocalChecksSet { already: true }));
 }
 
 #[test]
-fn a_tenant_has_256_kinds_with_settings_which_can_still_be_changed() {
+fn record_kind_limit_refuses_new_kinds_but_allows_updates() {
     let mut state = State::new();
     for n in 0..RECORD_KINDS_MAX {
-        state.ask(kind(&format!("kind {n}"), None)).unwrap();
+        state.execute(kind(&format!("kind {n}"), None)).unwrap();
     }
-    assert_eq!(blamed(&state.ask(kind("one more", None))), Some("RECORD_KINDS_MAX"));
-    state.ask(kind("kind 7", None)).unwrap();
+    assert_eq!(violated_limit(&state.execute(kind("one more", None))), Some("RECORD_KINDS_MAX"));
+    state.execute(kind("kind 7", None)).unwrap();
 }
 
 #[test]
-fn ten_thousand_wait_for_a_lock() {
+fn lock_has_at_most_10000_waiters() {
     let hour = LEASE_TTL_MAX;
     let minute = DurationMs(60_000);
     let mut state = State::new();
-    state.ask(acquire("l", "holder", hour, DurationMs(0))).unwrap();
+    state.execute(acquire("l", "holder", hour, DurationMs(0))).unwrap();
     for n in 0..LOCK_WAITERS_MAX {
-        let queued = state.ask(acquire("l", &n.to_string(), hour, minute));
+        let queued = state.execute(acquire("l", &n.to_string(), hour, minute));
         assert!(matches!(queued, Ok(Done::Queued { .. })), "{n}: {queued:?}");
     }
-    let refused = state.ask(acquire("l", "one more", hour, minute));
-    assert_eq!(blamed(&refused), Some("LOCK_WAITERS_MAX"));
+    let refused = state.execute(acquire("l", "one more", hour, minute));
+    assert_eq!(violated_limit(&refused), Some("LOCK_WAITERS_MAX"));
 }
 
 #[test]
-fn an_entry_holds_1024_commands() {
+fn entry_holds_at_most_1024_commands() {
     let mut state = State::new();
     let mut commands: Vec<_> = (0..BATCH_COMMANDS_MAX)
         .map(|_| state.command("acme", Operation::DigestAt, DurationMs(0)))
@@ -389,15 +410,18 @@ fn an_entry_holds_1024_commands() {
     assert!(codec::decode_entry(&entry(&commands)).is_ok());
     commands.push(state.command("acme", Operation::DigestAt, DurationMs(0)));
     let error = codec::decode_entry(&entry(&commands)).unwrap_err();
-    let why = std::error::Error::source(&error).expect("a reason").to_string();
-    assert!(why.contains("length 1025, expected at most 1024"), "{why}");
-    let replies = state.enter(commands);
-    assert!(blamed(&replies[BATCH_COMMANDS_MAX].outcome).is_some(), "the last one is refused");
-    assert!(blamed(&replies[BATCH_COMMANDS_MAX - 1].outcome).is_none());
+    let reason = std::error::Error::source(&error).expect("a reason").to_string();
+    assert!(reason.contains("length 1025, expected at most 1024"), "{reason}");
+    let replies = state.apply_entry(commands);
+    assert!(
+        violated_limit(&replies[BATCH_COMMANDS_MAX].outcome).is_some(),
+        "the last one is refused"
+    );
+    assert!(violated_limit(&replies[BATCH_COMMANDS_MAX - 1].outcome).is_none());
 }
 
 #[test]
-fn identities_have_no_more_of_anything_than_they_may() {
+fn identity_certificates_keys_and_grants_are_limited() {
     let key =
         |n: u32| ApiKey { number: n, hash: KeyHash([n as u8; 32]), made_at: T0, ends_at: None };
     let grant = |n: usize| Grant { role: Role::ALL[n % 3], tenant: None };
@@ -413,13 +437,13 @@ fn identities_have_no_more_of_anything_than_they_may() {
     let max = [IDENTITY_CERTIFICATES_MAX, IDENTITY_KEYS_MAX, IDENTITY_GRANTS_MAX];
     assert_eq!(set(max[0], max[1], max[2]).check(), Ok(()));
     for (nth, field) in ["certificates", "keys", "grants"].into_iter().enumerate() {
-        let more = |at: usize| max[at] + usize::from(at == nth);
+        let more = |index: usize| max[index] + usize::from(index == nth);
         assert_eq!(set(more(0), more(1), more(2)).check().unwrap_err().field, field);
     }
 }
 
 #[test]
-fn a_client_of_oauth_has_no_more_secrets_than_it_may() {
+fn oauth_client_secret_count_is_limited() {
     let set = |secrets: u32| {
         let secret =
             |n: u32| ApiKey { number: n, hash: KeyHash([n as u8; 32]), made_at: T0, ends_at: None };
@@ -438,7 +462,7 @@ fn a_client_of_oauth_has_no_more_secrets_than_it_may() {
 #[test]
 fn issuers_and_streams_have_limits() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
+    state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
     let issuer = |url: &str, keys: usize| {
         let key = |n: usize| SigningKey {
             id: Arc::from(n.to_string()),
@@ -458,15 +482,15 @@ fn issuers_and_streams_have_limits() {
     assert_eq!(issuer("https://i", SIGNING_KEYS_MAX + 1).check().unwrap_err().field, "keys");
 
     let stream = |id: usize, bytes: usize| {
-        let nothing = || Arc::<str>::from("");
+        let empty = || Arc::<str>::from("");
         let stream = Stream {
-            owner: nothing(),
-            audience: nothing(),
+            owner: empty(),
+            audience: empty(),
             delivery: Delivery::Poll,
             events: Vec::new(),
             description: "d".repeat(bytes).into(),
             status: Status::Enabled,
-            reason: nothing(),
+            reason: empty(),
             pairwise: false,
             opaque_subjects: false,
             redirected: false,
@@ -478,16 +502,16 @@ fn issuers_and_streams_have_limits() {
     assert_eq!(stream(0, STREAM_BYTES_MAX).check(), Ok(()));
     assert_eq!(stream(0, STREAM_BYTES_MAX + 1).check().unwrap_err().field, "stream");
     for id in 0..STREAMS_MAX {
-        state.ask(stream(id, 0)).unwrap();
+        state.execute(stream(id, 0)).unwrap();
     }
     let refused = |limit: &str, max: usize| {
         Err(Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 })
     };
-    assert_eq!(state.ask(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
+    assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
     state.now = state.now.plus(DurationMs(STREAM_ABANDONED_AFTER.0 - 1));
-    assert_eq!(state.ask(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
+    assert_eq!(state.execute(stream(STREAMS_MAX, 0)), refused("STREAMS_MAX", STREAMS_MAX));
     state.now = state.now.plus(DurationMs(1));
-    assert_eq!(state.ask(stream(STREAMS_MAX, 0)), Ok(Done::StreamSet { version: 1 }));
+    assert_eq!(state.execute(stream(STREAMS_MAX, 0)), Ok(Done::StreamSet { version: 1 }));
 
     let acknowledge = |ahead: usize| {
         let event = |n| EventPosition { position: Position(u64::MAX), part: n };
@@ -497,12 +521,12 @@ fn issuers_and_streams_have_limits() {
         let acknowledged = Acknowledged { ahead, ..Acknowledged::default() };
         Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents { tenant, id, acknowledged }))
     };
-    assert_eq!(state.ask(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Done::Acknowledged));
+    assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX)), Ok(Done::Acknowledged));
     // Acknowledgements over the limit are dropped, so those events are resent.
-    assert_eq!(state.ask(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
-    let kept =
-        jeton_core::stream::of(&state.tables, &acme(), &StreamId::new("1").unwrap()).unwrap();
-    assert_eq!(kept.unwrap().1.ahead.len(), ACKNOWLEDGED_AHEAD_MAX);
+    assert_eq!(state.execute(acknowledge(ACKNOWLEDGED_AHEAD_MAX + 1)), Ok(Done::Acknowledged));
+    let stored =
+        jeton_core::stream::load(&state.tables, &acme(), &StreamId::new("1").unwrap()).unwrap();
+    assert_eq!(stored.unwrap().1.ahead.len(), ACKNOWLEDGED_AHEAD_MAX);
 
     let signal = |bytes: usize| {
         let event = "e".into();
@@ -513,13 +537,13 @@ fn issuers_and_streams_have_limits() {
     assert_eq!(signal(SIGNAL_BYTES_MAX + 1).check().unwrap_err().field, "details");
 
     for session in 0..=ENDED_MAX {
-        state.ask(signed_in_as(&session.to_string(), Vec::new())).unwrap();
+        state.execute(session_with_methods(&session.to_string(), Vec::new())).unwrap();
     }
     let before = state.machine.meta().position;
     let subject = Some(SubjectId::new("alice").unwrap());
     let matching = Criteria { subject, ..Criteria::default() };
     let cut = RevokeWhere { matching, ..RevokeWhere::default() };
-    state.ask(Operation::RevokeWhere(Box::new(cut))).unwrap();
+    state.execute(Operation::RevokeWhere(Box::new(cut))).unwrap();
     let entries = jeton_core::feed::entries(&state.tables, &acme(), before, 2).unwrap();
     let [_, Change::Ended(first), Change::Ended(rest)] = &entries[0].changes[..] else {
         panic!("{entries:?}")
@@ -530,7 +554,7 @@ fn issuers_and_streams_have_limits() {
 #[test]
 fn identities_and_members_are_bounded() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
+    state.execute(Operation::RaiseLevel(jeton_core::level::Level::KNOWN)).unwrap();
     let identity = |n: usize| {
         let name = IdentityName::new(&n.to_string()).unwrap();
         let identity = Identity::default();
@@ -550,21 +574,21 @@ fn identities_and_members_are_bounded() {
         Operation::NameMember(NameMember { member: n as u64, name })
     };
     let audited = |n: usize| {
-        let key = KeyMaterial(std::array::from_fn(|at| (n >> (at % 8 * 8)) as u8));
+        let key = KeyMaterial(std::array::from_fn(|index| (n >> (index % 8 * 8)) as u8));
         Operation::NoteAudit(NoteAudit { node: 1, key, sequence: 1, code: Mac([0; 16]) })
     };
-    type Make = fn(usize) -> Operation;
+    type OperationFactory = fn(usize) -> Operation;
     let all = [
-        (identity as Make, IDENTITIES_MAX, "IDENTITIES_MAX"),
+        (identity as OperationFactory, IDENTITIES_MAX, "IDENTITIES_MAX"),
         (client, OAUTH_CLIENTS_MAX, "OAUTH_CLIENTS_MAX"),
         (member, MEMBERS_MAX, "MEMBERS_MAX"),
         (audited, AUDIT_CHAINS_MAX, "AUDIT_CHAINS_MAX"),
     ];
     for (make, max, limit) in all {
         for n in 0..max {
-            state.ask(make(n)).unwrap();
+            state.execute(make(n)).unwrap();
         }
-        let refused = state.ask(make(max)).unwrap_err();
+        let refused = state.execute(make(max)).unwrap_err();
         assert_eq!(refused, Refusal::LimitReached { limit: Arc::from(limit), max: max as u64 });
     }
 }
@@ -572,11 +596,11 @@ fn identities_and_members_are_bounded() {
 #[test]
 fn keys_of_the_redis_protocol_have_limits() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let mut run = |db, age, line: &str| {
         let steps = vec![parse(line, 0).0.unwrap()];
         let run = RunKeys { db, steps, ..RunKeys::default() };
-        match state.ask_as("acme", Operation::RunKeys(Box::new(run)), age) {
+        match state.execute_as("acme", Operation::RunKeys(Box::new(run)), age) {
             Ok(Done::KeysRan(ran)) => format!("{:?}", ran.answers.unwrap()[0]),
             other => format!("{other:?}"),
         }
@@ -599,13 +623,13 @@ fn keys_of_the_redis_protocol_have_limits() {
 }
 
 #[test]
-fn a_command_whose_answer_does_not_fit_changes_nothing() {
+fn command_with_oversized_reply_has_no_effect() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let mut run = |lines: &[&str]| {
         let steps = lines.iter().map(|line| parse(line, 0).0.unwrap()).collect();
         let run = RunKeys { steps, ..RunKeys::default() };
-        match state.ask_as("acme", Operation::RunKeys(Box::new(run)), DurationMs(0)) {
+        match state.execute_as("acme", Operation::RunKeys(Box::new(run)), DurationMs(0)) {
             Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
             other => panic!("{other:?}"),
         }
@@ -618,7 +642,7 @@ fn a_command_whose_answer_does_not_fit_changes_nothing() {
 
 /// Limits that are tested in `budgets.rs`, `predicates.rs`, `properties.rs`, `roster_limits.rs`,
 /// `session_pages.rs`, the transcripts, or the tests of the public API.
-const ELSEWHERE: &[&str] = &[
+const TESTED_ELSEWHERE: &[&str] = &[
     "KEY_ENDED_REUSED",
     "KEY_ENDED_UNIQUE",
     "KEY_LOGGED_OUT",
@@ -647,45 +671,49 @@ const ELSEWHERE: &[&str] = &[
 ];
 
 /// Limits on internal work, time or space, which never cause a refusal.
-const INSIDE: &[&str] = &[
+const INTERNAL_LIMITS: &[&str] = &[
     "RING_LEN",
     "SWEEP_ROWS_MAX",
     "ROW_BYTES_MAX",
     "ANCESTORS_RECLAIMED",
     "PAGE_BYTES_MAX",
-    "SETTLE",
+    "SUCCESSOR_SETTLE_TIME",
     "RETENTION",
-    "ROSTER_VISIT_EVERY",
+    "ROSTER_SWEEP_INTERVAL",
     "ACCESS_SKEW",
-    "FEED_KEPT",
-    "SEAL_VISIT_EVERY",
+    "FEED_RETENTION",
+    "SEAL_SWEEP_INTERVAL",
     "RECORD_KEPT_MAX",
     "COLLECT_ROWS_MAX",
     "CUT_ROWS_MAX",
     "FIND_ROWS_MAX",
-    "PREDICATES_CROWD",
-    "PREDICATE_PAUSE",
+    "PREDICATES_HIGH_WATERMARK",
+    "PREDICATE_RETRY_DELAY",
     "KEY_ELEMENT_BYTES",
     "KEY_ANSWER_BYTES_MAX",
     "FLUSH_ROWS_MAX",
     "SUBJECT_STEP_BYTES",
-    "LOGIN_PAUSE",
+    "LOGIN_IDLE_THRESHOLD",
 ];
 
 #[test]
-fn no_limit_is_forgotten() {
-    let here = include_str!("limits.rs");
-    let tested = here.split("const TESTED_ELSEWHERE").next().unwrap();
+fn every_limit_is_tested_or_listed() {
+    let this_file = include_str!("limits.rs");
+    let tested = this_file.split("const TESTED_ELSEWHERE").next().unwrap();
     let source = include_str!("../../types/src/limits.rs");
     let constants = source.lines().filter_map(|line| line.strip_prefix("pub const "));
     let names: Vec<&str> = constants.filter_map(|line| line.split(':').next()).collect();
     assert!(names.len() > 50, "{names:?}");
     for name in &names {
-        let places = [tested.contains(name), ELSEWHERE.contains(name), INSIDE.contains(name)];
-        let count = places.into_iter().filter(|there| *there).count();
+        let coverage = [
+            tested.contains(name),
+            TESTED_ELSEWHERE.contains(name),
+            INTERNAL_LIMITS.contains(name),
+        ];
+        let count = coverage.into_iter().filter(|is_covered| *is_covered).count();
         assert!(count > 0, "{name} is a limit without a test: put it into a table here");
     }
-    for listed in ELSEWHERE.iter().chain(INSIDE) {
+    for listed in TESTED_ELSEWHERE.iter().chain(INTERNAL_LIMITS) {
         assert!(names.contains(listed), "{listed} is no longer a limit");
     }
 }

@@ -15,7 +15,7 @@ use crate::fixture::{State, acme, family, number};
 
 /// Checks a `LoginCounter`. Holds the counter and a copy of the rows that it last saw.
 #[derive(Default)]
-pub struct Counting {
+pub struct CounterChecker {
     counter: LoginCounter,
     seen: MemTables,
     checks: usize,
@@ -24,17 +24,17 @@ pub struct Counting {
 /// Family counts by tenant and client. Sessions are counted under an empty client name.
 type Counts = BTreeMap<(String, String), u64>;
 
-impl Counting {
+impl CounterChecker {
     /// Notifies the counter of rows written since the last call. If the counter has caught up,
     /// compares its counts with a full scan.
-    pub fn follow(&mut self, tables: &MemTables, now: UnixMs) {
-        for (one, other) in [(tables, &self.seen), (&self.seen, tables)] {
-            for (key, value) in one.rows() {
-                if LoginCounter::follows(key, None).is_some()
+    pub fn update_and_check(&mut self, tables: &MemTables, now: UnixMs) {
+        for (source, other) in [(tables, &self.seen), (&self.seen, tables)] {
+            for (key, value) in source.rows() {
+                if LoginCounter::write_hint(key, None).is_some()
                     && other.get(key).unwrap().as_ref() != Some(value)
                 {
-                    let note = LoginCounter::follows(key, tables.get(key).unwrap().as_deref());
-                    self.counter.touched(key, note.unwrap());
+                    let update = LoginCounter::write_hint(key, tables.get(key).unwrap().as_deref());
+                    self.counter.record_write(key, update.unwrap());
                 }
             }
         }
@@ -43,23 +43,23 @@ impl Counting {
         // On every third call, leave rows pending, so that later writes overlap with them.
         let rows_max = if self.checks.is_multiple_of(3) { 1 } else { 10_000 };
         if self.counter.catch_up(tables, now, rows_max).unwrap() {
-            assert_eq!(counted(&mut self.counter, now), all(tables, now));
+            assert_eq!(incremental_counts(&mut self.counter, now), full_scan_counts(tables, now));
         }
     }
 
     /// Compares the counts with those of a counter rebuilt from scratch.
-    pub fn check_anew(&mut self, tables: &MemTables, now: UnixMs) {
+    pub fn check_against_rebuild(&mut self, tables: &MemTables, now: UnixMs) {
         while !self.counter.catch_up(tables, now, 3).unwrap() {}
-        let mut anew = LoginCounter::default();
-        anew.restart(tables).unwrap();
-        while !anew.catch_up(tables, now, 2).unwrap() {}
+        let mut rebuilt = LoginCounter::default();
+        rebuilt.restart(tables).unwrap();
+        while !rebuilt.catch_up(tables, now, 2).unwrap() {}
         let position = Position(7);
-        assert_eq!(anew.count(now, position), self.counter.count(now, position));
-        assert_eq!(counted(&mut anew, now), all(tables, now));
+        assert_eq!(rebuilt.count(now, position), self.counter.count(now, position));
+        assert_eq!(incremental_counts(&mut rebuilt, now), full_scan_counts(tables, now));
     }
 }
 
-fn counted(counter: &mut LoginCounter, now: UnixMs) -> Counts {
+fn incremental_counts(counter: &mut LoginCounter, now: UnixMs) -> Counts {
     let mut counts = Counts::new();
     for (tenant, logins) in counter.count(now, Position(1)) {
         let total: u64 = logins.clients.iter().map(|(_, count)| count).sum();
@@ -74,7 +74,7 @@ fn counted(counter: &mut LoginCounter, now: UnixMs) -> Counts {
 }
 
 /// Counts the active logins by reading every family and session.
-fn all(tables: &MemTables, now: UnixMs) -> Counts {
+fn full_scan_counts(tables: &MemTables, now: UnixMs) -> Counts {
     let mut counts = Counts::new();
     let now = UnixMs(now.0 / 1_000 * 1_000);
     for (key, value) in tables.rows() {
@@ -106,45 +106,48 @@ fn subject(name: &str) -> SubjectId {
 }
 
 fn login(state: &mut State, id: u64, change: impl FnOnce(&mut CreateFamily)) {
-    let made = state.ask(family(|new| {
+    let outcome = state.execute(family(|new| {
         (new.family, new.digest) = (FamilyId(number(id)), SecretDigest(number(id)));
         change(new);
     }));
-    assert!(made.is_ok(), "{made:?}");
+    assert!(outcome.is_ok(), "{outcome:?}");
 }
 
 /// Covers cases that the random histories lack: exchanged tokens, grants and suspended clients.
 #[test]
-fn what_depends_on_another_login_is_counted_with_it() {
+fn counts_follow_suspension_and_revocation_of_parent_logins() {
     let mut state = State::new();
-    let mut counting = Counting::default();
-    state.ask(Operation::RaiseLevel(Level::KNOWN)).unwrap();
-    let web = |counting: &mut Counting, state: &State| {
-        counting.follow(&state.tables, state.now);
-        while !counting.counter.catch_up(&state.tables, state.now, 5).unwrap() {}
-        assert_eq!(counted(&mut counting.counter, state.now), all(&state.tables, state.now));
-        counting.counter.count(state.now, Position(1))[&acme()].families
+    let mut checker = CounterChecker::default();
+    state.execute(Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    let active_families = |checker: &mut CounterChecker, state: &State| {
+        checker.update_and_check(&state.tables, state.now);
+        while !checker.counter.catch_up(&state.tables, state.now, 5).unwrap() {}
+        assert_eq!(
+            incremental_counts(&mut checker.counter, state.now),
+            full_scan_counts(&state.tables, state.now)
+        );
+        checker.counter.count(state.now, Position(1))[&acme()].families
     };
     login(&mut state, 1, |_| {});
     login(&mut state, 2, |new| new.parent = Some(FamilyId(number(1))));
     login(&mut state, 3, |new| new.parent = Some(FamilyId(number(2))));
     login(&mut state, 4, |new| new.subject = subject("bob"));
-    assert_eq!(web(&mut counting, &state), 4);
+    assert_eq!(active_families(&mut checker, &state), 4);
     let what = Suspendable::Family(FamilyId(number(1)));
-    state.ask(Operation::Suspend(Suspend { what: what.clone(), reason: None })).unwrap();
-    assert_eq!(web(&mut counting, &state), 1, "bob's");
-    state.ask(Operation::Resume(Resume { what })).unwrap();
-    assert_eq!(web(&mut counting, &state), 4);
+    state.execute(Operation::Suspend(Suspend { what: what.clone(), reason: None })).unwrap();
+    assert_eq!(active_families(&mut checker, &state), 1, "bob's");
+    state.execute(Operation::Resume(Resume { what })).unwrap();
+    assert_eq!(active_families(&mut checker, &state), 4);
     let what = Suspendable::Client(ClientId::new("web").unwrap());
-    state.ask(Operation::Suspend(Suspend { what: what.clone(), reason: None })).unwrap();
-    assert_eq!(web(&mut counting, &state), 0);
-    state.ask(Operation::Resume(Resume { what })).unwrap();
-    assert_eq!(web(&mut counting, &state), 4);
+    state.execute(Operation::Suspend(Suspend { what: what.clone(), reason: None })).unwrap();
+    assert_eq!(active_families(&mut checker, &state), 0);
+    state.execute(Operation::Resume(Resume { what })).unwrap();
+    assert_eq!(active_families(&mut checker, &state), 4);
     let matching = Criteria { subject: Some(subject("alice")), ..Criteria::default() };
-    let cut = RevokeWhere { matching, ..RevokeWhere::default() };
-    state.ask(Operation::RevokeWhere(Box::new(cut))).unwrap();
-    assert_eq!(web(&mut counting, &state), 1);
+    let revocation = RevokeWhere { matching, ..RevokeWhere::default() };
+    state.execute(Operation::RevokeWhere(Box::new(revocation))).unwrap();
+    assert_eq!(active_families(&mut checker, &state), 1);
     state.now = state.now.plus(DurationMs(401 * 86_400_000));
-    assert_eq!(web(&mut counting, &state), 0, "expiry needs no write");
-    counting.check_anew(&state.tables, state.now);
+    assert_eq!(active_families(&mut checker, &state), 0, "expiry needs no write");
+    checker.check_against_rebuild(&state.tables, state.now);
 }

@@ -15,47 +15,47 @@ use std::path::Path;
 use crate::story::store::Memory;
 use crate::story::{Story, run};
 
-const HEAD: &str = "\
+const ORDER_FILE_HEADER: &str = "\
 # Answers in order of precedence, as the ladders show them. Made together with these:
 # JETON_TRANSCRIPTS=write cargo test --test rules precedence
 ";
 
 /// Formats the sequence of replies to the operation under test, which is the paragraph's last
 /// operation.
-fn order(replies: &[(String, String)]) -> Option<String> {
+fn format_order(replies: &[(String, String)]) -> Option<String> {
     let (operation, _) = replies.last()?;
-    let own = replies.iter().filter(|(name, _)| name == operation);
-    let mut answers: Vec<&str> = own.map(|(_, answer)| answer.as_str()).collect();
-    answers.dedup();
-    (answers.len() > 1).then(|| format!("{operation}: {}\n", answers.join(", ")))
+    let matching = replies.iter().filter(|(name, _)| name == operation);
+    let mut outcomes: Vec<&str> = matching.map(|(_, outcome)| outcome.as_str()).collect();
+    outcomes.dedup();
+    (outcomes.len() > 1).then(|| format!("{operation}: {}\n", outcomes.join(", ")))
 }
 
 /// Runs the paragraphs of a file. Returns the transcript and the observed precedence orders.
-fn climb(text: &str) -> (String, String) {
+fn run_ladders(text: &str) -> (String, String) {
     let mut story = Story::over(Memory::default());
     let mut output = Vec::new();
     let mut orders = String::new();
     for paragraph in text.trim_end().split("\n\n") {
         output.push(run(paragraph, &mut story));
-        orders.extend(order(&story.take_replies()));
+        orders.extend(format_order(&story.take_replies()));
     }
     (output.join("\n"), orders)
 }
 
 #[test]
-fn of_several_refusals_the_first_of_the_page_is_answered() {
+fn refusals_follow_the_documented_precedence() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let writes = std::env::var("JETON_TRANSCRIPTS").is_ok_and(|how| how == "write");
-    let found = std::fs::read_dir(tests.join("ladders")).unwrap();
-    let mut paths: Vec<_> = found.map(|entry| entry.unwrap().path()).collect();
+    let should_write = std::env::var("JETON_TRANSCRIPTS").is_ok_and(|mode| mode == "write");
+    let entries = std::fs::read_dir(tests.join("ladders")).unwrap();
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(!paths.is_empty(), "the ladders have moved");
-    let mut orders = HEAD.to_owned();
+    let mut orders = ORDER_FILE_HEADER.to_owned();
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
-        let (output, shown) = climb(&text);
-        orders.push_str(&shown);
-        if writes {
+        let (output, file_orders) = run_ladders(&text);
+        orders.push_str(&file_orders);
+        if should_write {
             std::fs::write(&path, output).unwrap();
             continue;
         }
@@ -65,7 +65,7 @@ fn of_several_refusals_the_first_of_the_page_is_answered() {
         assert_eq!(text, output, "{} differs in length", path.display());
     }
     let path = tests.join("order.txt");
-    if writes {
+    if should_write {
         std::fs::write(&path, &orders).unwrap();
     }
     assert_eq!(std::fs::read_to_string(path).unwrap(), orders, "regenerate order.txt");

@@ -17,15 +17,15 @@ use jeton_core::tables::MemTables;
 use jeton_core::tables::digest::row_digest;
 use proptest::prelude::*;
 
-use crate::login_counter::Counting;
+use crate::login_counter::CounterChecker;
 
 const T0: UnixMs = UnixMs(1_800_000_000_000);
 
 #[derive(Default)]
-struct Answers(Vec<Reply>, Vec<Event>);
+struct ReplyCollector(Vec<Reply>, Vec<Event>);
 
-impl Replies for Answers {
-    fn wanted(&self) -> bool {
+impl Replies for ReplyCollector {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -47,7 +47,7 @@ struct ModelObject {
     region: u8,
     created: Position,
     created_at: UnixMs,
-    dead: Option<Position>,
+    revoked_position: Option<Position>,
 }
 
 #[derive(Debug, Clone)]
@@ -59,14 +59,14 @@ enum Step {
     Update { name: u8, region: u8 },
     TouchSession { name: u8, region: Option<u8> },
     Suspend { name: u8, on: bool },
-    Revoke { cut: Cut, again: bool },
+    Revoke { cut: RevocationSpec, again: bool },
     Sweep { rows: u32 },
     Pause { ms: u64 },
 }
 
 /// The criteria of a revocation, encoded as small numbers. 0 leaves a criterion unset.
 #[derive(Debug, Clone)]
-struct Cut {
+struct RevocationSpec {
     subject: u8,
     device: u8,
     session: u8,
@@ -78,20 +78,22 @@ struct Cut {
     sessions: Vec<u8>,
 }
 
-fn cut() -> impl Strategy<Value = Cut> {
-    let few = prop::collection::vec(0_u8..6, 0..3);
+fn cut() -> impl Strategy<Value = RevocationSpec> {
+    let exceptions = prop::collection::vec(0_u8..6, 0..3);
     let names = (0_u8..3, 0_u8..4, 0_u8..6, any::<bool>());
-    (names, 0_u8..4, 0_u8..4, 0_u8..4, few.clone(), few).prop_map(
-        |((subject, device, session, client), ip, region, before, families, sessions)| Cut {
-            subject,
-            device: device.saturating_sub(1),
-            session: session.saturating_sub(3),
-            ip,
-            region,
-            before,
-            client,
-            families,
-            sessions,
+    (names, 0_u8..4, 0_u8..4, 0_u8..4, exceptions.clone(), exceptions).prop_map(
+        |((subject, device, session, client), ip, region, before, families, sessions)| {
+            RevocationSpec {
+                subject,
+                device: device.saturating_sub(1),
+                session: session.saturating_sub(3),
+                ip,
+                region,
+                before,
+                client,
+                families,
+                sessions,
+            }
         },
     )
 }
@@ -138,59 +140,64 @@ struct World {
     index: u64,
     now: UnixMs,
     /// Whether sweep steps are executed.
-    swept: bool,
+    sweeps_enabled: bool,
     families: BTreeMap<u8, ModelObject>,
     sessions: BTreeMap<u8, ModelObject>,
-    lives: BTreeMap<u8, u8>,
+    incarnations: BTreeMap<u8, u8>,
     heads: BTreeMap<u8, (u64, SecretDigest)>,
 }
 
 impl World {
-    fn new(swept: bool) -> Self {
+    fn new(sweeps_enabled: bool) -> Self {
         let mut world = Self {
             machine: Machine::new(),
             tables: MemTables::new(),
             index: 0,
             now: T0,
-            swept,
+            sweeps_enabled,
             families: BTreeMap::new(),
             sessions: BTreeMap::new(),
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             heads: BTreeMap::new(),
         };
         let settings = TenantSettings { rotations_per_s: 0, ..TenantSettings::default() };
         let key = KeyMaterial([7; 32]);
-        world
-            .does(Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false }), None);
-        world.does(Operation::RaiseLevel(Level::KNOWN), None);
+        world.apply(
+            Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false }),
+            None,
+        );
+        world.apply(Operation::RaiseLevel(Level::KNOWN), None);
         world
     }
 
-    fn does(&mut self, operation: Operation, id: Option<u64>) -> (Reply, Vec<Event>) {
+    fn apply(&mut self, operation: Operation, id: Option<u64>) -> (Reply, Vec<Event>) {
         self.index += 1;
-        let own = matches!(
+        let is_internal = matches!(
             operation,
             Operation::SweepRevocation(_) | Operation::DigestAt | Operation::RaiseLevel(_)
         );
         let mut name = [0; 16];
         name[..8].copy_from_slice(&id.unwrap_or(self.index).to_be_bytes());
         let request = RequestName { id: RequestId(name), age: DurationMs(0) };
-        let command =
-            Command { tenant: (!own).then(tenant), request: (!own).then_some(request), operation };
+        let command = Command {
+            tenant: (!is_internal).then(tenant),
+            request: (!is_internal).then_some(request),
+            operation,
+        };
         let commands = vec![Arc::new(command)];
         let entry = Entry { stamp: self.now, lease_advance: DurationMs(0), commands };
-        let mut answers = Answers::default();
+        let mut collector = ReplyCollector::default();
         let index = LogIndex(self.index);
-        self.machine.apply(&mut self.tables, index, &entry, &mut answers).unwrap();
+        self.machine.apply(&mut self.tables, index, &entry, &mut collector).unwrap();
         let rows = self.tables.rows().map(|(key, value)| row_digest(key, value));
         let digest = rows.fold(0_u128, u128::wrapping_add);
         assert_eq!(self.machine.meta().rows, digest, "the digest follows the rows");
-        (answers.0.remove(0), answers.1)
+        (collector.0.remove(0), collector.1)
     }
 
     fn family_id(&self, name: u8) -> FamilyId {
         let mut id = [0; 16];
-        (id[0], id[1]) = (name + 1, self.lives.get(&name).copied().unwrap_or_default());
+        (id[0], id[1]) = (name + 1, self.incarnations.get(&name).copied().unwrap_or_default());
         FamilyId(id)
     }
 
@@ -210,7 +217,7 @@ impl World {
 
     /// Executes a step and returns its reply. Clock and sweep steps return `None`.
     fn step(&mut self, step: &Step) -> Option<Reply> {
-        let subject = |of: u8| SubjectId::new(&format!("u{of}")).unwrap();
+        let subject = |subject_number: u8| SubjectId::new(&format!("u{subject_number}")).unwrap();
         let digest = self.digest();
         let (operation, id) = match step {
             Step::Pause { ms } => {
@@ -219,45 +226,45 @@ impl World {
             }
             Step::Sweep { rows } => {
                 let next = read::next_revocation_sweep(&self.tables, None).unwrap();
-                let sweep = next.filter(|_| self.swept).map(|due| SweepRevocation {
+                let sweep = next.filter(|_| self.sweeps_enabled).map(|due| SweepRevocation {
                     tenant: due.tenant,
                     revocation: due.revocation,
                     rows_max: *rows,
                 });
-                self.does(sweep.map_or(Operation::DigestAt, Operation::SweepRevocation), None);
+                self.apply(sweep.map_or(Operation::DigestAt, Operation::SweepRevocation), None);
                 return None;
             }
-            Step::Session { name, subject: of, region: at } => (
+            Step::Session { name, subject: subject_number, region: region_number } => (
                 CreateSession {
                     session: session_id(*name),
-                    subject: subject(*of),
+                    subject: subject(*subject_number),
                     device: Some(DeviceId::new("d1").unwrap()),
-                    attributes: region(*at),
+                    attributes: region(*region_number),
                     payload: Bytes::new(),
                     lifetime: None,
                     idle: None,
                     authenticated_at: None,
                     // A session with a proof uses a different row format.
-                    proof: (*at > 1)
+                    proof: (*region_number > 1)
                         .then(|| Proof { context: Some("gold".into()), ..Proof::default() }),
                 }
                 .into(),
                 None,
             ),
-            Step::Create { name, subject: of, session, ip, region: at } => {
-                if self.families.get(name).is_some_and(|known| known.dead.is_some()) {
-                    *self.lives.entry(*name).or_default() += 1;
+            Step::Create { name, subject: subject_number, session, ip, region: region_number } => {
+                if self.families.get(name).is_some_and(|object| object.revoked_position.is_some()) {
+                    *self.incarnations.entry(*name).or_default() += 1;
                 }
                 (
                     Operation::CreateFamily(Box::new(CreateFamily {
                         device: Some(DeviceId::new("d2").unwrap()),
                         ip: address(*ip),
-                        attributes: region(*at),
+                        attributes: region(*region_number),
                         session: session.map(session_id),
                         ..CreateFamily::new(
                             self.family_id(*name),
                             digest,
-                            subject(*of),
+                            subject(*subject_number),
                             ClientId::new("web").unwrap(),
                         )
                     })),
@@ -277,28 +284,28 @@ impl World {
                 None,
             ),
             Step::Touch { name } => (Operation::Touch(Touch { token: self.head(*name) }), None),
-            Step::Update { name, region: at } => {
+            Step::Update { name, region: region_number } => {
                 let family = self.family_id(*name);
                 let view = read::family(&self.tables, self.now, &tenant(), family);
                 (
                     Operation::UpdateFamily(Box::new(UpdateFamily {
                         family,
                         version: view.map_or(1, |view| view.version),
-                        attributes: Some(region(*at)),
+                        attributes: Some(region(*region_number)),
                         payload: None,
                         grace: None,
                     })),
                     None,
                 )
             }
-            Step::TouchSession { name, region: at } => {
+            Step::TouchSession { name, region: region_number } => {
                 let session = session_id(*name);
                 let view = read::session(&self.tables, self.now, &tenant(), &session);
                 (
                     Operation::TouchSession(Box::new(TouchSession {
                         session,
                         version: Some(view.map_or(1, |view| view.version)),
-                        attributes: at.map(region),
+                        attributes: region_number.map(region),
                         payload: None,
                         client: None,
                         proof: None,
@@ -319,14 +326,14 @@ impl World {
                 (Operation::RevokeWhere(Box::new(self.cut(cut))), again.then_some(1 << 40))
             }
         };
-        let (reply, _) = self.does(operation.clone(), id);
+        let (reply, _) = self.apply(operation.clone(), id);
         if reply.position == Position::new(0, LogIndex(self.index), 0) {
-            self.learn(step, &operation, &reply);
+            self.update_model(step, &operation, &reply);
         }
         Some(reply)
     }
 
-    fn cut(&self, cut: &Cut) -> RevokeWhere {
+    fn cut(&self, cut: &RevocationSpec) -> RevokeWhere {
         let named = |number: u8, name: &str| (number > 0).then(|| format!("{name}{number}"));
         let before = [None, Some(T0), Some(self.now), Some(self.now.minus(DurationMs(2_000)))];
         RevokeWhere {
@@ -350,7 +357,7 @@ impl World {
     }
 
     /// Applies the documented effect of a successful step to the model.
-    fn learn(&mut self, step: &Step, operation: &Operation, reply: &Reply) {
+    fn update_model(&mut self, step: &Step, operation: &Operation, reply: &Reply) {
         let created = reply.position;
         let created_at = reply.at;
         let Ok(done) = &reply.outcome else { return };
@@ -359,7 +366,7 @@ impl World {
                 let subject = *subject;
                 let region = *region;
                 let session = Some(*name);
-                let known = ModelObject {
+                let object = ModelObject {
                     subject,
                     device: 1,
                     session,
@@ -367,9 +374,9 @@ impl World {
                     region,
                     created,
                     created_at,
-                    dead: None,
+                    revoked_position: None,
                 };
-                self.sessions.insert(*name, known);
+                self.sessions.insert(*name, object);
             }
             (
                 Step::Create { name, subject, session, ip, region },
@@ -379,7 +386,7 @@ impl World {
                 let region = *region;
                 let session = *session;
                 let ip = (*ip > 0).then_some(*ip);
-                let known = ModelObject {
+                let object = ModelObject {
                     subject,
                     device: 2,
                     session,
@@ -387,80 +394,82 @@ impl World {
                     region,
                     created,
                     created_at,
-                    dead: None,
+                    revoked_position: None,
                 };
-                self.families.insert(*name, known);
+                self.families.insert(*name, object);
                 self.heads.insert(*name, (0, create.digest));
             }
             (Step::Rotate { name, ip }, Operation::Rotate(rotate)) => {
                 let Done::Rotated(rotated) = done else { return };
-                let known = self.families.get_mut(name).unwrap();
-                assert_eq!(known.dead, None, "nothing succeeds after a revocation");
-                known.ip = (*ip > 0).then_some(*ip).or(known.ip);
+                let object = self.families.get_mut(name).unwrap();
+                assert_eq!(object.revoked_position, None, "nothing succeeds after a revocation");
+                object.ip = (*ip > 0).then_some(*ip).or(object.ip);
                 self.heads.insert(*name, (rotated.generation.0, rotate.successor));
             }
             (Step::Update { name, region }, _) => {
-                let known = self.families.get_mut(name).unwrap();
-                assert_eq!(known.dead, None, "nothing succeeds after a revocation");
-                known.region = *region;
+                let object = self.families.get_mut(name).unwrap();
+                assert_eq!(object.revoked_position, None, "nothing succeeds after a revocation");
+                object.region = *region;
             }
             (Step::TouchSession { name, region }, _) => {
-                let known = self.sessions.get_mut(name).unwrap();
-                assert_eq!(known.dead, None, "nothing succeeds after a revocation");
-                known.region = region.unwrap_or(known.region);
+                let object = self.sessions.get_mut(name).unwrap();
+                assert_eq!(object.revoked_position, None, "nothing succeeds after a revocation");
+                object.region = region.unwrap_or(object.region);
             }
-            (Step::Revoke { cut, .. }, Operation::RevokeWhere(made)) => {
-                self.revoke(cut, made, reply);
+            (Step::Revoke { cut, .. }, Operation::RevokeWhere(request)) => {
+                self.revoke(cut, request, reply);
             }
             _ => {}
         }
     }
 
     /// Marks every currently matching family and session as revoked in the model.
-    fn revoke(&mut self, cut: &Cut, made: &RevokeWhere, reply: &Reply) {
+    fn revoke(&mut self, cut: &RevocationSpec, request: &RevokeWhere, reply: &Reply) {
         let position = reply.position;
-        let hits = |known: &ModelObject, is_session: bool| {
-            (cut.subject == 0 || cut.subject == known.subject)
-                && (cut.device == 0 || cut.device == known.device)
-                && (cut.session == 0 || known.session == Some(cut.session))
-                && (cut.ip == 0 || known.ip == Some(cut.ip))
-                && (cut.region == 0 || cut.region == known.region)
+        let is_match = |object: &ModelObject, is_session: bool| {
+            (cut.subject == 0 || cut.subject == object.subject)
+                && (cut.device == 0 || cut.device == object.device)
+                && (cut.session == 0 || object.session == Some(cut.session))
+                && (cut.ip == 0 || object.ip == Some(cut.ip))
+                && (cut.region == 0 || cut.region == object.region)
                 && !(cut.client && is_session)
-                && made.matching.created_before.is_none_or(|before| known.created_at < before)
-                && known.dead.is_none()
+                && request.matching.created_before.is_none_or(|before| object.created_at < before)
+                && object.revoked_position.is_none()
         };
         let spared = |name: Option<u8>| name.is_some_and(|name| cut.sessions.contains(&name));
-        let mut killed = Vec::new();
-        for (name, known) in &mut self.sessions {
-            if hits(known, true) && !spared(Some(*name)) {
-                known.dead = Some(position);
-                killed.push(*name);
+        let mut revoked_sessions = Vec::new();
+        for (name, object) in &mut self.sessions {
+            if is_match(object, true) && !spared(Some(*name)) {
+                object.revoked_position = Some(position);
+                revoked_sessions.push(*name);
             }
         }
-        for (name, known) in &mut self.families {
-            let excepted = cut.families.contains(name) || spared(known.session);
-            let bound = known.session.is_some_and(|session| killed.contains(&session));
-            if (hits(known, false) && !excepted) || (bound && known.dead.is_none()) {
-                known.dead = Some(position);
+        for (name, object) in &mut self.families {
+            let excepted = cut.families.contains(name) || spared(object.session);
+            let bound = object.session.is_some_and(|session| revoked_sessions.contains(&session));
+            if (is_match(object, false) && !excepted)
+                || (bound && object.revoked_position.is_none())
+            {
+                object.revoked_position = Some(position);
             }
         }
         let Ok(Done::RevokedWhere(revoked)) = &reply.outcome else { panic!("{reply:?}") };
         for family in &revoked.kept.families {
             let view = read::family(&self.tables, self.now, &tenant(), *family).unwrap();
-            let lives = matches!(view.dead, None | Some(Refusal::Revoked(_)));
-            assert!(lives, "what is kept lives, or is suspended: {view:?}");
+            let is_retained = matches!(view.dead, None | Some(Refusal::Revoked(_)));
+            assert!(is_retained, "what is kept lives, or is suspended: {view:?}");
         }
     }
 
     /// Asserts that reads agree with the model.
     fn check(&self) {
         let id = tenant();
-        for (name, known) in &self.families {
+        for (name, object) in &self.families {
             let family = self.family_id(*name);
             let Ok(view) = read::family(&self.tables, self.now, &id, family) else {
                 continue;
             };
-            if view.created != known.created {
+            if view.created != object.created {
                 continue;
             }
             let revoked_at = match &view.dead {
@@ -469,52 +478,58 @@ impl World {
                 }
                 _ => None,
             };
-            assert_eq!(revoked_at, known.dead, "family {name} of {known:?}: {view:?}");
+            assert_eq!(
+                revoked_at, object.revoked_position,
+                "family {name} of {object:?}: {view:?}"
+            );
         }
-        for (name, known) in &self.sessions {
+        for (name, object) in &self.sessions {
             let view = read::session(&self.tables, self.now, &id, &session_id(*name));
             let view = view.unwrap();
             let revoked_at = match &view.dead {
                 Some(Refusal::Revoked(by)) => Some(by.position),
                 _ => None,
             };
-            assert_eq!(revoked_at, known.dead, "session {name} of {known:?}: {view:?}");
+            assert_eq!(
+                revoked_at, object.revoked_position,
+                "session {name} of {object:?}: {view:?}"
+            );
         }
     }
 
     /// Returns the formatted results of all reads, for comparing two states.
-    fn seen(&self) -> Vec<String> {
+    fn read_all(&self) -> Vec<String> {
         let tables = &self.tables;
         let id = tenant();
         let now = self.now;
-        let mut seen = Vec::new();
+        let mut results = Vec::new();
         for name in 0..6 {
             let family = self.family_id(name);
-            seen.push(format!("{:?}", read::family(tables, now, &id, family)));
+            results.push(format!("{:?}", read::family(tables, now, &id, family)));
             let valid = read::validate(tables, now, &id, &self.head(name), None, None);
-            seen.push(format!("{valid:?}"));
+            results.push(format!("{valid:?}"));
             let claims = AccessClaims { family: Some(family), ..AccessClaims::default() };
-            seen.push(format!("{:?}", read::check_access(tables, now, &id, &[claims])));
+            results.push(format!("{:?}", read::check_access(tables, now, &id, &[claims])));
             let session = session_id(name);
-            seen.push(format!("{:?}", read::session(tables, now, &id, &session)));
+            results.push(format!("{:?}", read::session(tables, now, &id, &session)));
             let claims = AccessClaims { session: Some(session), ..AccessClaims::default() };
             let access = read::check_access(tables, now, &id, &[claims]).unwrap();
-            seen.push(format!("{access:?}"));
+            results.push(format!("{access:?}"));
         }
         for subject in ["u1", "u2"] {
             let subject = Some(SubjectId::new(subject).unwrap());
             let query = FamilyQuery { subject, ..FamilyQuery::default() };
             let slice = read::families(tables, now, &id, &query, None, 100).unwrap();
-            seen.push(format!("{:?}", slice.families));
+            results.push(format!("{:?}", slice.families));
         }
-        seen
+        results
     }
 }
 
 fn config() -> ProptestConfig {
-    let asked = std::env::var("PROPTEST_CASES").is_ok();
+    let is_overridden = std::env::var("PROPTEST_CASES").is_ok();
     let default = ProptestConfig::default();
-    let cases = if asked { default.cases } else { 128 };
+    let cases = if is_overridden { default.cases } else { 128 };
     ProptestConfig { cases, failure_persistence: None, ..default }
 }
 
@@ -524,27 +539,27 @@ proptest! {
     /// A revocation ends exactly the logins that matched at its position, regardless of later
     /// sweeps, updates and rotations.
     #[test]
-    fn a_revocation_hits_what_matches_where_it_is_made(
+    fn revocation_ends_exactly_the_logins_matching_at_its_position(
         steps in prop::collection::vec(step(), 1..90),
     ) {
         let mut world = World::new(true);
-        let mut counting = Counting::default();
+        let mut counting = CounterChecker::default();
         for step in &steps {
             world.step(step);
             world.check();
-            counting.follow(&world.tables, world.now);
+            counting.update_and_check(&world.tables, world.now);
         }
-        counting.check_anew(&world.tables, world.now);
+        counting.check_against_rebuild(&world.tables, world.now);
     }
 
     /// The sweep marks rows without any effect that callers can observe.
     #[test]
-    fn a_sweep_of_revocations_changes_no_answer(steps in prop::collection::vec(step(), 1..90)) {
+    fn revocation_sweep_does_not_change_replies(steps in prop::collection::vec(step(), 1..90)) {
         let mut swept = World::new(true);
         let mut unswept = World::new(false);
         for step in &steps {
             prop_assert_eq!(swept.step(step), unswept.step(step), "step {:?}", step);
-            prop_assert_eq!(swept.seen(), unswept.seen(), "step {:?}", step);
+            prop_assert_eq!(swept.read_all(), unswept.read_all(), "step {:?}", step);
         }
     }
 }
@@ -552,12 +567,12 @@ proptest! {
 /// At the limit of active predicates, a further revocation is refused until the oldest predicate is
 /// swept. Its retries use the same request id, and neither sweep nor change anything.
 #[test]
-fn one_more_revocation_than_may_be_waits_for_the_oldest_sweep() {
+fn revocation_over_the_predicate_limit_waits_for_the_oldest_sweep() {
     let mut world = World::new(true);
     for name in 0..6 {
         world.step(&Step::Create { name, subject: 1, session: None, ip: name % 4, region: 1 });
     }
-    let cut = |region: u8, ip: u8| Cut {
+    let cut = |region: u8, ip: u8| RevocationSpec {
         subject: 0,
         device: 0,
         session: 0,
@@ -568,43 +583,43 @@ fn one_more_revocation_than_may_be_waits_for_the_oldest_sweep() {
         families: Vec::new(),
         sessions: Vec::new(),
     };
-    let mut made = Vec::new();
-    for at in 0..limits::PREDICATES_MAX {
+    let mut positions = Vec::new();
+    for index in 0..limits::PREDICATES_MAX {
         let due = read::next_revocation_sweep(&world.tables, None).unwrap();
-        assert_eq!(due.is_some_and(|due| due.crowded), at >= limits::PREDICATES_CROWD);
+        assert_eq!(due.is_some_and(|due| due.crowded), index >= limits::PREDICATES_HIGH_WATERMARK);
         // Only the first predicate matches any family.
-        let cut = if at == 0 { cut(0, 1) } else { cut(200, 3) };
+        let cut = if index == 0 { cut(0, 1) } else { cut(200, 3) };
         let reply = world.step(&Step::Revoke { cut, again: false }).unwrap();
         assert!(reply.outcome.is_ok(), "{reply:?}");
-        made.push(reply.position);
+        positions.push(reply.position);
     }
     let one_more = Step::Revoke { cut: cut(0, 2), again: true };
     for _ in 0..3 {
         let before = world.tables.clone();
         let refused = world.step(&one_more).unwrap();
-        let retry_after = limits::PREDICATE_PAUSE;
+        let retry_after = limits::PREDICATE_RETRY_DELAY;
         assert_eq!(refused.outcome, Err(Refusal::SweepsPending { retry_after }));
         assert_eq!(world.tables, before, "it has changed nothing");
         world.check();
     }
-    let exact = Cut { subject: 2, ..cut(0, 0) };
+    let exact = RevocationSpec { subject: 2, ..cut(0, 0) };
     let cutoff = world.step(&Step::Revoke { cut: exact, again: false }).unwrap();
     assert!(cutoff.outcome.is_ok(), "exact keys need no sweep: {cutoff:?}");
 
-    let sweep = |world: &World, at: Position| {
-        let seen = read::revocation(&world.tables, T0, &tenant(), at).unwrap();
-        seen.sweep.unwrap()
+    let sweep = |world: &World, position: Position| {
+        let view = read::revocation(&world.tables, T0, &tenant(), position).unwrap();
+        view.sweep.unwrap()
     };
-    while sweep(&world, made[0]).done_at.is_none() {
-        let waits = world.step(&one_more).unwrap();
-        assert!(matches!(waits.outcome, Err(Refusal::SweepsPending { .. })), "{waits:?}");
+    while sweep(&world, positions[0]).done_at.is_none() {
+        let retry = world.step(&one_more).unwrap();
+        assert!(matches!(retry.outcome, Err(Refusal::SweepsPending { .. })), "{retry:?}");
         world.step(&Step::Sweep { rows: 2 });
     }
-    assert_eq!(sweep(&world, made[0]).families, 2);
-    let through = made.iter().all(|at| sweep(&world, *at).done_at.is_some());
-    assert!(through, "one walk is for all that were active when it began");
-    let taken = world.step(&one_more).unwrap();
-    assert!(taken.outcome.is_ok() && taken.position > cutoff.position, "{taken:?}");
+    assert_eq!(sweep(&world, positions[0]).families, 2);
+    let all_swept = positions.iter().all(|position| sweep(&world, *position).done_at.is_some());
+    assert!(all_swept, "one walk is for all that were active when it began");
+    let accepted = world.step(&one_more).unwrap();
+    assert!(accepted.outcome.is_ok() && accepted.position > cutoff.position, "{accepted:?}");
     world.check();
-    assert_eq!(world.step(&one_more), Some(taken), "and now it is remembered");
+    assert_eq!(world.step(&one_more), Some(accepted), "and now it is remembered");
 }

@@ -16,15 +16,17 @@ use jeton_core::{codec, inspect};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
-use crate::login_counter::Counting;
-use crate::world::{self, Answers, Lists, Step, World, lock_steps, record_steps, steps};
+use crate::login_counter::CounterChecker;
+use crate::world::{
+    self, ReplyCollector, StatusListChecker, Step, World, lock_steps, record_steps, steps,
+};
 
-pub fn restored_goes_on(world: &World, keep: bool) {
+pub fn assert_restored_state_works(world: &World, keep: bool) {
     let mut survey = Survey::default();
     let mut tables = MemTables::new();
     for (key, value) in world.tables.rows() {
-        let shown: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
-        assert!(shown.get("damaged").is_none(), "{shown}");
+        let json: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
+        assert!(json.get("damaged").is_none(), "{json}");
         let Some(value) = backup::strip(key, value).unwrap() else { continue };
         assert_eq!(backup::strip(key, &value).unwrap().as_ref(), Some(&value), "it is left alone");
         survey.add(key, &value).unwrap();
@@ -39,7 +41,7 @@ pub fn restored_goes_on(world: &World, keep: bool) {
     let keep = survey.tenants.iter().filter(|_| keep).cloned().collect();
     let base = 1 << 50;
     let index = LogIndex(2);
-    let plan = Plan { base, index, now, proofs_until: now, keep, ends_credentials: true };
+    let plan = Plan { base, index, now, proofs_until: now, keep, revokes_credentials: true };
     let meta = backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     assert_eq!(world::digest(&tables), meta.rows, "the digest follows");
     let mut machine = Machine::restore(&meta);
@@ -49,10 +51,10 @@ pub fn restored_goes_on(world: &World, keep: bool) {
         let command = Arc::new(Command { tenant: None, request: None, operation });
         let lease_advance = DurationMs(1);
         let entry = Entry { stamp, lease_advance, commands: vec![command] };
-        let mut answers = Answers::default();
-        machine.apply(&mut tables, LogIndex(index), &entry, &mut answers).unwrap();
+        let mut collector = ReplyCollector::default();
+        machine.apply(&mut tables, LogIndex(index), &entry, &mut collector).unwrap();
         assert_eq!(world::digest(&tables), machine.meta().rows);
-        match &answers.replies[0].outcome {
+        match &collector.replies[0].outcome {
             Ok(Done::Swept { more: true, .. }) => assert!(index < 1_000, "it comes to an end"),
             other => return assert!(other.is_ok(), "{other:?}"),
         }
@@ -61,11 +63,12 @@ pub fn restored_goes_on(world: &World, keep: bool) {
 
 /// Returns the proptest configuration: 64 cases, unless `PROPTEST_CASES` is set.
 pub fn config() -> ProptestConfig {
-    let asked = std::env::var("PROPTEST_CASES").is_ok();
+    let is_overridden = std::env::var("PROPTEST_CASES").is_ok();
     let default = ProptestConfig::default();
-    let cases = if asked { default.cases } else { 64 };
+    let cases = if is_overridden { default.cases } else { 64 };
     // With PROPTEST_CASES, each run uses a new seed.
-    let rng_seed = if asked { default.rng_seed } else { proptest::test_runner::RngSeed::Fixed(1) };
+    let rng_seed =
+        if is_overridden { default.rng_seed } else { proptest::test_runner::RngSeed::Fixed(1) };
     ProptestConfig { cases, rng_seed, failure_persistence: None, ..default }
 }
 
@@ -76,13 +79,14 @@ proptest! {
     #[test]
     fn a_status_list_agrees_with_every_check(steps in steps(60), raised in 0_usize..60) {
         let mut world = World::default();
-        let mut lists = Lists::new(&mut world);
+        let mut lists = StatusListChecker::new(&mut world);
         for (number, step) in steps.iter().enumerate() {
             if number == raised {
                 world.maintain(Operation::RaiseLevel(Level::KNOWN));
             }
             // Avoid clock jumps: at higher levels, any entry records a jump in a row.
-            world.step(&Step { again: None, pause: step.pause.min(30_000), ..step.clone() });
+            let delay_ms = step.delay_ms.min(30_000);
+            world.step(&Step { retry_after_ms: None, delay_ms, ..step.clone() });
             lists.track(&mut world);
             lists.check(&world);
         }
@@ -92,7 +96,7 @@ proptest! {
     /// idempotent, reads agree with writes, and the digest matches the rows. See
     /// `World::check_entry`.
     #[test]
-    fn every_history_keeps_its_promises(steps in steps(80)) {
+    fn random_histories_preserve_invariants(steps in steps(80)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -102,20 +106,20 @@ proptest! {
 
     /// The incremental counts of active logins agree with a full scan after each write.
     #[test]
-    fn active_logins_are_counted_beside_every_history(steps in steps(80)) {
+    fn active_login_counts_match_a_full_scan(steps in steps(80)) {
         let mut world = World::default();
-        let mut counting = Counting::default();
+        let mut checker = CounterChecker::default();
         for step in &steps {
             world.step(step);
-            counting.follow(&world.tables, world.now);
+            checker.update_and_check(&world.tables, world.now);
         }
-        counting.check_anew(&world.tables, world.now);
+        checker.check_against_rebuild(&world.tables, world.now);
     }
 
     /// Fences increase, leases never overlap, and waiters are served in order. See
     /// `Locks::check_entry`.
     #[test]
-    fn every_history_of_locks_keeps_its_promises(steps in lock_steps(120)) {
+    fn random_lock_histories_preserve_invariants(steps in lock_steps(120)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -125,7 +129,7 @@ proptest! {
     /// A value is consumed only once, each change increments the version, and deleted records stay
     /// deleted. See `World::check_record`.
     #[test]
-    fn every_history_of_records_keeps_its_promises(steps in record_steps(120)) {
+    fn random_record_histories_preserve_invariants(steps in record_steps(120)) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
@@ -145,20 +149,20 @@ proptest! {
         for step in steps.iter().chain(&records).chain(&locks) {
             world.step(step);
         }
-        restored_goes_on(&world, keep);
+        assert_restored_state_works(&world, keep);
     }
 
     /// The sweep reclaims records without any effect that callers can observe.
     #[test]
-    fn a_sweep_of_records_changes_no_answer(
+    fn record_sweep_does_not_change_replies(
         steps in record_steps(80),
-        often in 1_usize..6,
+        sweep_interval in 1_usize..6,
         rows in 1_u32..40,
     ) {
         let mut swept = World::default();
         let mut unswept = World::default();
         for (at, step) in steps.iter().enumerate() {
-            if at % often == 0 {
+            if at % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
                 unswept.maintain(Operation::DigestAt);
             }
@@ -169,41 +173,44 @@ proptest! {
 
     /// The sweep reclaims space without any effect that callers can observe.
     #[test]
-    fn a_sweep_changes_no_answer(steps in steps(60), often in 1_usize..6, rows in 1_u32..40) {
+    fn sweep_does_not_change_replies(
+        steps in steps(60), sweep_interval in 1_usize..6, rows in 1_u32..40
+    ) {
         let mut swept = World::default();
         let mut unswept = World::default();
         for (at, step) in steps.iter().enumerate() {
-            if at % often == 0 {
+            if at % sweep_interval == 0 {
                 swept.maintain(Operation::Sweep(Sweep { rows_max: rows }));
                 unswept.maintain(Operation::DigestAt);
             }
             let with = swept.step(step);
             let without = unswept.step(step);
             prop_assert_eq!(with, without, "step {:?}", step);
-            prop_assert_eq!(swept.views(), unswept.views());
+            prop_assert_eq!(swept.family_views(), unswept.family_views());
             prop_assert_eq!(swept.listings(), unswept.listings());
             prop_assert_eq!(swept.session_views(), unswept.session_views());
-            prop_assert_eq!(swept.accesses(), unswept.accesses());
+            prop_assert_eq!(swept.check_all_access_tokens(), unswept.check_all_access_tokens());
         }
     }
 
     /// Native and opaque tokens follow the same rules, so a script gets the same replies with both.
     #[test]
     fn native_and_opaque_families_agree(steps in steps(80)) {
-        let mut native = World::of_kind(false);
-        let mut opaque = World::of_kind(true);
-        for step in steps.iter().filter(|step| step.is_of_both_kinds()) {
+        let mut native = World::with_token_kind(false);
+        let mut opaque = World::with_token_kind(true);
+        for step in steps.iter().filter(|step| step.applies_to_both_token_kinds()) {
             let one = native.step(step);
             let other = opaque.step(step);
-            let plain = |replies: Vec<Reply>| replies.into_iter().map(world::kindless).collect();
+            let plain =
+                |replies: Vec<Reply>| replies.into_iter().map(world::without_key_id).collect();
             let one: Vec<_> = plain(one);
             let other: Vec<_> = plain(other);
             prop_assert_eq!(one, other, "step {:?}", step);
             prop_assert_eq!(native.listings(), opaque.listings());
         }
-        prop_assert_eq!(&native.said.events, &opaque.said.events);
+        prop_assert_eq!(&native.output.events, &opaque.output.events);
         let views = |world: &World| {
-            let views = world.views().into_iter();
+            let views = world.family_views().into_iter();
             views.map(|view| view.map(|view| FamilyView { opaque: false, ..view })).collect()
         };
         let one: Vec<_> = views(&native);
@@ -214,24 +221,24 @@ proptest! {
     /// Replaying the encoded log gives the same rows and digest, even if the state machine restarts
     /// at an arbitrary entry.
     #[test]
-    fn replay_is_replay(steps in steps(60), away in 0_usize..60) {
+    fn log_replay_is_deterministic(steps in steps(60), restart_index in 0_usize..60) {
         let mut world = World::default();
         for step in &steps {
             world.step(step);
         }
         let mut machine = Machine::new();
         let mut tables = MemTables::new();
-        let mut answers = Answers::default();
+        let mut collector = ReplyCollector::default();
         for (at, (index, bytes)) in world.log.iter().enumerate() {
-            if at == away {
+            if at == restart_index {
                 let meta = codec::encode(machine.meta());
                 machine = Machine::restore(&codec::decode(&meta, 1_024).unwrap());
             }
             let entry = codec::decode_entry(bytes).unwrap();
-            machine.apply(&mut tables, LogIndex(*index), &entry, &mut answers).unwrap();
+            machine.apply(&mut tables, LogIndex(*index), &entry, &mut collector).unwrap();
         }
-        prop_assert_eq!(&answers.replies, &world.said.replies);
-        prop_assert_eq!(&answers.events, &world.said.events);
+        prop_assert_eq!(&collector.replies, &world.output.replies);
+        prop_assert_eq!(&collector.events, &world.output.events);
         prop_assert_eq!(machine.meta(), world.machine.meta());
         prop_assert_eq!(machine.meta().digest(), world.machine.meta().digest());
         prop_assert_eq!(tables, world.tables);
@@ -239,24 +246,24 @@ proptest! {
 
     /// Commands in one entry are evaluated as if each had its own entry.
     #[test]
-    fn an_entry_is_its_commands_in_order(steps in steps(40), size in 2_usize..9) {
+    fn batching_does_not_change_outcomes(steps in steps(40), size in 2_usize..9) {
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
         let commands: Vec<_> = world.log.iter()
             .flat_map(|(_, bytes)| codec::decode_entry(bytes).unwrap().commands)
             // Fences are log positions, which depend on the batching.
-            .filter(|command| !names_a_fence(&command.operation)).collect();
+            .filter(|command| !contains_fence(&command.operation)).collect();
         let run = |size: usize| {
             let mut machine = Machine::new();
             let mut tables = MemTables::new();
-            let mut answers = Answers::default();
+            let mut collector = ReplyCollector::default();
             for (at, commands) in commands.chunks(size).enumerate() {
                 let commands = commands.to_vec();
                 let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
                 let index = LogIndex(at as u64 + 1);
-                machine.apply(&mut tables, index, &entry, &mut answers).unwrap();
+                machine.apply(&mut tables, index, &entry, &mut collector).unwrap();
             }
-            answers.replies.into_iter().map(|reply| world::kind(&reply)).collect::<Vec<_>>()
+            collector.replies.iter().map(world::outcome_name).collect::<Vec<_>>()
         };
         prop_assert_eq!(run(1), run(size));
     }
@@ -290,13 +297,13 @@ proptest! {
                 bytes[at] = bytes[at].wrapping_add(garbage[0]);
             }
             let Ok(entry) = codec::decode_entry(&bytes) else { continue };
-            let mut answers = Answers::default();
-            match machine.apply(&mut tables, LogIndex(*index), &entry, &mut answers) {
+            let mut collector = ReplyCollector::default();
+            match machine.apply(&mut tables, LogIndex(*index), &entry, &mut collector) {
                 // A node stops at a level that it doesn't know.
-                Err(ApplyError::Beyond(_)) => break,
+                Err(ApplyError::UnsupportedLevel(_)) => break,
                 applied => applied.unwrap(),
             }
-            prop_assert_eq!(answers.replies.len(), entry.commands.len());
+            prop_assert_eq!(collector.replies.len(), entry.commands.len());
         }
         prop_assert_eq!(machine.meta().rows, world::digest(&tables));
     }
@@ -313,9 +320,9 @@ proptest! {
         steps.iter().for_each(|step| drop(world.step(step)));
         let first = world.log.last().map_or(0, |(index, _)| *index);
         for (at, stamp) in stamps.iter().enumerate() {
-            let mut commands = world.everything(generations[at]);
+            let mut commands = world.all_commands(generations[at]);
             let operations = commands.iter().map(|command| command.operation.clone());
-            let parts = operations.filter_map(|it| Part::try_from(it).ok()).collect();
+            let parts = operations.filter_map(|operation| Part::try_from(operation).ok()).collect();
             let compare = world.comparisons(&steps);
             commands.push(world.transaction(compare, parts));
             for command in &mut commands {
@@ -328,20 +335,20 @@ proptest! {
             let entry = Entry { stamp, lease_advance, commands };
             let entry = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
             let index = LogIndex(first + 1 + at as u64);
-            let mut answers = Answers::default();
-            world.machine.apply(&mut world.tables, index, &entry, &mut answers).unwrap();
+            let mut collector = ReplyCollector::default();
+            world.machine.apply(&mut world.tables, index, &entry, &mut collector).unwrap();
             prop_assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
         }
     }
 }
 
-fn names_a_fence(operation: &Operation) -> bool {
+fn contains_fence(operation: &Operation) -> bool {
     matches!(operation, Operation::Renew(_) | Operation::Release(_) | Operation::Publish(_))
 }
 
 /// Guards against generators whose histories are too trivial to test anything.
 #[test]
-fn random_histories_reach_every_answer() {
+fn random_histories_cover_every_reply_kind() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut seen = std::collections::BTreeMap::new();
     for round in 0..460 {
@@ -352,8 +359,8 @@ fn random_histories_reach_every_answer() {
         };
         let mut world = World::default();
         steps.iter().for_each(|step| drop(world.step(step)));
-        for reply in &world.said.replies {
-            *seen.entry(world::kind(reply)).or_insert(0) += 1;
+        for reply in &world.output.replies {
+            *seen.entry(world::outcome_name(reply)).or_insert(0) += 1;
         }
     }
     let expected = [
@@ -422,9 +429,9 @@ fn random_histories_reach_every_answer() {
 /// The state has the same size after 10 and after 165,000 rotations. A grant with that many
 /// rotations once caused an outage of another server.
 #[test]
-fn a_family_does_not_grow() {
+fn family_size_is_independent_of_rotation_count() {
     let mut world = World::default();
-    world.step(&Step::calm());
+    world.step(&Step::baseline());
     let size = |world: &World| world.tables.rows().map(|(k, v)| k.len() + v.len()).sum::<usize>();
     let mut rotate = |times: usize| {
         for _ in 0..times {
@@ -445,26 +452,26 @@ fn an_entry_that_is_too_long_is_refused() {
     let commands = vec![command(None); 3_000];
     let entry = Entry { stamp: world::T0, lease_advance: DurationMs(0), commands };
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
-    let mut answers = Answers::default();
+    let mut collector = ReplyCollector::default();
     let mut machine = Machine::new();
     let mut tables = MemTables::new();
-    machine.apply(&mut tables, LogIndex(1), &entry, &mut answers).unwrap();
-    assert_eq!(answers.replies.iter().filter(|reply| reply.outcome.is_ok()).count(), 1_024);
-    assert_eq!(answers.replies.len(), 3_000);
+    machine.apply(&mut tables, LogIndex(1), &entry, &mut collector).unwrap();
+    assert_eq!(collector.replies.iter().filter(|reply| reply.outcome.is_ok()).count(), 1_024);
+    assert_eq!(collector.replies.len(), 3_000);
 }
 
 /// A lock's queue accepts waiters up to its limit and refuses the next. All waiters are served in
 /// order, and no rows remain afterwards.
 #[test]
-fn ten_thousand_wait_for_a_lock_and_no_more() {
+fn lock_queue_serves_10000_waiters_and_refuses_more() {
     let mut world = World::default();
     let rows = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
     let max = jeton_core::limits::LOCK_WAITERS_MAX as usize;
-    world.queue_up(max + 1);
-    let queued = |reply: &&jeton_core::reply::Reply| world::kind(reply) == "Ok Queued";
-    assert_eq!(world.said.replies.iter().filter(queued).count(), max);
-    assert_eq!(world::kind(world.said.replies.last().unwrap()), "Err LimitReached");
-    world.work_off(max + 1);
+    world.enqueue_waiters(max + 1);
+    let queued = |reply: &&jeton_core::reply::Reply| world::outcome_name(reply) == "Ok Queued";
+    assert_eq!(world.output.replies.iter().filter(queued).count(), max);
+    assert_eq!(world::outcome_name(world.output.replies.last().unwrap()), "Err LimitReached");
+    world.drain_waiters(max + 1);
     let left = world.tables.rows().filter(|(key, _)| key[0] >= 0x4b).count();
     assert_eq!(left, rows, "a lock that nobody wants has no rows");
 }

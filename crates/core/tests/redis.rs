@@ -16,7 +16,7 @@ use crate::golden::{entry, golden};
 use crate::story::redis::parse;
 
 /// Every command of level 10, at least once.
-const LINES: &[&str] = &[
+const LEVEL_10_COMMANDS: &[&str] = &[
     "EXISTS a b",
     "TOUCH a",
     "DEL a b",
@@ -150,21 +150,24 @@ fn run(steps: Vec<RedisCommand>) -> Operation {
 }
 
 #[test]
-fn commands_and_keys_keep_their_bytes() {
+fn command_and_key_encodings_are_stable() {
     for spec in RedisCommandSpec::all() {
-        let named = |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
-        let newer = crate::collections::NEWER_LINES.iter().chain([&crate::key_owners::ADOPT]);
-        let mut all = LINES.iter().chain(newer);
-        assert!(all.any(|line| named(&line)), "{} is not in the list", spec.name);
+        let uses_command =
+            |line: &&&str| line.split(' ').next().unwrap().to_lowercase() == spec.name;
+        let newer =
+            crate::collections::LEVEL_13_COMMANDS.iter().chain([&crate::key_owners::ADOPT_COMMAND]);
+        let mut all = LEVEL_10_COMMANDS.iter().chain(newer);
+        assert!(all.any(|line| uses_command(&line)), "{} is not in the list", spec.name);
     }
-    let all: Vec<_> = LINES.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
+    let all: Vec<_> =
+        LEVEL_10_COMMANDS.iter().map(|line| (*line, parse(line, 7).0.unwrap())).collect();
     let mut lines: Vec<_> = all
         .iter()
         .map(|(line, command)| ((*line).to_owned(), hex::encode(&codec::encode(command))))
         .collect();
 
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     let keys = [
         "SET a text EX 10",
         "SET forever 1",
@@ -176,7 +179,7 @@ fn commands_and_keys_keep_their_bytes() {
     ];
     let guard = RedisKeyGuard { name: Bytes::from_static(b"nothing"), changed: None };
     let owner = (Bytes::from_static(b"a"), SubjectId::new("alice").unwrap());
-    let whole = RunKeys {
+    let atomic_batch = RunKeys {
         db: 3,
         guards: vec![guard, RedisKeyGuard { name: Bytes::new(), changed: None }],
         steps: keys.iter().map(|line| parse(line, 0).0.unwrap()).collect(),
@@ -184,31 +187,31 @@ fn commands_and_keys_keep_their_bytes() {
         owners: vec![owner],
         owner_rules: Vec::new(),
     };
-    let whole = entry(1, Operation::RunKeys(Box::new(whole)));
-    lines.push(("run keys".to_owned(), hex::encode(&codec::encode_entry(&whole))));
-    state.enter(whole.commands.clone());
+    let atomic_batch = entry(1, Operation::RunKeys(Box::new(atomic_batch)));
+    lines.push(("run keys".to_owned(), hex::encode(&codec::encode_entry(&atomic_batch))));
+    state.apply_entry(atomic_batch.commands.clone());
     let more = ["SET b v", "FLUSHDB"].map(|line| parse(line, 0).0.unwrap());
-    state.ask(run(more[..1].to_vec())).unwrap();
-    state.ask(run(more[1..].to_vec())).unwrap();
-    let ours = |key: &[u8]| inspect::kind_name(key).starts_with("redis");
-    let stored = state.tables.rows().filter(|(key, _)| ours(key));
+    state.execute(run(more[..1].to_vec())).unwrap();
+    state.execute(run(more[1..].to_vec())).unwrap();
+    let is_redis_row = |key: &[u8]| inspect::kind_name(key).starts_with("redis");
+    let stored = state.tables.rows().filter(|(key, _)| is_redis_row(key));
     let stored: Vec<_> = stored.map(|(key, row)| (hex::encode(key), hex::encode(row))).collect();
     assert_eq!(stored.len(), keys.len() + 1, "six keys, another, and a flush");
     let commands = lines.len();
     lines.extend(stored);
 
-    let kept = golden("keys-1.txt", &lines);
-    for ((_, command), (line, bytes)) in all.iter().zip(&kept) {
+    let golden_lines = golden("keys-1.txt", &lines);
+    for ((_, command), (line, bytes)) in all.iter().zip(&golden_lines) {
         let decoded: RedisCommand = codec::decode(&hex::decode(bytes).unwrap(), 1_000).unwrap();
         assert_eq!(decoded, *command, "{line}");
     }
-    let bytes = hex::decode(&kept[commands - 1].1).unwrap();
-    assert_eq!(codec::decode_entry(&bytes).unwrap(), whole);
-    for (key, row) in &kept[commands..] {
+    let bytes = hex::decode(&golden_lines[commands - 1].1).unwrap();
+    assert_eq!(codec::decode_entry(&bytes).unwrap(), atomic_batch);
+    for (key, row) in &golden_lines[commands..] {
         let key = hex::decode(key).unwrap();
         let row = hex::decode(row).unwrap().into();
-        let shown = inspect::json(&key, &row);
-        assert!(!shown.contains("damaged") && !shown.contains("text"), "{shown}");
+        let json = inspect::json(&key, &row);
+        assert!(!json.contains("damaged") && !json.contains("text"), "{json}");
     }
 }
 
@@ -216,42 +219,43 @@ fn commands_and_keys_keep_their_bytes() {
 #[test]
 fn a_refused_command_changes_nothing() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
-    let mut ask =
-        |line: &str| answers(state.ask(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0);
+    state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    let mut execute_line = |line: &str| {
+        unwrap_replies(state.execute(run(vec![parse(line, 0).0.unwrap()]))).swap_remove(0)
+    };
     let half = "x".repeat(200_000);
     let name = "x".repeat(2_000);
     for line in ["SET a v".to_owned(), format!("RPUSH l {half}"), format!("RPUSH m {half}")] {
-        assert!(!matches!(ask(&line), RedisAnswer::Error(_)));
+        assert!(!matches!(execute_line(&line), RedisAnswer::Error(_)));
     }
     let rename = format!("RENAME a {name}");
     let set = format!("MSET a w {name} w");
     for line in [rename, set, "LMOVE l m LEFT LEFT".to_owned()] {
-        assert!(matches!(ask(&line), RedisAnswer::Error(_)));
+        assert!(matches!(execute_line(&line), RedisAnswer::Error(_)));
     }
-    assert_eq!(ask("GET a"), RedisAnswer::Text(Bytes::from_static(b"v")));
-    assert_eq!(ask("LLEN l"), RedisAnswer::Int(1));
+    assert_eq!(execute_line("GET a"), RedisAnswer::Text(Bytes::from_static(b"v")));
+    assert_eq!(execute_line("LLEN l"), RedisAnswer::Int(1));
 }
 
 /// Generates steps, each with a command index, a delay in milliseconds and a random seed.
 fn steps() -> impl Strategy<Value = Vec<(usize, u64, u64)>> {
-    let pause = prop_oneof![6 => Just(0_u64), 3 => 0_u64..20_000, 1 => 20_000_u64..59_000];
-    prop::collection::vec((0..LINES.len(), pause, any::<u64>()), 1..80)
+    let delay = prop_oneof![6 => Just(0_u64), 3 => 0_u64..20_000, 1 => 20_000_u64..59_000];
+    prop::collection::vec((0..LEVEL_10_COMMANDS.len(), delay, any::<u64>()), 1..80)
 }
 
-fn answers(done: Result<Done, Refusal>) -> Vec<RedisAnswer> {
+fn unwrap_replies(done: Result<Done, Refusal>) -> Vec<RedisAnswer> {
     match done {
         Ok(Done::KeysRan(ran)) => ran.answers.unwrap(),
         other => panic!("{other:?}"),
     }
 }
 
-fn of_keys(state: &State) -> usize {
-    let ours = |key: &[u8]| {
-        let shown = inspect::json(key, &Bytes::from_static(&[1]));
-        shown.contains("\"redis_key\"") || shown.contains("\"redis_flush\"")
+fn count_redis_rows(state: &State) -> usize {
+    let is_redis_row = |key: &[u8]| {
+        let json = inspect::json(key, &Bytes::from_static(&[1]));
+        json.contains("\"redis_key\"") || json.contains("\"redis_flush\"")
     };
-    state.tables.rows().filter(|(key, _)| ours(key)).count()
+    state.tables.rows().filter(|(key, _)| is_redis_row(key)).count()
 }
 
 proptest! {
@@ -260,51 +264,52 @@ proptest! {
     /// The sweep changes no reply, local reads agree with reads through the log, and a final flush
     /// leaves no rows, not even in the expiry index.
     #[test]
-    fn every_history_of_keys_keeps_its_promises(steps in steps(), rows_max in 1_u32..9) {
+    fn random_key_histories_preserve_invariants(steps in steps(), rows_max in 1_u32..9) {
         let mut swept = State::new();
         let mut unswept = State::new();
         for state in [&mut swept, &mut unswept] {
-            state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+            state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
             // Run past the initial period in which the sweep distrusts the clock and removes
             // nothing.
             for _ in 0..11 {
                 state.now = state.now.plus(DurationMs(59_000));
-                state.ask(Operation::DigestAt).unwrap();
+                state.execute(Operation::DigestAt).unwrap();
             }
         }
-        for (line, pause, seed) in &steps {
-            let (command, writes) = parse(LINES[*line], *seed);
+        for (line, delay, seed) in &steps {
+            let (command, writes) = parse(LEVEL_10_COMMANDS[*line], *seed);
             let command = command.unwrap();
             for state in [&mut swept, &mut unswept] {
-                state.now = state.now.plus(DurationMs(*pause));
+                state.now = state.now.plus(DurationMs(*delay));
             }
             let maintenance = Command {
                 tenant: None, request: None, operation: Operation::Sweep(Sweep { rows_max }),
             };
-            swept.enter(vec![Arc::new(maintenance)]);
-            unswept.ask(Operation::DigestAt).unwrap();
+            swept.apply_entry(vec![Arc::new(maintenance)]);
+            unswept.execute(Operation::DigestAt).unwrap();
             if !writes {
                 let steps = std::slice::from_ref(&command);
-                let read = redis::answer(&swept.tables, swept.now, &acme(), 0, steps, false);
+                let read = redis::run_reads(&swept.tables, swept.now, &acme(), 0, steps, false);
                 let read = read.unwrap();
-                prop_assert_eq!(&read, &answers(unswept.ask(run(vec![command.clone()]))));
-                prop_assert_eq!(read, answers(swept.ask(run(vec![command]))));
+                let unswept_replies = unwrap_replies(unswept.execute(run(vec![command.clone()])));
+                prop_assert_eq!(&read, &unswept_replies);
+                prop_assert_eq!(read, unwrap_replies(swept.execute(run(vec![command]))));
             } else {
                 let ran = [&mut swept, &mut unswept]
-                    .map(|it| answers(it.ask(run(vec![command.clone()]))));
-                prop_assert_eq!(&ran[0], &ran[1], "{}", LINES[*line]);
+                    .map(|state| unwrap_replies(state.execute(run(vec![command.clone()]))));
+                prop_assert_eq!(&ran[0], &ran[1], "{}", LEVEL_10_COMMANDS[*line]);
             }
             let rows = swept.tables.rows();
             let digest = rows.map(|(key, row)| jeton_core::tables::digest::row_digest(key, row));
             prop_assert_eq!(digest.fold(0, u128::wrapping_add), swept.machine.meta().rows);
         }
         for state in [&mut swept, &mut unswept] {
-            state.ask(run(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
+            state.execute(run(vec![parse("FLUSHALL", 0).0.unwrap()])).unwrap();
             for _ in 0..99 {
                 state.now = state.now.plus(DurationMs(1_000));
-                state.ask(Operation::Sweep(Sweep { rows_max })).unwrap();
+                state.execute(Operation::Sweep(Sweep { rows_max })).unwrap();
             }
-            prop_assert_eq!(of_keys(state), 0);
+            prop_assert_eq!(count_redis_rows(state), 0);
         }
     }
 }
@@ -313,24 +318,24 @@ proptest! {
 #[test]
 fn the_keys_of_an_erased_subject_are_removed() {
     let mut state = State::new();
-    state.ask(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
+    state.execute(Operation::RaiseLevel(Level::OF_KEYS)).unwrap();
     for name in ["alice", "bob"] {
         let steps = vec![parse(&format!("SET {name} v EX 1000"), 0).0.unwrap()];
         let owners = vec![(Bytes::from(name), SubjectId::new(name).unwrap())];
         let run = RunKeys { steps, owners, ..RunKeys::default() };
-        state.ask(Operation::RunKeys(Box::new(run))).unwrap();
+        state.execute(Operation::RunKeys(Box::new(run))).unwrap();
     }
-    assert_eq!(of_keys(&state), 4, "two keys and their expiry entries");
-    let mut place = None;
+    assert_eq!(count_redis_rows(&state), 4, "two keys and their expiry entries");
+    let mut cursor = None;
     let subject = SubjectId::new("alice").unwrap();
     loop {
         let tenant = acme();
-        let step = EraseSubject { tenant, subject: subject.clone(), place, rows_max: 100 };
-        match state.ask(Operation::EraseSubject(Box::new(step))).unwrap() {
-            Done::SubjectErased { next: Some(next), .. } => place = Some(next),
+        let step = EraseSubject { tenant, subject: subject.clone(), place: cursor, rows_max: 100 };
+        match state.execute(Operation::EraseSubject(Box::new(step))).unwrap() {
+            Done::SubjectErased { next: Some(next), .. } => cursor = Some(next),
             Done::SubjectErased { next: None, .. } => break,
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(of_keys(&state), 2, "only bob's rows remain");
+    assert_eq!(count_redis_rows(&state), 2, "only bob's rows remain");
 }

@@ -29,10 +29,10 @@ use jeton_core::tables::{MemTables, Tables};
 use jeton_core::tracked;
 
 #[derive(Default)]
-struct Kept(Vec<Reply>);
+struct ReplyCollector(Vec<Reply>);
 
-impl Replies for Kept {
-    fn wanted(&self) -> bool {
+impl Replies for ReplyCollector {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -56,30 +56,40 @@ impl World {
             Self { machine: Machine::new(), tables: MemTables::new(), index: 0, now: NOW };
         let key = KeyMaterial([7; 32]);
         let create = CreateTenant { settings: TenantSettings::default(), key, reuse_name: false };
-        world.ask(1, 0, Operation::CreateTenant(create)).unwrap();
+        world.execute(1, 0, Operation::CreateTenant(create)).unwrap();
         world
     }
 
-    fn ask(&mut self, name: u8, age: u64, operation: Operation) -> Result<Done, Refusal> {
+    fn execute(
+        &mut self,
+        request_number: u8,
+        age: u64,
+        operation: Operation,
+    ) -> Result<Done, Refusal> {
         self.index += 1;
         self.now = self.now.plus(DurationMs(1_000));
-        let request = RequestName { id: RequestId([name; 16]), age: DurationMs(age) };
+        let request = RequestName { id: RequestId([request_number; 16]), age: DurationMs(age) };
         let tenant = Some(tenant());
         let request = Some(request);
         let commands = vec![Arc::new(Command { tenant, request, operation })];
         let entry = Entry { stamp: self.now, lease_advance: DurationMs(1), commands };
-        let mut replies = Kept::default();
+        let mut replies = ReplyCollector::default();
         let index = LogIndex(self.index);
         self.machine.apply(&mut self.tables, index, &entry, &mut replies).unwrap();
         replies.0.remove(0).outcome
     }
 
-    fn seen(&mut self, name: u8, age: u64, ends: UnixMs) -> Result<Done, Refusal> {
+    fn present_proof(
+        &mut self,
+        request_number: u8,
+        age: u64,
+        expiry: UnixMs,
+    ) -> Result<Done, Refusal> {
         let kind = RecordKind::new("dpop").unwrap();
         let issuer = IssuerId::new("web").unwrap();
-        let key = KeyDigest([name; 16]);
-        let command = SeenOnce { kind, issuer, key, expires_at: ends, issued_at: None };
-        self.ask(name, age, Operation::SeenOnce(command))
+        let key = KeyDigest([request_number; 16]);
+        let command = SeenOnce { kind, issuer, key, expires_at: expiry, issued_at: None };
+        self.execute(request_number, age, Operation::SeenOnce(command))
     }
 
     fn put(&mut self, kind: &str, change: impl FnOnce(&mut PutRecord)) -> Result<Done, Refusal> {
@@ -100,20 +110,20 @@ impl World {
             created: None,
         };
         change(&mut put);
-        self.ask(self.index as u8 + 100, 0, Operation::PutRecord(Box::new(put)))
+        self.execute(self.index as u8 + 100, 0, Operation::PutRecord(Box::new(put)))
     }
 
-    fn has(&self, kind: &str) -> bool {
+    fn has_record(&self, kind: &str) -> bool {
         let kind = RecordKind::new(kind).unwrap();
         let key = KeyDigest([1; 16]);
         jeton_core::read::record(&self.tables, self.now, &tenant(), &kind, &key).is_ok()
     }
 
-    fn fence(&mut self, name: u8) -> u64 {
+    fn acquire_fence(&mut self, request_number: u8) -> u64 {
         let lock = LockName::new("l").unwrap();
         let holder = HolderId::new("h").unwrap();
         let command = Acquire { lock, holder, ttl: DurationMs(60_000), wait: DurationMs(0) };
-        match self.ask(name, 0, Operation::Acquire(command)) {
+        match self.execute(request_number, 0, Operation::Acquire(command)) {
             Ok(Done::Granted(granted)) => granted.fence.0,
             other => panic!("{other:?}"),
         }
@@ -159,7 +169,7 @@ fn plan(now: UnixMs, keep: bool) -> Plan {
         now,
         proofs_until: now.plus(DurationMs(600_000)),
         keep: keep.then(tenant).into_iter().collect::<BTreeSet<_>>(),
-        ends_credentials: false,
+        revokes_credentials: false,
     }
 }
 
@@ -168,34 +178,34 @@ fn tenant() -> TenantId {
 }
 
 #[test]
-fn answers_and_leases_stay_out_and_fences_grow() {
+fn backup_omits_replies_and_leases_and_fences_increase_after_restore() {
     let mut world = World::new();
-    let old = world.fence(2);
+    let old = world.acquire_fence(2);
     let (_, survey, _) = world.back_up();
     for kind in ["reply", "lock", "lease_due"] {
         assert!(!survey.kinds.contains_key(kind), "{kind} is in the backup");
     }
     assert!(survey.tenants.contains(&tenant()));
     let mut restored = world.restore(false);
-    let new = restored.fence(3);
+    let new = restored.acquire_fence(3);
     assert!(new > old, "{new} is not above {old}");
 }
 
 #[test]
 fn a_proof_that_may_have_been_seen_is_a_replay() {
     let mut world = World::new();
-    let ends = |world: &World, ms| world.now.plus(DurationMs(ms));
-    let known = ends(&world, 700_000);
-    assert_eq!(world.seen(2, 0, known), Ok(Done::Fresh));
+    let time_after = |world: &World, ms| world.now.plus(DurationMs(ms));
+    let known = time_after(&world, 700_000);
+    assert_eq!(world.present_proof(2, 0, known), Ok(Done::Fresh));
     let mut restored = world.restore(false);
-    let early = ends(&restored, 600_000);
-    let late = ends(&restored, 600_001);
-    assert_eq!(restored.seen(3, 0, early), Err(Refusal::Replay));
-    assert_eq!(restored.seen(4, 0, late), Ok(Done::Fresh));
+    let early = time_after(&restored, 600_000);
+    let late = time_after(&restored, 600_001);
+    assert_eq!(restored.present_proof(3, 0, early), Err(Refusal::Replay));
+    assert_eq!(restored.present_proof(4, 0, late), Ok(Done::Fresh));
     // If the restore keeps logins, only proofs recorded in the backup count as replays.
-    let mut kept = world.restore(true);
-    assert_eq!(kept.seen(3, 0, early), Ok(Done::Fresh));
-    assert_eq!(kept.seen(2, 0, known), Err(Refusal::Replay));
+    let mut with_logins_kept = world.restore(true);
+    assert_eq!(with_logins_kept.present_proof(3, 0, early), Ok(Done::Fresh));
+    assert_eq!(with_logins_kept.present_proof(2, 0, known), Err(Refusal::Replay));
 }
 
 #[test]
@@ -210,7 +220,7 @@ fn a_proof_that_was_issued_after_the_restore_is_fresh() {
             expires_at: restored_at.plus(DurationMs(300_000)),
             issued_at: issued_after_ms.map(|ms| restored_at.plus(DurationMs(ms))),
         };
-        restored.ask(request, 0, Operation::SeenOnce(command))
+        restored.execute(request, 0, Operation::SeenOnce(command))
     };
     assert_eq!(present(2, 1, Some(60_000)), Err(Refusal::Replay), "a clock may have been ahead");
     assert_eq!(present(3, 2, Some(200_000)), Err(Refusal::Replay), "its time is not credible");
@@ -220,7 +230,7 @@ fn a_proof_that_was_issued_after_the_restore_is_fresh() {
 }
 
 #[test]
-fn only_a_new_cluster_has_a_horizon_and_wrong_clocks_do_not_raise_it() {
+fn forming_horizon_applies_only_to_new_clusters_and_ignores_wrong_clocks() {
     let horizon = |world: &World, formed_at, host_now| {
         let meta = world.machine.meta();
         forming::horizon(&world.tables, meta, &tenant(), formed_at, host_now).unwrap()
@@ -230,7 +240,7 @@ fn only_a_new_cluster_has_a_horizon_and_wrong_clocks_do_not_raise_it() {
     let mut world = World::new();
     let created_at = world.now;
     assert_eq!(horizon(&world, NOW, later), UnixMs(0), "below the level");
-    world.ask(2, 0, Operation::RaiseLevel(Level::OF_FORMING_TIME)).unwrap();
+    world.execute(2, 0, Operation::RaiseLevel(Level::OF_FORMING_TIME)).unwrap();
     assert_eq!(horizon(&world, NOW, later), NOW.minus(DurationMs(5_000)));
     assert_eq!(horizon(&world, UnixMs(0), later), UnixMs(0), "an id without a time");
     assert!(horizon(&world, later, later) < created_at, "an id with a wrong time");
@@ -241,7 +251,7 @@ fn only_a_new_cluster_has_a_horizon_and_wrong_clocks_do_not_raise_it() {
 }
 
 #[test]
-fn sessions_out_of_a_backup_are_dead_unless_they_are_kept() {
+fn restore_revokes_sessions_unless_logins_are_kept() {
     let mut world = World::new();
     let session = |name: &str, authenticated_at| {
         Operation::CreateSession(Box::new(CreateSession {
@@ -269,10 +279,10 @@ fn sessions_out_of_a_backup_are_dead_unless_they_are_kept() {
         Operation::TouchSession(Box::new(command))
     };
     let before = Position::new(0, LogIndex(world.index + 1), 0);
-    world.ask(2, 0, session("s", None)).unwrap();
+    world.execute(2, 0, session("s", None)).unwrap();
     let mut restored = world.restore(false);
     for (name, command) in [(3, touch()), (4, session("made of an old one", Some(before)))] {
-        let refused = restored.ask(name, 0, command);
+        let refused = restored.execute(name, 0, command);
         let Err(Refusal::Revoked(by)) = refused else { panic!("{refused:?}") };
         assert_eq!(by.reason.as_deref(), Some("restored from a backup"));
     }
@@ -283,89 +293,91 @@ fn sessions_out_of_a_backup_are_dead_unless_they_are_kept() {
         &SessionId::new("s").unwrap(),
     );
     assert!(matches!(read.unwrap().dead, Some(Refusal::Revoked(_))));
-    restored.ask(5, 0, session("new", None)).unwrap();
-    world.restore(true).ask(6, 0, touch()).unwrap();
+    restored.execute(5, 0, session("new", None)).unwrap();
+    world.restore(true).execute(6, 0, touch()).unwrap();
 }
 
-fn for_a_day(put: &mut PutRecord) {
+fn set_one_day_lifetime(put: &mut PutRecord) {
     put.lifetime = Some(DurationMs::from_secs(86_400));
 }
 
 #[test]
-fn records_with_an_end_are_gone_also_from_a_backup_of_an_older_level() {
+fn restore_revokes_expiring_records_even_from_an_older_level() {
     let mut world = World::new();
     let before = Position::new(0, LogIndex(world.index + 1), 0);
-    world.put("session", for_a_day).unwrap();
+    world.put("session", set_one_day_lifetime).unwrap();
     world.put("client", |_| {}).unwrap();
-    assert!(world.restore(true).has("session"));
+    assert!(world.restore(true).has_record("session"));
     let mut restored = world.restore(false);
-    assert_eq!([restored.has("session"), restored.has("client")], [false, true]);
+    assert_eq!([restored.has_record("session"), restored.has_record("client")], [false, true]);
     assert_eq!(level::in_force(&restored.tables).unwrap(), Level::KNOWN);
     let late = restored.put("session", |put| {
-        for_a_day(put);
+        set_one_day_lifetime(put);
         put.authenticated_at = Some(before);
     });
     assert!(matches!(late, Err(Refusal::Revoked(_))), "{late:?}");
-    assert!(!restored.restore(true).has("session"), "a later restore doesn't bring it back");
+    assert!(!restored.restore(true).has_record("session"), "a later restore doesn't bring it back");
     // The revoked record's key can be reused, and a permanent record can be given a lifetime.
     for kind in ["session", "client"] {
-        restored.put(kind, for_a_day).unwrap();
-        assert!(restored.has(kind), "{kind}");
+        restored.put(kind, set_one_day_lifetime).unwrap();
+        assert!(restored.has_record(kind), "{kind}");
     }
 }
 
 #[test]
-fn a_restore_follows_the_declarations_of_kinds_that_were_made_before_it() {
+fn restore_uses_record_kind_declarations_from_the_backup() {
     let declare = |world: &mut World, kind: &str, logins: bool| {
         let kind = RecordKind::new(kind).unwrap();
         let settings = RecordKindSettings::default();
         let set = SetRecordKind { kind, settings, logins: Some(logins) };
-        world.ask(world.index as u8 + 100, 0, Operation::SetRecordKind(set)).unwrap();
+        world.execute(world.index as u8 + 100, 0, Operation::SetRecordKind(set)).unwrap();
     };
     let mut world = World::new();
-    world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
     declare(&mut world, "denied", false);
     declare(&mut world, "consent", false);
     declare(&mut world, "api-token", true);
-    world.put("denied", for_a_day).unwrap();
-    world.put("session", for_a_day).unwrap();
+    world.put("denied", set_one_day_lifetime).unwrap();
+    world.put("session", set_one_day_lifetime).unwrap();
     world.put("api-token", |_| {}).unwrap();
-    let of_alice = |put: &mut PutRecord| {
-        for_a_day(put);
+    let assign_to_alice = |put: &mut PutRecord| {
+        set_one_day_lifetime(put);
         put.roots.subject = Some(SubjectId::new("alice").unwrap());
     };
-    world.put("consent", of_alice).unwrap();
+    world.put("consent", assign_to_alice).unwrap();
     let kinds = ["denied", "session", "api-token", "consent"];
     let mut restored = world.restore(false);
-    assert_eq!(kinds.map(|kind| restored.has(kind)), [true, false, false, false]);
+    assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
     declare(&mut restored, "denied", true);
     declare(&mut restored, "session", false);
     declare(&mut restored, "api-token", false);
-    assert_eq!(kinds.map(|kind| restored.has(kind)), [true, false, false, false]);
+    assert_eq!(kinds.map(|kind| restored.has_record(kind)), [true, false, false, false]);
     let again = restored.restore(false);
-    assert_eq!(kinds.map(|kind| again.has(kind)), [false; 4]);
+    assert_eq!(kinds.map(|kind| again.has_record(kind)), [false; 4]);
 }
 
 #[test]
-fn a_tenant_with_a_reused_name_denies_the_status_lists_of_the_deleted_one() {
+fn recreated_tenant_invalidates_the_deleted_tenants_status_lists() {
     let mut world = World::new();
-    world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let mut list = 0;
     for _ in 0..2 {
         let delete = DeleteTenant { tenant: tenant(), rows_max: 100 };
-        world.ask(3, 0, Operation::DeleteTenant(delete)).unwrap();
+        world.execute(3, 0, Operation::DeleteTenant(delete)).unwrap();
         let key = KeyMaterial([8; 32]);
         let create = CreateTenant { settings: TenantSettings::default(), key, reuse_name: true };
-        world.ask(4, 0, Operation::CreateTenant(create.clone())).unwrap();
-        world.ask(4, 1_500, Operation::CreateTenant(create)).expect("a retry gets the same reply");
-        let places = tracked::places(&world.tables, &tenant()).unwrap();
-        assert!(places.has_lost(list));
-        list = places.next / STATUS_LIST_LEN;
+        world.execute(4, 0, Operation::CreateTenant(create.clone())).unwrap();
+        world
+            .execute(4, 1_500, Operation::CreateTenant(create))
+            .expect("a retry gets the same reply");
+        let allocation = tracked::load_slots(&world.tables, &tenant()).unwrap();
+        assert!(allocation.has_lost(list));
+        list = allocation.next / STATUS_LIST_LEN;
     }
 }
 
 #[test]
-fn a_second_restore_does_not_return_what_the_first_one_took_for_one_time() {
+fn second_restore_does_not_revive_one_time_records() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
     let other = |put: &mut PutRecord| put.key = KeyDigest([2; 16]);
@@ -377,7 +389,7 @@ fn a_second_restore_does_not_return_what_the_first_one_took_for_one_time() {
     let mut restored = world.restore(false);
     // Nothing in the next backup shows that this kind is consumed.
     restored.put("invitation", other).unwrap();
-    assert!(!restored.restore(false).has("invitation"));
+    assert!(!restored.restore(false).has_record("invitation"));
 }
 
 #[test]
@@ -385,7 +397,7 @@ fn a_record_from_a_backup_is_consumed_only_after_it_was_written_again() {
     let mut world = World::new();
     world.put("invitation", |_| {}).unwrap();
     let mut restored = world.restore(false);
-    assert!(restored.has("invitation"));
+    assert!(restored.has_record("invitation"));
     let consume = Operation::Consume(Box::new(Consume {
         kind: RecordKind::new("invitation").unwrap(),
         key: KeyDigest([1; 16]),
@@ -396,40 +408,45 @@ fn a_record_from_a_backup_is_consumed_only_after_it_was_written_again() {
         keep_value: false,
     }));
     // It may have been consumed after the backup.
-    assert_eq!(restored.ask(2, 0, consume.clone()), Err(Refusal::NotFound));
+    assert_eq!(restored.execute(2, 0, consume.clone()), Err(Refusal::NotFound));
     restored.put("invitation", |_| {}).unwrap();
-    restored.ask(3, 0, consume).unwrap();
+    restored.execute(3, 0, consume).unwrap();
 }
 
 #[test]
-fn names_of_certificates_are_listed_and_can_be_ended() {
+fn backup_lists_certificate_names_and_restore_can_revoke_them() {
     let mut world = World::new();
-    world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+    world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
     let identity =
         Some(Identity { certificates: vec!["web.example".into()], ..Identity::default() });
     let set = SetIdentity { name: IdentityName::new("web").unwrap(), identity, version: 0 };
-    world.ask(3, 0, Operation::SetIdentity(Box::new(set))).unwrap();
+    world.execute(3, 0, Operation::SetIdentity(Box::new(set))).unwrap();
     let (header, survey, mut tables) = world.back_up();
-    let listed: Vec<_> = survey.credentials.iter().map(|it| (&*it.name, &it.kind)).collect();
+    let listed: Vec<_> =
+        survey.credentials.iter().map(|credential| (&*credential.name, &credential.kind)).collect();
     assert_eq!(listed, [("web", &CredentialKind::Certificate("web.example".into()))]);
-    let plan = Plan { ends_credentials: true, ..plan(world.now, false) };
+    let plan = Plan { revokes_credentials: true, ..plan(world.now, false) };
     backup::restore(&mut tables, &header, &survey, &plan).unwrap();
     assert_eq!(identity::identities(&tables).unwrap()[0].1.identity, Identity::default());
 }
 
 #[test]
-fn a_request_from_before_a_restore_is_not_judged_once_more() {
+fn request_sent_before_a_restore_is_refused_as_stale() {
     let world = World::new();
     for keep in [false, true] {
         let mut restored = world.restore(keep);
         let late = restored.now.plus(DurationMs(700_000));
-        assert_eq!(restored.seen(2, 1_001, late), Err(Refusal::StaleRequest), "keep: {keep}");
-        assert_eq!(restored.seen(3, 10, late), Ok(Done::Fresh), "keep: {keep}");
+        assert_eq!(
+            restored.present_proof(2, 1_001, late),
+            Err(Refusal::StaleRequest),
+            "keep: {keep}"
+        );
+        assert_eq!(restored.present_proof(3, 10, late), Ok(Done::Fresh), "keep: {keep}");
     }
 }
 
 #[test]
-fn a_clock_that_is_behind_and_a_tenant_that_is_not_there_are_refused() {
+fn restore_refuses_lagging_clock_low_base_and_unknown_tenant() {
     let world = World::new();
     let (header, survey, mut tables) = world.back_up();
     let behind = plan(UnixMs(world.now.0 - 60_000), false);
@@ -437,7 +454,7 @@ fn a_clock_that_is_behind_and_a_tenant_that_is_not_there_are_refused() {
     assert!(matches!(refused, Err(RestoreError::ClockBehind { behind_ms: 60_000 })));
     let low = Plan { base: 0, ..plan(world.now, false) };
     let refused = backup::restore(&mut tables, &header, &survey, &low);
-    assert!(matches!(refused, Err(RestoreError::NotAbove { .. })));
+    assert!(matches!(refused, Err(RestoreError::PositionTooLow { .. })));
     let mut foreign = plan(world.now, false);
     foreign.keep.insert(TenantId::new("nobody").unwrap());
     let refused = backup::restore(&mut tables, &header, &survey, &foreign);
@@ -446,23 +463,24 @@ fn a_clock_that_is_behind_and_a_tenant_that_is_not_there_are_refused() {
 }
 
 #[test]
-fn places_in_a_list_are_not_given_twice_over_a_restore() {
+fn status_list_indices_are_not_reused_after_a_restore() {
     for keep in [false, true] {
         let mut world = World::new();
-        world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let key =
             SigningKey { id: "k".into(), private: Hidden(vec![1]), signs_from: NOW, ends_at: None };
         let url = "https://i".into();
         let endpoints = "https://j".into();
         let issuer = Some(Issuer { url, endpoints, keys: vec![key] });
         let set = SetIssuer { tenant: tenant(), issuer, version: 0 };
-        world.ask(3, 0, Operation::SetIssuer(Box::new(set))).unwrap();
+        world.execute(3, 0, Operation::SetIssuer(Box::new(set))).unwrap();
         let track = |world: &mut World, name: u8| {
             let track = TrackAccessToken { claims: AccessClaims::default(), expires_at: None };
-            match world.ask(name, 0, Operation::TrackAccessToken(Box::new(track))) {
-                Ok(Done::AccessTokenTracked(place)) => {
-                    let list = place.uri.strip_prefix("https://j/t/acme/status-lists/").unwrap();
-                    (list.parse::<u64>().unwrap(), place.index)
+            match world.execute(name, 0, Operation::TrackAccessToken(Box::new(track))) {
+                Ok(Done::AccessTokenTracked(reference)) => {
+                    let list =
+                        reference.uri.strip_prefix("https://j/t/acme/status-lists/").unwrap();
+                    (list.parse::<u64>().unwrap(), reference.index)
                 }
                 other => panic!("{other:?}"),
             }
@@ -471,8 +489,8 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
         let (list, known) = track(&mut world, 4);
         assert_eq!(list, 0);
         // This backup predates all tracked tokens, so list 0 may have been used after it.
-        let places = tracked::places(&early.tables, &tenant()).unwrap();
-        assert!(places.has_list(0) && places.has_lost(0));
+        let allocation = tracked::load_slots(&early.tables, &tenant()).unwrap();
+        assert!(allocation.has_list(0) && allocation.has_lost(0));
         assert_eq!(track(&mut early, 5).0, 64);
         let mut restored = world.restore(keep);
         // This index is assigned after the backup, so the restored state doesn't know it.
@@ -480,15 +498,17 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
         let (list, _) = track(&mut restored, 6);
         // No list fills in a second, and the backup is a minute old.
         assert_eq!(list, 62);
-        let places = tracked::places(&restored.tables, &tenant()).unwrap();
+        let allocation = tracked::load_slots(&restored.tables, &tenant()).unwrap();
         let lost = [(1, list * STATUS_LIST_LEN)];
-        assert_eq!(places.lost, lost);
-        assert!(!places.has_lost(0) && places.has_lost(1) && !places.has_lost(list));
-        assert!(places.has_list(list) && !places.has_list(list + 1));
+        assert_eq!(allocation.lost, lost);
+        assert!(!allocation.has_lost(0) && allocation.has_lost(1) && !allocation.has_lost(list));
+        assert!(allocation.has_list(list) && !allocation.has_list(list + 1));
         // Every token that may have been issued after the backup is denied. The restore also
         // revokes the known token, unless it keeps the tenant's logins.
         let mut first = StatusList::new(0);
-        while !first.part(&restored.tables, restored.machine.meta(), &tenant(), 100).unwrap() {}
+        while !first.update_step(&restored.tables, restored.machine.meta(), &tenant(), 100).unwrap()
+        {
+        }
         let denied: u32 = first.bits().iter().map(|byte| byte.count_ones()).sum();
         assert_eq!(denied, STATUS_LIST_LEN as u32 - u32::from(keep));
         let is_denied = first.bits()[known as usize / 8] & (1 << (known % 8)) != 0;
@@ -497,16 +517,16 @@ fn places_in_a_list_are_not_given_twice_over_a_restore() {
 }
 
 #[test]
-fn a_token_from_before_a_restore_is_not_imported_after_it_unless_logins_were_kept() {
+fn import_of_pre_restore_token_is_refused_unless_logins_were_kept() {
     for (keep, after_ms, is_imported) in [(false, 0, false), (true, 0, true), (false, 1, true)] {
         let mut world = World::new();
-        world.ask(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
+        world.execute(2, 0, Operation::RaiseLevel(Level::KNOWN)).unwrap();
         let mut world = world.restore(keep);
         let subject = SubjectId::new("alice").unwrap();
         let client = ClientId::new("web").unwrap();
         let new = CreateFamily::new(FamilyId([1; 16]), SecretDigest([1; 16]), subject, client);
         let issued_at = Some(world.now.plus(DurationMs(after_ms)));
-        let answer = world.ask(3, 0, CreateFamily { opaque: true, issued_at, ..new }.into());
-        assert_eq!(answer.is_ok(), is_imported, "{keep}, {after_ms}: {answer:?}");
+        let outcome = world.execute(3, 0, CreateFamily { opaque: true, issued_at, ..new }.into());
+        assert_eq!(outcome.is_ok(), is_imported, "{keep}, {after_ms}: {outcome:?}");
     }
 }

@@ -3,36 +3,36 @@
 
 use jeton_core::command::{OwnerRule, OwnerRuleError};
 use jeton_core::ids::SubjectId;
-use jeton_core::redis::owner::{PlaceContent, read_place};
+use jeton_core::redis::owner::{PathContent, read_path};
 use jeton_core::text::hex;
 use proptest::prelude::*;
 use serde_json::json;
 
-fn user(name: &str) -> PlaceContent {
-    PlaceContent::Subject(SubjectId::new(name).unwrap())
+fn user(name: &str) -> PathContent {
+    PathContent::Subject(SubjectId::new(name).unwrap())
 }
 
-fn read(value: impl AsRef<[u8]>, place: &str) -> PlaceContent {
-    read_place(value.as_ref(), &place.split('.').collect::<Vec<_>>())
+fn read(value: impl AsRef<[u8]>, field_path: &str) -> PathContent {
+    read_path(value.as_ref(), &field_path.split('.').collect::<Vec<_>>())
 }
 
 /// Returns each sample's name, field path, expected content and serialized bytes.
-fn real_sessions() -> impl Iterator<Item = (&'static str, &'static str, PlaceContent, Vec<u8>)> {
+fn real_sessions() -> impl Iterator<Item = (&'static str, &'static str, PathContent, Vec<u8>)> {
     include_str!("sessions/values.txt").lines().map(|line| {
-        let [name, place, subject, bytes] = line.split(' ').collect::<Vec<_>>()[..] else {
+        let [name, field_path, subject, bytes] = line.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{line}");
         };
-        let content = if subject == "-" { PlaceContent::Nothing } else { user(subject) };
-        (name, place, content, hex::decode(bytes).unwrap())
+        let content = if subject == "-" { PathContent::Nothing } else { user(subject) };
+        (name, field_path, content, hex::decode(bytes).unwrap())
     })
 }
 
 /// Most samples also contain the decoy `mallory`, in nested fields of the same name and in user
 /// input.
 #[test]
-fn sessions_of_real_libraries_name_their_user_and_no_other() {
-    for (name, place, content, bytes) in real_sessions() {
-        assert_eq!(read(&bytes, place), content, "{name}");
+fn user_is_extracted_from_sessions_of_real_libraries() {
+    for (name, field_path, content, bytes) in real_sessions() {
+        assert_eq!(read(&bytes, field_path), content, "{name}");
     }
     for library in ["django-2", "django-redis", "flask", "php_serialize", "laravel", "symfony"] {
         assert!(real_sessions().any(|(name, ..)| name == library), "{library} is missing");
@@ -40,22 +40,22 @@ fn sessions_of_real_libraries_name_their_user_and_no_other() {
 }
 
 #[test]
-fn a_session_that_is_cut_off_names_no_other_user_and_does_not_pass_for_a_logout() {
-    for (name, place, content, bytes) in real_sessions() {
+fn truncated_session_is_not_mistaken_for_another_user_or_a_logout() {
+    for (name, field_path, content, bytes) in real_sessions() {
         // An empty value is PHP's empty session, and one byte is msgpack's.
         for end in 2..bytes.len() {
-            let found = read(&bytes[..end], place);
-            let is_doubt = matches!(found, PlaceContent::Malformed | PlaceContent::OtherFormat);
+            let found = read(&bytes[..end], field_path);
+            let is_unparsable = matches!(found, PathContent::Malformed | PathContent::OtherFormat);
             // PHP's session format has no terminator.
-            let is_whole = ["php", "symfony"].contains(&name)
-                && (found == content || found == PlaceContent::Nothing);
-            assert!(is_doubt || is_whole, "{name}, {end} bytes: {found:?}");
+            let looks_complete = ["php", "symfony"].contains(&name)
+                && (found == content || found == PathContent::Nothing);
+            assert!(is_unparsable || looks_complete, "{name}, {end} bytes: {found:?}");
         }
     }
 }
 
 #[test]
-fn json_is_read_as_apps_read_it() {
+fn json_parsing_matches_common_application_parsers() {
     for (value, content) in [
         (r#"{"q":"pizza\ud83d","id":"alice","\udc00":1}"#, user("alice")),
         (r#"{"a":NaN,"b":-Infinity,"c":1e999,"id":"alice"}"#, user("alice")),
@@ -67,31 +67,36 @@ fn json_is_read_as_apps_read_it() {
         (r#"{"id":-7}"#, user("-7")),
         (r#"{"id":"alice","q":"\\","r":"\",\"id\":\"bob"}"#, user("alice")),
         (r#"{"id":"alice","form":{"id":"bob"},"list":["id","bob","]"]}"#, user("alice")),
-        (r#"{"form":{"id":"bob"}}"#, PlaceContent::Nothing),
-        (r#"{"id":"alice","id":null}"#, PlaceContent::Nothing),
-        (r#"{"id":""}"#, PlaceContent::Nothing),
-        ("{}", PlaceContent::Nothing),
-        (r#"{"id":{"name":"alice"}}"#, PlaceContent::NoId),
-        (r#"{"id":"half\ud83d"}"#, PlaceContent::NoId),
-        (r#"{"id":"alice"}{"id":"bob"}"#, PlaceContent::Malformed),
-        (r#"{"id":"alice""#, PlaceContent::Malformed),
-        ("\0\0\0\x02|N;id|s:3:\"bob\";", PlaceContent::OtherFormat),
-        (r#"x{"id":"bob"}"#, PlaceContent::OtherFormat),
+        (r#"{"form":{"id":"bob"}}"#, PathContent::Nothing),
+        (r#"{"id":"alice","id":null}"#, PathContent::Nothing),
+        (r#"{"id":""}"#, PathContent::Nothing),
+        ("{}", PathContent::Nothing),
+        (r#"{"id":{"name":"alice"}}"#, PathContent::NoId),
+        (r#"{"id":"half\ud83d"}"#, PathContent::NoId),
+        (r#"{"id":"alice"}{"id":"bob"}"#, PathContent::Malformed),
+        (r#"{"id":"alice""#, PathContent::Malformed),
+        ("\0\0\0\x02|N;id|s:3:\"bob\";", PathContent::OtherFormat),
+        (r#"x{"id":"bob"}"#, PathContent::OtherFormat),
     ] {
         assert_eq!(read(value, "id"), content, "{value}");
     }
     let typed = r#"{"passport":"{\"user\":\"bob\"}"}"#;
-    assert_eq!(read(typed, "passport.user"), PlaceContent::Nothing);
+    assert_eq!(read(typed, "passport.user"), PathContent::Nothing);
 }
 
 #[test]
-fn no_depth_hides_the_user() {
-    let times = |part: &[u8]| part.repeat(100_000);
+fn user_is_found_after_deeply_nested_values() {
+    let repeated = |part: &[u8]| part.repeat(100_000);
     for parts in [
-        [&b"{\"a\":"[..], &times(b"["), &times(b"]"), b",\"id\":\"alice\"}"],
-        [b"\x82\xa1a", &times(b"\x91"), b"\xc0", b"\xa2id\xa5alice"],
-        [b"\x80\x04}(\x8c\x01a", &times(b"("), &times(b"t"), b"\x8c\x02id\x8c\x05aliceu."],
-        [b"a|", &times(b"a:1:{i:0;"), &[&b"N;"[..], &times(b"}")].concat(), b"id|s:5:\"alice\";"],
+        [&b"{\"a\":"[..], &repeated(b"["), &repeated(b"]"), b",\"id\":\"alice\"}"],
+        [b"\x82\xa1a", &repeated(b"\x91"), b"\xc0", b"\xa2id\xa5alice"],
+        [b"\x80\x04}(\x8c\x01a", &repeated(b"("), &repeated(b"t"), b"\x8c\x02id\x8c\x05aliceu."],
+        [
+            b"a|",
+            &repeated(b"a:1:{i:0;"),
+            &[&b"N;"[..], &repeated(b"}")].concat(),
+            b"id|s:5:\"alice\";",
+        ],
     ] {
         assert_eq!(read(parts.concat(), "id"), user("alice"), "{:?}", parts[0]);
     }
@@ -101,7 +106,9 @@ proptest! {
     #![proptest_config(crate::properties::config())]
 
     #[test]
-    fn no_typed_text_changes_the_user(typed in r#"([{}\[\]",:;|\\ ]|id|bob|s:3:|\PC){0,30}"#) {
+    fn user_input_cannot_change_the_extracted_user(
+        typed in r#"([{}\[\]",:;|\\ ]|id|bob|s:3:|\PC){0,30}"#
+    ) {
         let json = json!({ "a": [&typed], "id": "alice", format!("z{typed}"): &typed });
         let string = format!("s:{}:\"{typed}\";", typed.len());
         let php = format!("a|{string}id|s:5:\"alice\";z|a:1:{{{string}{string}}}");
@@ -112,7 +119,7 @@ proptest! {
 }
 
 #[test]
-fn entries_of_the_setting_are_parsed_or_explained() {
+fn owner_rules_parse_or_fail_with_a_specific_error() {
     let (tenant, rule) = OwnerRule::parse("tenant=acme  prefix=s: names=reused a.b").unwrap();
     assert_eq!(tenant, Some(crate::fixture::acme()));
     assert_eq!((&*rule.prefix, &*rule.place), ("s:", "a.b"));
@@ -129,7 +136,7 @@ fn entries_of_the_setting_are_parsed_or_explained() {
     assert_eq!(OwnerRule::parse("user id"), Ok((None, plain)));
     let option = |word: &str| OwnerRuleError::Option(word.to_owned());
     for (entry, error) in [
-        ("prefix=s:", OwnerRuleError::NoPlace),
+        ("prefix=s:", OwnerRuleError::NoFieldPath),
         ("tenant=acme .", OwnerRuleError::NoPrefix),
         ("names=unique id", OwnerRuleError::UniqueWithoutPrefix),
         ("prefix=s: names=unique names=reused id", option("names=reused")),

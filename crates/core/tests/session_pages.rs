@@ -18,9 +18,9 @@ fn alice() -> SubjectId {
 }
 
 /// A tenant with a session `s` of alice.
-struct Store(State);
+struct SessionFixture(State);
 
-impl Store {
+impl SessionFixture {
     fn new() -> Self {
         let mut store = Self(State::new());
         store.session("s").unwrap();
@@ -28,7 +28,7 @@ impl Store {
     }
 
     fn session(&mut self, name: &str) -> Result<Done, Refusal> {
-        self.0.ask(Operation::CreateSession(Box::new(CreateSession {
+        self.0.execute(Operation::CreateSession(Box::new(CreateSession {
             session: sid(name),
             subject: alice(),
             device: None,
@@ -42,9 +42,9 @@ impl Store {
     }
 
     /// Creates a family for client number `client`, bound to the session `s`.
-    fn bind(&mut self, client: usize) -> Result<Done, Refusal> {
+    fn bind_family(&mut self, client: usize) -> Result<Done, Refusal> {
         let id = FamilyId(number(self.0.index));
-        self.0.ask(family(|new| {
+        self.0.execute(family(|new| {
             new.family = id;
             new.client = ClientId::new(&format!("client{client:04}")).unwrap();
             new.session = Some(sid("s"));
@@ -52,7 +52,8 @@ impl Store {
     }
 
     fn end(&mut self) -> SessionEnded {
-        match self.0.ask(Operation::EndSession(EndSession { session: sid("s"), reason: None })) {
+        match self.0.execute(Operation::EndSession(EndSession { session: sid("s"), reason: None }))
+        {
             Ok(Done::SessionEnded(ended)) => ended,
             other => panic!("{other:?}"),
         }
@@ -60,11 +61,11 @@ impl Store {
 }
 
 #[test]
-fn the_end_of_a_session_names_as_many_clients_as_it_may() {
+fn end_session_reply_lists_clients_up_to_the_limit() {
     for (clients, more) in [(limits::NOTIFIED_CLIENTS_MAX, false), (129, true)] {
-        let mut store = Store::new();
+        let mut store = SessionFixture::new();
         for client in 0..clients {
-            store.bind(client).unwrap();
+            store.bind_family(client).unwrap();
         }
         let ended = store.end();
         assert_eq!((ended.clients.len(), ended.more), (limits::NOTIFIED_CLIENTS_MAX, more));
@@ -78,19 +79,19 @@ fn the_end_of_a_session_names_as_many_clients_as_it_may() {
 }
 
 #[test]
-fn a_session_has_no_more_clients_than_can_be_listed() {
-    let mut store = Store::new();
+fn session_client_count_is_limited() {
+    let mut store = SessionFixture::new();
     for client in 0..limits::SESSION_CLIENTS_MAX {
-        store.bind(client).unwrap();
+        store.bind_family(client).unwrap();
     }
     let before = store.0.tables.clone();
     let rows = store.0.tables.rows().count();
-    let refusal = store.bind(limits::SESSION_CLIENTS_MAX).unwrap_err();
+    let refusal = store.bind_family(limits::SESSION_CLIENTS_MAX).unwrap_err();
     assert!(matches!(refusal, Refusal::LimitReached { max: 1_024, .. }), "{refusal:?}");
     // Only two rows were added: the cached refusal and its expiry entry.
     assert_eq!(store.0.tables.rows().count(), rows + 2);
     assert!(before.rows().all(|(key, value)| store.0.tables.rows().any(|row| row == (key, value))));
-    store.bind(7).unwrap();
+    store.bind_family(7).unwrap();
     let mut seen = Vec::new();
     let mut after = None;
     loop {
@@ -109,8 +110,8 @@ fn a_session_has_no_more_clients_than_can_be_listed() {
 }
 
 #[test]
-fn a_page_of_sessions_looks_at_a_bounded_number() {
-    let mut store = Store::new();
+fn session_listing_respects_the_page_size() {
+    let mut store = SessionFixture::new();
     for session in 0..300 {
         store.session(&format!("t{session:03}")).unwrap();
     }

@@ -39,8 +39,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 
 /// A token whose claims list all its roots is not re-evaluated after unrelated revocations.
 #[test]
-fn only_tokens_that_hang_on_more_than_they_name_are_always_judged() {
-    for (before, token, hangs_elsewhere) in [
+fn only_tokens_with_indirect_roots_are_always_reevaluated() {
+    for (setup, token, has_indirect_roots) in [
         ("create f device=phone", "family=f", false),
         ("session s subject=alice ; create f session=s device=phone", "family=f", false),
         ("session s subject=alice device=desk ; create f session=s", "family=f", true),
@@ -53,44 +53,44 @@ fn only_tokens_that_hang_on_more_than_they_name_are_always_judged() {
         for line in ["tenant acme", "level 8", "issuer https://id.example"] {
             story.execute(line);
         }
-        before.split(" ; ").filter(|line| !line.is_empty()).for_each(|line| {
+        setup.split(" ; ").filter(|line| !line.is_empty()).for_each(|line| {
             story.execute(line);
         });
         story.execute(&format!("track t {token}"));
         let tenant = TenantId::new("acme").unwrap();
         let found = tracked::page(story.store(), &tenant, 0..1, 1).unwrap();
-        assert_eq!(found[0].1.hangs_elsewhere, hangs_elsewhere, "{before}: {token}");
+        assert_eq!(found[0].1.hangs_elsewhere, has_indirect_roots, "{setup}: {token}");
     }
 }
 
 #[test]
-fn a_list_shows_everything_that_ends_a_token() {
-    for (before, token, ends, returns) in CASES {
+fn status_list_reflects_every_kind_of_revocation() {
+    for (setup, token, invalidate, reactivate) in CASES {
         let mut story = Story::over(Memory::default());
         let mut list = StatusList::new(0);
         let tenant = TenantId::new("acme").unwrap();
         let mut is_denied = |story: &Story<Memory>| {
             let store = story.store();
-            while !list.part(store, store.meta(), &tenant, 1).unwrap() {}
+            while !list.update_step(store, store.meta(), &tenant, 1).unwrap() {}
             list.bits()[0] & 1 == 1
         };
         for line in ["tenant acme", "level 8", "issuer https://id.example"] {
             story.execute(line);
         }
-        for line in before.split(" ; ").filter(|line| !line.is_empty()) {
+        for line in setup.split(" ; ").filter(|line| !line.is_empty()) {
             story.execute(line);
         }
         let reply = story.execute(&format!("track t {token}"));
-        assert!(reply.contains("index: 0"), "{before}: {reply}");
-        assert!(!is_denied(&story), "{before}: it begins alive");
-        for line in ends.split(" ; ") {
+        assert!(reply.contains("index: 0"), "{setup}: {reply}");
+        assert!(!is_denied(&story), "{setup}: it begins alive");
+        for line in invalidate.split(" ; ") {
             let reply = story.execute(line);
             assert!(!reply.contains("INVALID"), "{line}: {reply}");
         }
-        assert!(is_denied(&story), "{before}, {token}: {ends} ends it");
-        if !returns.is_empty() {
-            story.execute(returns);
-            assert!(!is_denied(&story), "{returns} brings it back");
+        assert!(is_denied(&story), "{setup}, {token}: {invalidate} ends it");
+        if !reactivate.is_empty() {
+            story.execute(reactivate);
+            assert!(!is_denied(&story), "{reactivate} brings it back");
         }
     }
 }

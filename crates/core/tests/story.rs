@@ -67,34 +67,34 @@ use jeton_core::read::{self, DecodedTenants, RotationRead};
 use jeton_core::reply::*;
 use jeton_core::tables::digest::row_digest;
 
-use shown::Shown;
+use shown::ReplyCoverage;
 use store::{Memory, Store};
-use words::Words;
+use words::StoryCommand;
 
 /// The initial time of every story.
 pub const T0: UnixMs = UnixMs(1_800_000_000_000);
 
 /// Derives a 16-byte id from a name.
-fn named(word: &str) -> [u8; 16] {
+fn id_from_name(word: &str) -> [u8; 16] {
     let low = row_digest(b"story", word.as_bytes());
     low.to_be_bytes()
 }
 
 /// Collects the replies, events and notices of one entry.
 #[derive(Default)]
-pub struct Answers {
+pub struct ReplyCollector {
     pub replies: Vec<Reply>,
     pub events: Vec<Event>,
     pub notices: Vec<LeaseNotice>,
     pub key_notices: Vec<KeyNotice>,
 }
 
-impl Replies for Answers {
-    fn wanted(&self) -> bool {
+impl Replies for ReplyCollector {
+    fn wants_replies(&self) -> bool {
         true
     }
-    fn reply(&mut self, place: usize, reply: Reply) {
-        assert_eq!(place, self.replies.len(), "replies come in order");
+    fn reply(&mut self, index: usize, reply: Reply) {
+        assert_eq!(index, self.replies.len(), "replies come in order");
         self.replies.push(reply);
     }
     fn event(&mut self, event: Event) {
@@ -109,10 +109,10 @@ impl Replies for Answers {
 }
 
 /// The reply sink of a follower, which has no waiting callers.
-struct Silent;
+struct FollowerReplies;
 
-impl Replies for Silent {
-    fn wanted(&self) -> bool {
+impl Replies for FollowerReplies {
+    fn wants_replies(&self) -> bool {
         false
     }
     fn reply(&mut self, _: usize, _: Reply) {
@@ -126,23 +126,23 @@ pub struct Story<S> {
     store: S,
     follower: Memory,
     /// Whether the output includes Redis pub/sub messages.
-    subscribes: bool,
+    is_subscribed: bool,
     index: u64,
     now: UnixMs,
     /// Lease time that has passed since the last entry.
-    leased: DurationMs,
+    pending_lease_time: DurationMs,
     tenant: TenantId,
     /// The digests of issued tokens, by family name and generation.
     tokens: BTreeMap<(String, u64), SecretDigest>,
     /// Families whose tokens are opaque.
     opaque: BTreeSet<String>,
-    requests: u64,
+    request_count: u64,
     /// The listing of records that `more` continues.
     listing: Option<records::Listing>,
     /// The number of racing rotations that the `crowd` command has generated.
-    crowded: u64,
+    racing_rotation_count: u64,
     /// Which operations have returned which replies.
-    shown: Shown,
+    coverage: ReplyCoverage,
     /// The versions of the watched Redis keys at the time of the `watch`.
     watched: Vec<RedisKeyGuard>,
 }
@@ -150,18 +150,18 @@ pub struct Story<S> {
 /// Runs the commands of a transcript, and returns the transcript with the actual replies.
 pub fn run<S: Store>(text: &str, story: &mut Story<S>) -> String {
     let mut out = String::new();
-    let mut answering = false;
+    let mut in_reply = false;
     for line in text.lines() {
         if let Some(command) = line.strip_prefix("> ") {
             writeln!(out, "{line}").unwrap();
             out.push_str(&story.execute(command));
             story.store.turn_the_page();
-            answering = true;
+            in_reply = true;
         } else if line.is_empty() || line.starts_with('#') {
             writeln!(out, "{line}").unwrap();
-            answering = false;
+            in_reply = false;
         } else {
-            assert!(answering, "an answer without a command: {line}");
+            assert!(in_reply, "an answer without a command: {line}");
         }
     }
     out
@@ -175,16 +175,16 @@ impl<S: Store> Story<S> {
             follower: Memory::default(),
             index: 0,
             now: T0,
-            leased: DurationMs(0),
+            pending_lease_time: DurationMs(0),
             tenant: TenantId::new("nobody").unwrap(),
             tokens: BTreeMap::new(),
             opaque: BTreeSet::new(),
-            requests: 0,
+            request_count: 0,
             listing: None,
-            crowded: 0,
-            shown: Shown::default(),
+            racing_rotation_count: 0,
+            coverage: ReplyCoverage::default(),
             watched: Vec::new(),
-            subscribes: false,
+            is_subscribed: false,
         }
     }
 
@@ -194,52 +194,52 @@ impl<S: Store> Story<S> {
     }
 
     /// Returns the distinct pairs of operation and reply that occurred.
-    pub fn into_shown(self) -> BTreeSet<(String, String)> {
-        self.shown.all
+    pub fn into_coverage(self) -> BTreeSet<(String, String)> {
+        self.coverage.all
     }
 
     /// Returns the pairs of operation and reply since the last call, in order.
     pub fn take_replies(&mut self) -> Vec<(String, String)> {
-        std::mem::take(&mut self.shown.replies)
+        std::mem::take(&mut self.coverage.replies)
     }
 
     /// Executes one line of the story.
     pub fn execute(&mut self, line: &str) -> String {
         let mut out = String::new();
         if let Some(spin) = line.strip_prefix("spin ") {
-            return self.spin(spin);
+            return self.rotate_repeatedly(spin);
         }
         if let Some(crowd) = line.strip_prefix("crowd ") {
-            return self.crowd(crowd);
+            return self.race_rotations(crowd);
         }
         if let Some(seconds) = line.strip_prefix("serve ") {
-            return self.serve(seconds);
+            return self.serve_for_seconds(seconds);
         }
         if let Some(minutes) = line.strip_prefix("run ") {
-            return self.run(minutes);
+            return self.idle_for_minutes(minutes);
         }
         if let Some(line) = line.strip_prefix("redis ") {
             return self.redis(line);
         }
         if let Some(times) = line.strip_prefix("times ") {
-            return self.times(times);
+            return self.execute_repeatedly(times);
         }
         let mut commands = Vec::new();
         for part in line.split(" ; ") {
-            let words = Words::new(part);
-            match self.answer_read(&words) {
-                Some(answer) => out.push_str(&answer),
+            let words = StoryCommand::new(part);
+            match self.execute_read(&words) {
+                Some(output) => out.push_str(&output),
                 None => commands.push((self.command(&words), words)),
             }
         }
         if !commands.is_empty() {
-            out.push_str(&self.enter(commands));
+            out.push_str(&self.apply_entry(commands));
         }
         out
     }
 
     /// Executes `spin f.0 16`: 16 consecutive rotations, starting at `f.0`. Returns the last reply.
-    fn spin(&mut self, line: &str) -> String {
+    fn rotate_repeatedly(&mut self, line: &str) -> String {
         let (token, times) = line.split_once(' ').expect("a token, and how many rotations");
         let (family, first) = token.split_once('.').expect("family.generation");
         let first: u64 = first.parse().unwrap();
@@ -253,7 +253,7 @@ impl<S: Store> Story<S> {
 
     /// Executes `times 2000 put k/#`: repeats the command with `#` counting from 1, in entries of
     /// up to 1,000 commands. Returns the last reply.
-    fn times(&mut self, line: &str) -> String {
+    fn execute_repeatedly(&mut self, line: &str) -> String {
         let (times, line) = line.split_once(' ').expect("how many times, and what");
         let times: u64 = times.parse().unwrap();
         let mut last = String::new();
@@ -262,13 +262,13 @@ impl<S: Store> Story<S> {
             let lines = numbers.map(|n| line.replace('#', &n.to_string()));
             last = self.execute(&lines.collect::<Vec<_>>().join(" ; "));
         }
-        let answer = last.lines().rfind(|line| !line.starts_with(' ')).unwrap();
-        format!("{answer}\n")
+        let output = last.lines().rfind(|line| !line.starts_with(' ')).unwrap();
+        format!("{output}\n")
     }
 
     /// Executes `serve 30`: one entry per second for 30 s. Unlike `clock +30s`, this is not an
     /// outage.
-    fn serve(&mut self, seconds: &str) -> String {
+    fn serve_for_seconds(&mut self, seconds: &str) -> String {
         let mut now = String::new();
         for _ in 0..seconds.parse::<u32>().unwrap() {
             now = self.execute("clock +1s");
@@ -278,7 +278,7 @@ impl<S: Store> Story<S> {
     }
 
     /// Executes `run 10`: 10 idle minutes with one digest entry per minute.
-    fn run(&mut self, minutes: &str) -> String {
+    fn idle_for_minutes(&mut self, minutes: &str) -> String {
         let minutes = 0..minutes.parse::<u32>().unwrap();
         let mut now = String::new();
         for _ in minutes {
@@ -290,27 +290,27 @@ impl<S: Store> Story<S> {
 
     /// Executes `crowd f.0 16`: 16 racing rotations of `f.0`, with the successors `crowd-0`,
     /// `crowd-1` and so on. Returns the last reply.
-    fn crowd(&mut self, line: &str) -> String {
+    fn race_rotations(&mut self, line: &str) -> String {
         let (token, times) = line.split_once(' ').expect("a token, and how many losers");
-        let from = self.crowded;
-        self.crowded += times.parse::<u64>().unwrap();
-        let losers = from..self.crowded;
+        let from = self.racing_rotation_count;
+        self.racing_rotation_count += times.parse::<u64>().unwrap();
+        let losers = from..self.racing_rotation_count;
         let rotate = |n| self.execute(&format!("rotate {token} mint=crowd-{n} losers=adopt"));
         losers.map(rotate).last().unwrap()
     }
 
-    fn request(&mut self, words: &Words) -> Option<RequestName> {
+    fn request(&mut self, words: &StoryCommand) -> Option<RequestName> {
         if words.get("id") == Some("none") {
             return None;
         }
-        self.requests += 1;
-        let fresh = format!("request {}", self.requests);
-        let id = RequestId(named(words.get("id").unwrap_or(&fresh)));
-        let age = words.get("age").map_or(DurationMs(0), words::span);
+        self.request_count += 1;
+        let fresh = format!("request {}", self.request_count);
+        let id = RequestId(id_from_name(words.get("id").unwrap_or(&fresh)));
+        let age = words.get("age").map_or(DurationMs(0), words::parse_duration);
         Some(RequestName { id, age })
     }
 
-    fn command(&mut self, words: &Words) -> Command {
+    fn command(&mut self, words: &StoryCommand) -> Command {
         let maintenance =
             matches!(words.verb(), "sweep" | "digest" | "expire" | "mark" | "level" | "back");
         let request = if maintenance { None } else { self.request(words) };
@@ -322,12 +322,12 @@ impl<S: Store> Story<S> {
         Command { tenant, request, operation }
     }
 
-    fn operation(&mut self, words: &Words, request: Option<RequestName>) -> Operation {
+    fn operation(&mut self, words: &StoryCommand, request: Option<RequestName>) -> Operation {
         let reason = words.get("reason").map(Arc::from);
         let client = words.get("client").map(|name| ClientId::new(name).unwrap());
         let device = words.get("device").map(|name| DeviceId::new(name).unwrap());
         let web = || ClientId::new("web").unwrap();
-        let key = || KeyMaterial([self.requests as u8; 32]);
+        let key = || KeyMaterial([self.request_count as u8; 32]);
         match words.verb() {
             "tenant" => Operation::CreateTenant(CreateTenant {
                 reuse_name: words.get("reuse").is_some(),
@@ -347,8 +347,8 @@ impl<S: Store> Story<S> {
             "rotate" => Operation::Rotate(Box::new(Rotate {
                 token: self.token(words),
                 successor: SecretDigest(match words.get("mint") {
-                    Some(text) => named(text),
-                    None => named(&format!("{request:?} of {}", words.noun())),
+                    Some(text) => id_from_name(text),
+                    None => id_from_name(&format!("{request:?} of {}", words.noun())),
                 }),
                 seal: match words.get("seal") {
                     None => Bytes::from(format!("seal of {}", words.noun())),
@@ -361,28 +361,30 @@ impl<S: Store> Story<S> {
             })),
             "touch" => Operation::Touch(Touch { token: self.token(words) }),
             "update" => Operation::UpdateFamily(Box::new(UpdateFamily {
-                family: FamilyId(named(words.noun())),
+                family: FamilyId(id_from_name(words.noun())),
                 version: words.number("version").unwrap_or(1),
                 attributes: words.attributes(),
                 payload: words.get("payload").map(|text| Bytes::from(text.to_owned())),
                 grace: words::grace(words),
             })),
             "revoke" => {
-                let family = FamilyId(named(words.noun()));
+                let family = FamilyId(id_from_name(words.noun()));
                 Operation::RevokeFamily(RevokeFamily { family, reason })
             }
             "revoke-token" => Operation::RevokeToken(RevokeToken {
                 token: self.token(words),
                 client: client.unwrap_or_else(web),
             }),
-            "cut" => revocations::operation(words),
-            "mark" => revocations::step(&self.tenant, words),
+            "cut" => revocations::parse_operation(words),
+            "mark" => revocations::parse_sweep_step(&self.tenant, words),
             "deny" => Operation::RevokeAccessToken(RevokeAccessToken {
                 jti: Jti::new(words.noun()).unwrap(),
                 client: client.unwrap_or_else(web),
                 expires_at: match words.get("expired") {
-                    Some(ago) => Some(self.now.minus(words::span(ago))),
-                    None => words.get("expires").map(|span| self.now.plus(words::span(span))),
+                    Some(ago) => Some(self.now.minus(words::parse_duration(ago))),
+                    None => {
+                        words.get("expires").map(|span| self.now.plus(words::parse_duration(span)))
+                    }
                 },
             }),
             "reauthenticate" => {
@@ -408,14 +410,14 @@ impl<S: Store> Story<S> {
             "digest" => Operation::DigestAt,
             "level" => Operation::RaiseLevel(Level(words.noun().parse().unwrap())),
             "back" => {
-                let to = T0.plus(words::span(words.noun()));
+                let to = T0.plus(words::parse_duration(words.noun()));
                 Operation::SetClockBack(SetClockBack { to })
             }
             "transact" => self.transact(words, request),
-            other => match locks::operation(words)
-                .or_else(|| records::operation(words))
-                .or_else(|| identities::operation(words, &self.tenant))
-                .or_else(|| signals::operation(words, &self.tenant, self.now))
+            other => match locks::parse_operation(words)
+                .or_else(|| records::parse_operation(words))
+                .or_else(|| identities::parse_operation(words, &self.tenant))
+                .or_else(|| signals::parse_operation(words, &self.tenant, self.now))
             {
                 Some(operation) => operation,
                 None => panic!("no such word: {other}"),
@@ -423,13 +425,13 @@ impl<S: Store> Story<S> {
         }
     }
 
-    fn create(&mut self, words: &Words) -> CreateFamily {
+    fn create(&mut self, words: &StoryCommand) -> CreateFamily {
         let name = words.noun().to_owned();
         if words.get("again").is_some() {
             self.tokens.retain(|(known, _), _| *known != name);
         }
         let first = format!("first of {name}");
-        let digest = SecretDigest(named(words.get("mint").unwrap_or(&first)));
+        let digest = SecretDigest(id_from_name(words.get("mint").unwrap_or(&first)));
         self.tokens.entry((name.clone(), 0)).or_insert(digest);
         let opaque = words.get("opaque").is_some();
         if opaque {
@@ -442,18 +444,18 @@ impl<S: Store> Story<S> {
             ip: words.get("ip").map(Arc::from),
             attributes: words.attributes().unwrap_or_default(),
             payload: Bytes::from(words.get("payload").unwrap_or_default().to_owned()),
-            lifetime: words.get("lifetime").map(words::span),
-            idle: words.get("idle").map(words::span),
+            lifetime: words.get("lifetime").map(words::parse_duration),
+            idle: words.get("idle").map(words::parse_duration),
             grace: words::grace(words),
-            authenticated_at: words.get("authenticated").map(words::position),
+            authenticated_at: words.get("authenticated").map(words::parse_position),
             cap: words.cap(),
             session: words.get("session").map(sessions::session),
             code: records::code(words),
             grant: words.get("grant").map(|name| GrantId::new(name).unwrap()),
-            parent: words.get("parent").map(|name| FamilyId(named(name))),
-            issued_at: words.get("issued").map(|after| T0.plus(words::span(after))),
+            parent: words.get("parent").map(|name| FamilyId(id_from_name(name))),
+            issued_at: words.get("issued").map(|after| T0.plus(words::parse_duration(after))),
             ..CreateFamily::new(
-                FamilyId(named(&name)),
+                FamilyId(id_from_name(&name)),
                 digest,
                 SubjectId::new(words.get("subject").unwrap_or("alice")).unwrap(),
                 ClientId::new(words.get("client").unwrap_or("web")).unwrap(),
@@ -462,78 +464,79 @@ impl<S: Store> Story<S> {
     }
 
     /// Looks up the token named `family.generation`. `secret=` replaces its secret.
-    fn token(&self, words: &Words) -> Presented {
+    fn token(&self, words: &StoryCommand) -> Presented {
         let (family, generation) = words.noun().split_once('.').expect("family.generation");
         let generation: u64 = generation.parse().unwrap();
         let known = self.tokens.get(&(family.to_owned(), generation)).copied();
         let digest = match words.get("secret") {
-            Some(secret) => SecretDigest(named(secret)),
-            None => known.unwrap_or(SecretDigest(named("never made"))),
+            Some(secret) => SecretDigest(id_from_name(secret)),
+            None => known.unwrap_or(SecretDigest(id_from_name("never made"))),
         };
         if self.opaque.contains(family) && words.get("native").is_none() {
             return Presented::Opaque(digest);
         }
         Presented::Native(PresentedToken {
             kid: Kid(words.number("kid").unwrap_or(1) as u16),
-            family: FamilyId(named(family)),
+            family: FamilyId(id_from_name(family)),
             generation: Generation(generation),
             digest,
         })
     }
 
     /// Applies the commands as one entry, checks the invariants, and returns the formatted replies.
-    fn enter(&mut self, commands: Vec<(Command, Words)>) -> String {
+    fn apply_entry(&mut self, commands: Vec<(Command, StoryCommand)>) -> String {
         let (commands, words): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
         let commands: Vec<_> = commands.into_iter().map(Arc::new).collect();
-        let judged = match &commands[..] {
-            [only] => self.judged(only),
+        let read_path_result = match &commands[..] {
+            [only] => self.try_read_path(only),
             _ => None,
         };
         self.index += 1;
         let index = LogIndex(self.index);
-        let lease_advance = std::mem::take(&mut self.leased);
+        let lease_advance = std::mem::take(&mut self.pending_lease_time);
         let entry = Entry { stamp: self.now, lease_advance, commands };
-        let before = matches!(judged, Some(RotationRead::Settled(_))).then(|| self.store.rows());
-        let mut answers = Answers::default();
-        self.store.apply(index, &entry, &mut answers);
+        let before =
+            matches!(read_path_result, Some(RotationRead::Settled(_))).then(|| self.store.rows());
+        let mut collector = ReplyCollector::default();
+        self.store.apply(index, &entry, &mut collector);
 
         let decoded = codec::decode_entry(&codec::encode_entry(&entry)).unwrap();
         assert_eq!(decoded, entry, "the entry round-trips through its encoding");
-        self.follower.apply(index, &decoded, &mut Silent);
+        self.follower.apply(index, &decoded, &mut FollowerReplies);
         let meta = self.store.meta();
         let rows = self.store.rows();
         assert_eq!(self.follower.meta(), meta);
         assert_eq!(self.follower.rows(), rows);
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
         assert_eq!(meta.rows, digests.fold(0_u128, u128::wrapping_add), "the digest follows");
-        if let Some(RotationRead::Settled(reply)) = &judged {
-            assert_eq!(reply.outcome, answers.replies[0].outcome, "reads and apply agree");
+        if let Some(RotationRead::Settled(reply)) = &read_path_result {
+            assert_eq!(reply.outcome, collector.replies[0].outcome, "reads and apply agree");
             assert_eq!(before.as_ref(), Some(&rows), "a read-path reply changes no rows");
-            assert!(answers.events.is_empty(), "a read-path reply emits no events");
+            assert!(collector.events.is_empty(), "a read-path reply emits no events");
         }
 
         let mut out = String::new();
-        for ((reply, words), command) in answers.replies.iter().zip(&words).zip(&entry.commands) {
-            self.shown.reply(command, Position::new(0, index, 0), reply);
-            self.learn(reply, words, command);
+        for ((reply, words), command) in collector.replies.iter().zip(&words).zip(&entry.commands) {
+            self.coverage.reply(command, Position::new(0, index, 0), reply);
+            self.record_token(reply, words, command);
             words::reply(&mut out, reply);
-            out += &ends::judge(&rows, command, reply, &answers.events);
+            out += &ends::check_reply_waits(&rows, command, reply, &collector.events);
         }
-        if matches!(judged, Some(RotationRead::Settled(_))) {
+        if matches!(read_path_result, Some(RotationRead::Settled(_))) {
             out.insert_str(0, "without an entry: ");
         }
-        answers.events.iter().for_each(|event| words::event(&mut out, event));
-        out.extend(answers.key_notices.iter().filter(|_| self.subscribes).map(redis::notice));
-        for notice in &answers.notices {
+        collector.events.iter().for_each(|event| words::event(&mut out, event));
+        out.extend(collector.key_notices.iter().filter(|_| self.is_subscribed).map(redis::notice));
+        for notice in &collector.notices {
             if let LeaseNotice::Settled { reply, .. } = notice {
-                self.shown.settled(reply);
+                self.coverage.record_waiter_reply(reply);
             }
             locks::notice(&mut out, notice);
         }
         out
     }
 
-    fn judged(&self, command: &Command) -> Option<RotationRead> {
+    fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
         let (Operation::Rotate(operation), Some(name)) = (&command.operation, &command.request)
         else {
             return None;
@@ -549,7 +552,7 @@ impl<S: Store> Story<S> {
 
     /// Records the token that a reply issued. Panics if its generation already has a different
     /// token.
-    fn learn(&mut self, reply: &Reply, words: &Words, command: &Command) {
+    fn record_token(&mut self, reply: &Reply, words: &StoryCommand, command: &Command) {
         let (generation, successor) = match &reply.outcome {
             Ok(Done::Rotated(rotated)) => {
                 let Operation::Rotate(operation) = &command.operation else {
@@ -558,7 +561,9 @@ impl<S: Store> Story<S> {
                 (rotated.generation, operation.successor)
             }
             Ok(Done::Replayed(replayed)) => (replayed.rotated.generation, replayed.successor),
-            Ok(Done::Transacted(it)) => return self.learn_all(it, words, command),
+            Ok(Done::Transacted(transacted)) => {
+                return self.record_transaction_tokens(transacted, words, command);
+            }
             Ok(Done::ClockSetBack(_)) => {
                 self.now = reply.at;
                 return;
@@ -571,6 +576,6 @@ impl<S: Store> Story<S> {
     }
 }
 
-fn binding(words: &Words) -> Binding {
+fn binding(words: &StoryCommand) -> Binding {
     Binding { jkt: words.get("jkt").map(Arc::from), x5t_s256: words.get("x5t").map(Arc::from) }
 }

@@ -9,22 +9,22 @@ use jeton_core::level::Level;
 use jeton_core::reply::Done;
 use proptest::prelude::*;
 
-use crate::properties::{config, restored_goes_on};
-use crate::world::{self, Answers, World, lock_steps, record_steps, steps};
+use crate::properties::{assert_restored_state_works, config};
+use crate::world::{self, ReplyCollector, World, lock_steps, record_steps, steps};
 
 const DAY: DurationMs = DurationMs(86_400_000);
 
 /// Applies an operation, bypassing the model. Returns whether more steps are needed.
-fn apply(world: &mut World, later: DurationMs, operation: Operation) -> bool {
+fn apply(world: &mut World, delay: DurationMs, operation: Operation) -> bool {
     let index = world.log.last().unwrap().0 + 1;
     world.log.push((index, Default::default()));
     let commands = vec![Arc::new(Command { tenant: None, request: None, operation })];
-    let stamp = world.machine.meta().clock.plus(later);
-    let entry = Entry { stamp, lease_advance: later, commands };
-    let mut said = Answers::default();
-    world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut said).unwrap();
+    let stamp = world.machine.meta().clock.plus(delay);
+    let entry = Entry { stamp, lease_advance: delay, commands };
+    let mut collector = ReplyCollector::default();
+    world.machine.apply(&mut world.tables, LogIndex(index), &entry, &mut collector).unwrap();
     assert_eq!(world.machine.meta().rows, world::digest(&world.tables));
-    matches!(said.replies[0].outcome.as_ref().unwrap(), Done::Swept { more: true, .. })
+    matches!(collector.replies[0].outcome.as_ref().unwrap(), Done::Swept { more: true, .. })
 }
 
 fn deletion(rows_max: u32) -> Operation {
@@ -32,13 +32,13 @@ fn deletion(rows_max: u32) -> Operation {
 }
 
 /// Returns the tenant's rows if `in_tenant` is true, and all other rows otherwise.
-fn rows(world: &World, of_tenant: bool) -> Vec<(&'static str, Vec<u8>)> {
+fn rows(world: &World, in_tenant: bool) -> Vec<(&'static str, Vec<u8>)> {
     let rows = world.tables.rows();
-    let rows = rows.filter(|(key, _)| key.windows(4).any(|it| it == b"acme") == of_tenant);
+    let rows = rows.filter(|(key, _)| key.windows(4).any(|window| window == b"acme") == in_tenant);
     rows.map(|(key, value)| (inspect::kind_name(key), [&key[..], &value[..]].concat())).collect()
 }
 
-fn kinds_left(world: &World) -> Vec<&'static str> {
+fn remaining_kinds(world: &World) -> Vec<&'static str> {
     rows(world, true).into_iter().map(|(kind, _)| kind).collect()
 }
 
@@ -46,7 +46,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn all_of_its_rows_go_and_no_others(
+    fn tenant_deletion_removes_exactly_the_tenants_rows(
         steps in (steps(40), record_steps(25), lock_steps(25)),
         rows_max in 1_u32..120,
         is_interrupted in any::<bool>(),
@@ -60,18 +60,19 @@ proptest! {
         let now = world.machine.meta().clock;
         while apply(&mut world, DurationMs(0), deletion(rows_max)) && !is_interrupted {}
         if is_interrupted {
-            restored_goes_on(&world, true);
+            assert_restored_state_works(&world, true);
             apply(&mut world, DAY, Operation::ExpireLeases(Sweep { rows_max }));
             apply(&mut world, DurationMs(0), Operation::SetClockBack(SetClockBack { to: now }));
         } else {
-            prop_assert_eq!(kinds_left(&world), ["deleted_tenant", "expiry", "expiry", "feed"]);
+            let kinds = remaining_kinds(&world);
+            prop_assert_eq!(kinds, ["deleted_tenant", "expiry", "expiry", "feed"]);
             prop_assert_eq!(rows(&world, false), others);
         }
         // The sweep waits until the clock jump is accepted.
-        for later in [DurationMs(40 * DAY.0)].into_iter().chain([DurationMs(30_000); 30]) {
-            apply(&mut world, later, Operation::DigestAt);
+        for delay in [DurationMs(40 * DAY.0)].into_iter().chain([DurationMs(30_000); 30]) {
+            apply(&mut world, delay, Operation::DigestAt);
         }
         while apply(&mut world, DurationMs(0), Operation::Sweep(Sweep { rows_max })) {}
-        prop_assert_eq!(kinds_left(&world), ["deleted_tenant", "expiry"]);
+        prop_assert_eq!(remaining_kinds(&world), ["deleted_tenant", "expiry"]);
     }
 }

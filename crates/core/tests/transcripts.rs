@@ -18,15 +18,15 @@ fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts")
 }
 
-fn writes() -> bool {
-    std::env::var("JETON_TRANSCRIPTS").is_ok_and(|how| how == "write")
+fn should_regenerate() -> bool {
+    std::env::var("JETON_TRANSCRIPTS").is_ok_and(|mode| mode == "write")
 }
 
 fn check(name: &str) {
     let path = folder().join(name);
     let text = std::fs::read_to_string(&path).unwrap();
     let output = run(&text, &mut Story::over(Memory::default()));
-    if writes() {
+    if should_regenerate() {
         std::fs::write(&path, output).unwrap();
         return;
     }
@@ -37,18 +37,18 @@ fn check(name: &str) {
 }
 
 /// Maps each pair of operation and reply to the transcripts in which it occurs.
-fn shown(names: &[&str]) -> BTreeMap<(String, String), Vec<String>> {
-    let mut shown = BTreeMap::<_, Vec<String>>::new();
+fn reply_coverage(names: &[&str]) -> BTreeMap<(String, String), Vec<String>> {
+    let mut coverage = BTreeMap::<_, Vec<String>>::new();
     for name in names {
         let text = std::fs::read_to_string(folder().join(name)).unwrap();
         let mut story = Story::over(Memory::default());
         run(&text, &mut story);
         let title = name.trim_end_matches(".txt");
-        for pair in story.into_shown() {
-            shown.entry(pair).or_default().push(title.to_owned());
+        for pair in story.into_coverage() {
+            coverage.entry(pair).or_default().push(title.to_owned());
         }
     }
-    shown
+    coverage
 }
 
 /// Extracts the names of an enum's variants from its source code.
@@ -64,41 +64,41 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
 
 /// Checks that `shown.txt` is up to date and covers every reply. A server test compares that file
 /// with the operations' reference pages, to find untested and undocumented replies.
-fn check_shown(names: &[&str]) {
+fn check_coverage(names: &[&str]) {
     let mut text = String::from(
         "# Replies of operations, and the transcripts that show them. Made together with these:\n\
          # JETON_TRANSCRIPTS=write cargo test --test rules transcripts\n",
     );
-    let shown = shown(names);
-    for ((operation, reply), titles) in &shown {
+    let coverage = reply_coverage(names);
+    for ((operation, reply), titles) in &coverage {
         writeln!(text, "{operation} {reply}: {}", titles.join(", ")).unwrap();
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/shown.txt");
-    if writes() {
+    if should_regenerate() {
         std::fs::write(&path, &text).unwrap();
     }
-    assert_eq!(std::fs::read_to_string(&path).unwrap(), text, "{COMMAND}");
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), text, "{REGENERATE_COMMAND}");
 
-    let plain = |label: &String| label.split('(').next().unwrap_or_default().to_owned();
-    let operations: BTreeSet<_> = shown.keys().map(|(operation, _)| operation.clone()).collect();
-    let replies: BTreeSet<_> = shown.keys().map(|(_, reply)| plain(reply)).collect();
+    let strip_qualifier = |label: &String| label.split('(').next().unwrap_or_default().to_owned();
+    let operations: BTreeSet<_> = coverage.keys().map(|(operation, _)| operation.clone()).collect();
+    let replies: BTreeSet<_> = coverage.keys().map(|(_, reply)| strip_qualifier(reply)).collect();
     let commands = variants(include_str!("../../types/src/command.rs"), "Operation");
-    let called = |name: &&String| *name != "RevokeGrant";
-    let missing: Vec<_> = commands.difference(&operations).filter(called).collect();
+    let is_api_call = |name: &&String| *name != "RevokeGrant";
+    let missing: Vec<_> = commands.difference(&operations).filter(is_api_call).collect();
     assert!(missing.is_empty(), "no transcript runs {missing:?}");
     let source = include_str!("../../types/src/reply.rs");
     let refusals = variants(source, "Refusal");
     let refusals =
-        refusals.iter().filter(|name| *name != "Code").map(|name| story::shown::loud(name));
+        refusals.iter().filter(|name| *name != "Code").map(|name| story::shown::api_code(name));
     let codes = variants(include_str!("../../types/src/reply/record.rs"), "CodeRefusal");
-    let codes = codes.iter().map(|name| story::shown::loud(&format!("Code{name}")));
+    let codes = codes.iter().map(|name| story::shown::api_code(&format!("Code{name}")));
     let all: BTreeSet<_> =
         variants(source, "Done").into_iter().chain(refusals).chain(codes).collect();
-    let missing: Vec<_> = all.difference(&replies).filter(called).collect();
+    let missing: Vec<_> = all.difference(&replies).filter(is_api_call).collect();
     assert!(missing.is_empty(), "no transcript shows {missing:?}");
 }
 
-const COMMAND: &str = "JETON_TRANSCRIPTS=write cargo test --test rules transcripts";
+const REGENERATE_COMMAND: &str = "JETON_TRANSCRIPTS=write cargo test --test rules transcripts";
 
 macro_rules! transcripts {
     ($($test:ident: $file:literal,)*) => {

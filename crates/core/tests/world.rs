@@ -1,9 +1,9 @@
 //! The model for property tests: two tenants, a few families, and all operations on them.
 
 mod access;
+mod invariants;
 mod listing;
 mod locks;
-mod promises;
 mod records;
 mod sessions;
 mod steps;
@@ -12,7 +12,7 @@ mod transact;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use access::Lists;
+pub use access::StatusListChecker;
 use bytes::Bytes;
 use jeton_core::codec;
 use jeton_core::command::*;
@@ -25,8 +25,8 @@ use jeton_core::read::{self, DecodedTenants, FamilyView, RotationRead};
 use jeton_core::reply::*;
 use jeton_core::tables::MemTables;
 use jeton_core::tables::digest::row_digest;
-use sessions::{Ask, Sessions};
-use steps::What;
+use sessions::{SessionAction, SessionModel};
+use steps::Action;
 pub use steps::{Step, lock_steps, part_steps, record_steps, steps};
 
 /// The initial time of every `World`.
@@ -34,14 +34,14 @@ pub const T0: UnixMs = UnixMs(1_800_000_000_000);
 
 /// Collects the replies, events and lease notices of applied entries.
 #[derive(Default)]
-pub struct Answers {
+pub struct ReplyCollector {
     pub replies: Vec<Reply>,
     pub events: Vec<Event>,
     pub notices: Vec<LeaseNotice>,
 }
 
-impl Replies for Answers {
-    fn wanted(&self) -> bool {
+impl Replies for ReplyCollector {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -56,14 +56,14 @@ impl Replies for Answers {
 }
 
 /// Returns the variant of a reply's outcome, such as `Ok Rotated`.
-pub fn kind(reply: &Reply) -> String {
+pub fn outcome_name(reply: &Reply) -> String {
     let text = format!("{:?}", reply.outcome);
     let mut words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     words.by_ref().take(2).collect::<Vec<_>>().join(" ")
 }
 
 /// Removes the key id from a reply, because only native tokens have one.
-pub fn kindless(mut reply: Reply) -> Reply {
+pub fn without_key_id(mut reply: Reply) -> Reply {
     match &mut reply.outcome {
         Ok(Done::FamilyCreated(created)) => created.first.kid = None,
         Ok(Done::Rotated(rotated)) => rotated.kid = None,
@@ -83,16 +83,16 @@ pub fn digest(tables: &MemTables) -> u128 {
 struct ModelFamily {
     origin: Position,
     /// The family's subject, client and device.
-    who: (String, String, Option<String>),
+    roots: (String, String, Option<String>),
     /// The token digest of each issued generation.
     tokens: Vec<SecretDigest>,
     /// The position at which the newest token was issued, as an access token would claim it.
-    minted: Position,
+    issued_position: Position,
     opaque: bool,
     /// Digests that were adopted, with their generation, newest last.
     aliases: Vec<(u64, SecretDigest)>,
     /// The position of the family's first revocation.
-    dead: Option<Position>,
+    revoked_position: Option<Position>,
     /// The session that the family is bound to.
     session: Option<SessionId>,
     authenticated_at: Option<Position>,
@@ -104,21 +104,21 @@ pub struct World {
     /// The index and encoded bytes of every applied entry.
     pub log: Vec<(u64, Bytes)>,
     /// All replies, events and notices so far.
-    pub said: Answers,
+    pub output: ReplyCollector,
     pub now: UnixMs,
-    known: BTreeMap<(u8, FamilyId), ModelFamily>,
+    families: BTreeMap<(u8, FamilyId), ModelFamily>,
     /// If set, all families are opaque (`true`) or native (`false`), and no tokens are forged.
     all_opaque: Option<bool>,
-    requests: u64,
+    request_count: u64,
     /// When each request id was first used.
-    named: BTreeMap<[u8; 16], UnixMs>,
+    request_first_used: BTreeMap<[u8; 16], UnixMs>,
     /// Lease time that has passed since the last entry.
-    leased: DurationMs,
-    locks: locks::Locks,
-    records: records::Records,
+    pending_lease_time: DurationMs,
+    locks: locks::LockModel,
+    records: records::RecordModel,
     /// How often each family was recreated.
-    lives: BTreeMap<(u8, u8), u8>,
-    sessions: Sessions,
+    incarnations: BTreeMap<(u8, u8), u8>,
+    sessions: SessionModel,
 }
 
 impl Default for World {
@@ -127,25 +127,25 @@ impl Default for World {
             machine: Machine::new(),
             tables: MemTables::new(),
             log: Vec::new(),
-            said: Answers::default(),
+            output: ReplyCollector::default(),
             now: T0,
-            known: BTreeMap::new(),
+            families: BTreeMap::new(),
             all_opaque: None,
-            requests: 0,
-            named: BTreeMap::new(),
-            leased: DurationMs(0),
-            locks: locks::Locks::default(),
-            records: records::Records::default(),
-            lives: BTreeMap::new(),
-            sessions: Sessions::default(),
+            request_count: 0,
+            request_first_used: BTreeMap::new(),
+            pending_lease_time: DurationMs(0),
+            locks: locks::LockModel::default(),
+            records: records::RecordModel::default(),
+            incarnations: BTreeMap::new(),
+            sessions: SessionModel::default(),
         };
         for tenant in 0..2 {
             let settings = TenantSettings { rotations_per_s: 0, ..settings() };
             let key = KeyMaterial([tenant; 32]);
             let operation =
                 Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false });
-            let command = world.command(&Step { tenant, ..Step::calm() }, operation);
-            world.enter(vec![Arc::new(command)]);
+            let command = world.command(&Step { tenant, ..Step::baseline() }, operation);
+            world.apply_entry(vec![Arc::new(command)]);
         }
         world
     }
@@ -160,32 +160,32 @@ fn tenant_id(tenant: u8) -> TenantId {
     TenantId::new(["acme", "other"][usize::from(tenant % 2)]).unwrap()
 }
 
-fn name(prefix: &str, who: u8, shift: u32) -> String {
-    format!("{prefix}{}", (who >> shift) % 2)
+fn name_from_bit(prefix: &str, bits: u8, shift: u32) -> String {
+    format!("{prefix}{}", (bits >> shift) % 2)
 }
 
-fn ahead(token: &mut Presented, generation: u64) {
+fn set_generation(token: &mut Presented, generation: u64) {
     let Presented::Native(token) = token else { return };
     token.generation = Generation(generation);
 }
 
 /// Returns the refusal of a failed read. Panics on a storage error, which can't occur in memory.
-fn refused(error: Error) -> Refusal {
+fn unwrap_refusal(error: Error) -> Refusal {
     error.refusal().unwrap()
 }
 
 impl World {
     /// Creates a world with only opaque or only native tokens, and without forged tokens.
-    pub fn of_kind(opaque: bool) -> Self {
+    pub fn with_token_kind(opaque: bool) -> Self {
         Self { all_opaque: Some(opaque), ..Self::default() }
     }
 
     fn command(&mut self, step: &Step, operation: Operation) -> Command {
-        self.requests += 1;
+        self.request_count += 1;
         let mut id = [0; 16];
-        match step.name {
-            Some(few) => id[0] = few + 1,
-            None => id[8..].copy_from_slice(&self.requests.to_be_bytes()),
+        match step.shared_request_id {
+            Some(shared_id) => id[0] = shared_id + 1,
+            None => id[8..].copy_from_slice(&self.request_count.to_be_bytes()),
         }
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(step.age) });
         Command { tenant: Some(tenant_id(step.tenant)), request, operation }
@@ -194,56 +194,58 @@ impl World {
     /// Returns the current id of the step's family.
     fn family_id(&self, step: &Step) -> FamilyId {
         let mut id = [step.family; 16];
-        id[0] = self.lives.get(&(step.tenant, step.family)).copied().unwrap_or_default();
+        id[0] = self.incarnations.get(&(step.tenant, step.family)).copied().unwrap_or_default();
         FamilyId(id)
     }
 
     /// Adjusts the step's action so that it usually targets an active family. An ended or missing
     /// family is recreated, sometimes under its old id.
-    fn revive(&mut self, step: &Step) -> What {
+    fn choose_action(&mut self, step: &Step) -> Action {
         let family = self.family_id(step);
         let view = read::family(&self.tables, self.now, &tenant_id(step.tenant), family);
         let alive = view.is_ok_and(|view| view.dead.is_none());
-        match step.what {
-            What::Create if !alive && step.who & 1 == 0 => {
-                let life = self.lives.entry((step.tenant, step.family)).or_default();
-                *life = life.wrapping_add(1);
-                What::Create
+        match step.action {
+            Action::Create if !alive && step.name_bits & 1 == 0 => {
+                let incarnation = self.incarnations.entry((step.tenant, step.family)).or_default();
+                *incarnation = incarnation.wrapping_add(1);
+                Action::Create
             }
-            What::Rotate if !self.known.contains_key(&(step.tenant, family)) => What::Create,
-            What::Create if alive && step.who & 1 == 0 => What::Rotate,
-            what => what,
+            Action::Rotate if !self.families.contains_key(&(step.tenant, family)) => Action::Create,
+            Action::Create if alive && step.name_bits & 1 == 0 => Action::Rotate,
+            action => action,
         }
     }
 
     /// Chooses the session to bind a new family to, which is usually an active one.
-    fn bound(&self, step: &Step) -> Option<SessionId> {
+    fn choose_session(&self, step: &Step) -> Option<SessionId> {
         let session = sessions::session_id(step);
         let view = read::session(&self.tables, self.now, &tenant_id(step.tenant), &session);
         let alive = view.is_ok_and(|view| view.dead.is_none());
-        (alive || step.back % 16 == 15).then_some(session)
+        (alive || step.selector % 16 == 15).then_some(session)
     }
 
     fn token(&self, step: &Step) -> Presented {
         let family = self.family_id(step);
-        let known = self.known.get(&(step.tenant, family));
-        let tokens = known.map_or(&[][..], |known| &known.tokens);
+        let model = self.families.get(&(step.tenant, family));
+        let tokens = model.map_or(&[][..], |model| &model.tokens);
         // The selector counts back from the head, and wraps around to an unissued generation.
         let len = tokens.len() as u64;
-        let mut generation = (2 * len - u64::from(step.back) % (len + 1)) % (len + 1);
+        let mut generation = (2 * len - u64::from(step.selector) % (len + 1)) % (len + 1);
         if self.all_opaque.is_some() {
             generation = generation.min(len.saturating_sub(1));
         }
-        let at = generation as usize;
-        let mut digest = tokens.get(at).copied().unwrap_or(SecretDigest([0xee; 16]));
-        let alias = known.and_then(|known| known.aliases.last());
-        if let (0, Some((of, alias)), None) = (step.back % 3, alias, self.all_opaque) {
-            (generation, digest) = (*of, *alias);
+        let index = generation as usize;
+        let mut digest = tokens.get(index).copied().unwrap_or(SecretDigest([0xee; 16]));
+        let alias = model.and_then(|model| model.aliases.last());
+        if let (0, Some((alias_generation, alias)), None) =
+            (step.selector % 3, alias, self.all_opaque)
+        {
+            (generation, digest) = (*alias_generation, *alias);
         }
-        if step.who == 0xff && self.all_opaque.is_none() {
+        if step.name_bits == 0xff && self.all_opaque.is_none() {
             digest.0[0] ^= 1;
         }
-        if known.map_or(self.all_opaque == Some(true), |known| known.opaque) {
+        if model.map_or(self.all_opaque == Some(true), |model| model.opaque) {
             return Presented::Opaque(digest);
         }
         let generation = Generation(generation);
@@ -251,72 +253,72 @@ impl World {
     }
 
     fn operation(&mut self, step: &Step) -> Operation {
-        let what = match self.revive(step) {
+        let action = match self.choose_action(step) {
             // Some steps revoke an access token instead of the family.
-            What::Revoke if step.back & 1 == 1 => What::Deny,
-            what => what,
+            Action::Revoke if step.selector & 1 == 1 => Action::Deny,
+            action => action,
         };
         let family = self.family_id(step);
-        let client = ClientId::new(&name("client", step.who, 0)).unwrap();
-        let subject = SubjectId::new(&name("subject", step.who, 1)).unwrap();
-        let device = DeviceId::new(&name("device", step.who, 2)).unwrap();
+        let client = ClientId::new(&name_from_bit("client", step.name_bits, 0)).unwrap();
+        let subject = SubjectId::new(&name_from_bit("subject", step.name_bits, 1)).unwrap();
+        let device = DeviceId::new(&name_from_bit("device", step.name_bits, 2)).unwrap();
         let binding =
-            Binding { jkt: (step.who & 8 != 0).then(|| Arc::from("jkt")), x5t_s256: None };
-        let ip = (step.who & 16 != 0).then(|| Arc::from("10.0.0.1"));
+            Binding { jkt: (step.name_bits & 8 != 0).then(|| Arc::from("jkt")), x5t_s256: None };
+        let ip = (step.name_bits & 16 != 0).then(|| Arc::from("10.0.0.1"));
         let mut fresh = [0; 16];
-        fresh[..8].copy_from_slice(&(self.requests + 1).to_be_bytes());
+        fresh[..8].copy_from_slice(&(self.request_count + 1).to_be_bytes());
         let digest = SecretDigest(fresh);
-        match what {
-            What::Tenant | What::Settings => {
-                let key = KeyMaterial([step.who; 32]);
+        match action {
+            Action::Tenant | Action::Settings => {
+                let key = KeyMaterial([step.name_bits; 32]);
                 let changes = SettingsChange {
-                    rotations_per_s: Some(u32::from(step.back & 1)),
+                    rotations_per_s: Some(u32::from(step.selector & 1)),
                     rotation_burst: Some(1),
-                    shadow: (step.back & 2 == 0).then_some(step.who & 2 != 0),
+                    shadow: (step.selector & 2 == 0).then_some(step.name_bits & 2 != 0),
                     ..SettingsChange::default()
                 };
                 let settings = changes.over(&settings());
                 let known = read::tenant(&self.tables, &tenant_id(step.tenant)).unwrap().unwrap();
-                let version = (step.back & 4 == 0).then_some(known.version);
-                match step.what {
-                    What::Tenant => {
+                let version = (step.selector & 4 == 0).then_some(known.version);
+                match step.action {
+                    Action::Tenant => {
                         Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false })
                     }
                     _ => Operation::SetTenant(SetTenant { changes, version }),
                 }
             }
-            What::Key => {
-                Operation::RotateTenantKey(RotateTenantKey { key: KeyMaterial([step.who; 32]) })
-            }
-            What::Compromise => Operation::MarkKeyCompromised(MarkKeyCompromised {
-                kid: Kid(1 + u16::from(step.who & 1)),
+            Action::Key => Operation::RotateTenantKey(RotateTenantKey {
+                key: KeyMaterial([step.name_bits; 32]),
             }),
-            What::Create => Operation::CreateFamily(Box::new(CreateFamily {
-                opaque: self.all_opaque.unwrap_or(step.back & 8 != 0),
-                device: (step.who & 32 != 0).then_some(device),
+            Action::Compromise => Operation::MarkKeyCompromised(MarkKeyCompromised {
+                kid: Kid(1 + u16::from(step.name_bits & 1)),
+            }),
+            Action::Create => Operation::CreateFamily(Box::new(CreateFamily {
+                opaque: self.all_opaque.unwrap_or(step.selector & 8 != 0),
+                device: (step.name_bits & 32 != 0).then_some(device),
                 binding,
                 ip,
                 attributes: vec![(Arc::from("region"), Arc::from("eu"))],
                 payload: Bytes::from_static(b"payload"),
-                lifetime: Some(DurationMs::from_secs(7_200 * (1 + u64::from(step.back)))),
-                idle: Some(DurationMs::from_secs(600 * (1 + u64::from(step.back)))),
-                grace: Grace::of(
-                    Some(DurationMs::from_secs(u64::from(step.back % 60) + 5)),
-                    step.back % 4 == 3,
+                lifetime: Some(DurationMs::from_secs(7_200 * (1 + u64::from(step.selector)))),
+                idle: Some(DurationMs::from_secs(600 * (1 + u64::from(step.selector)))),
+                grace: Grace::from_fields(
+                    Some(DurationMs::from_secs(u64::from(step.selector % 60) + 5)),
+                    step.selector % 4 == 3,
                 ),
-                authenticated_at: (step.who & 64 != 0)
-                    .then(|| Position::new(0, LogIndex(u64::from(step.who)), 0)),
+                authenticated_at: (step.name_bits & 64 != 0)
+                    .then(|| Position::new(0, LogIndex(u64::from(step.name_bits)), 0)),
                 cap: listing::cap(step),
-                session: self.bound(step),
-                code: (step.who & 160 == 32).then(|| Box::new(records::consume(step, None))),
+                session: self.choose_session(step),
+                code: (step.name_bits & 160 == 32).then(|| Box::new(records::consume(step, None))),
                 ..CreateFamily::new(family, digest, subject, client)
             })),
-            What::Rotate => Operation::Rotate(Box::new(Rotate {
+            Action::Rotate => Operation::Rotate(Box::new(Rotate {
                 token: self.token(step),
                 successor: digest,
                 seal: Bytes::from(fresh.to_vec()),
                 losers: match self.token(step) {
-                    Presented::Opaque(_) if step.pause % 2 == 1 && self.all_opaque.is_none() => {
+                    Presented::Opaque(_) if step.delay_ms % 2 == 1 && self.all_opaque.is_none() => {
                         Losers::Adopt
                     }
                     _ => Losers::Replay,
@@ -325,114 +327,116 @@ impl World {
                 binding,
                 origin: Origin { device: Some(device), ip },
             })),
-            What::Touch => Operation::Touch(Touch { token: self.token(step) }),
-            What::Update => Operation::UpdateFamily(Box::new(UpdateFamily {
+            Action::Touch => Operation::Touch(Touch { token: self.token(step) }),
+            Action::Update => Operation::UpdateFamily(Box::new(UpdateFamily {
                 family,
-                version: 1 + u64::from(step.back % 4),
+                version: 1 + u64::from(step.selector % 4),
                 attributes: None,
                 payload: Some(Bytes::from_static(b"changed")),
-                grace: Some(DurationMs::from_secs(u64::from(step.who)).into()),
+                grace: Some(DurationMs::from_secs(u64::from(step.name_bits)).into()),
             })),
-            What::Revoke => Operation::RevokeFamily(RevokeFamily { family, reason: None }),
-            What::RevokeToken => {
+            Action::Revoke => Operation::RevokeFamily(RevokeFamily { family, reason: None }),
+            Action::RevokeToken => {
                 Operation::RevokeToken(RevokeToken { token: self.token(step), client })
             }
-            What::Deny => Operation::RevokeAccessToken(RevokeAccessToken {
-                jti: Jti::new(&name("jti", step.who, 3)).unwrap(),
+            Action::Deny => Operation::RevokeAccessToken(RevokeAccessToken {
+                jti: Jti::new(&name_from_bit("jti", step.name_bits, 3)).unwrap(),
                 client,
-                expires_at: (step.back & 1 == 0)
-                    .then(|| self.now.plus(DurationMs::from_secs(u64::from(step.back) * 400))),
+                expires_at: (step.selector & 1 == 0)
+                    .then(|| self.now.plus(DurationMs::from_secs(u64::from(step.selector) * 400))),
             }),
-            What::Cut => Operation::RevokeWhere(Box::new(RevokeWhere {
+            Action::Cut => Operation::RevokeWhere(Box::new(RevokeWhere {
                 matching: Criteria {
-                    subject: (step.back & 1 == 0).then_some(subject),
-                    client: (step.back & 2 != 0).then_some(client),
-                    device: (step.back & 4 != 0).then_some(device),
-                    session: (step.back & 24 == 24).then(|| sessions::session_id(step)),
+                    subject: (step.selector & 1 == 0).then_some(subject),
+                    client: (step.selector & 2 != 0).then_some(client),
+                    device: (step.selector & 4 != 0).then_some(device),
+                    session: (step.selector & 24 == 24).then(|| sessions::session_id(step)),
                     ..Criteria::default()
                 },
                 ..RevokeWhere::default()
             })),
-            What::Record(which) => self.record_operation(step, which),
-            What::Acquire
-            | What::Renew
-            | What::Release
-            | What::Publish
-            | What::Withdraw
-            | What::ExpireLeases => self.lock_operation(step, what),
-            What::Session(ask) => sessions::operation(ask, step, family),
+            Action::Record(record_action) => self.record_operation(step, record_action),
+            Action::Acquire
+            | Action::Renew
+            | Action::Release
+            | Action::Publish
+            | Action::Withdraw
+            | Action::ExpireLeases => self.lock_operation(step, action),
+            Action::Session(session_action) => sessions::operation(session_action, step, family),
         }
     }
 
     /// Executes a step and its optional retry, and returns their replies.
     pub fn step(&mut self, step: &Step) -> Vec<Reply> {
-        self.pass(step.pause);
+        self.advance_clock(step.delay_ms);
         let operation = self.operation(step);
         let command = Arc::new(self.command(step, operation));
         // A cached reply expires after this time, even if a later step reuses the request id.
-        let remembered = DurationMs(2 * limits::REQUEST_TTL.0);
+        let cache_ttl = DurationMs(2 * limits::REQUEST_TTL.0);
         let name = command.request.as_ref().unwrap().id;
-        let named = self.named.entry(name.0).or_insert(self.now);
-        if self.now >= named.plus(remembered) {
-            *named = self.now;
+        let first_used = self.request_first_used.entry(name.0).or_insert(self.now);
+        if self.now >= first_used.plus(cache_ttl) {
+            *first_used = self.now;
         }
-        let forgotten = named.plus(remembered);
-        let mut replies = vec![self.judge_and_enter(step, &command)];
-        if let Some(later) = step.again {
+        let cache_expiry = first_used.plus(cache_ttl);
+        let mut replies = vec![self.apply_and_check(step, &command)];
+        if let Some(retry_delay) = step.retry_after_ms {
             let before = self.tables.clone();
-            self.pass(later);
+            self.advance_clock(retry_delay);
             let mut command = Command::clone(&command);
-            command.request.as_mut().unwrap().age.0 += later;
-            let goes_on =
-                locks::goes_on(&command.operation) || records::goes_on(&command.operation);
-            let again = self.judge_and_enter(step, &Arc::new(command));
-            let kept = self.now < forgotten;
-            if (later == 0 || replies[0].outcome.is_ok()) && !goes_on && kept {
+            command.request.as_mut().unwrap().age.0 += retry_delay;
+            let retry_may_write = locks::retry_may_write(&command.operation)
+                || records::retry_may_write(&command.operation);
+            let retry_reply = self.apply_and_check(step, &Arc::new(command));
+            let is_cached = self.now < cache_expiry;
+            if (retry_delay == 0 || replies[0].outcome.is_ok()) && !retry_may_write && is_cached {
                 assert_eq!(self.tables, before, "a retry changes nothing: {step:?}");
-                assert!(!matches!(again.outcome, Err(Refusal::Reused(ref reuse)) if reuse.revoked));
+                assert!(
+                    !matches!(retry_reply.outcome, Err(Refusal::Reused(ref reuse)) if reuse.revoked)
+                );
             }
-            replies.push(again);
+            replies.push(retry_reply);
         }
         replies
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance_clock(&mut self, ms: u64) {
         self.now = self.now.plus(DurationMs(ms));
-        self.leased.0 += ms;
+        self.pending_lease_time.0 += ms;
     }
 
     /// Applies a maintenance operation in its own entry.
     pub fn maintain(&mut self, operation: Operation) {
-        self.enter(vec![Arc::new(Command { tenant: None, request: None, operation })]);
+        self.apply_entry(vec![Arc::new(Command { tenant: None, request: None, operation })]);
     }
 
     /// Rotates the head of a family, a millisecond later.
     pub fn rotate_head(&mut self, family: u8) {
-        let step = Step { what: What::Rotate, family, pause: 1, ..Step::calm() };
+        let step = Step { action: Action::Rotate, family, delay_ms: 1, ..Step::baseline() };
         let reply = self.step(&step).remove(0);
         assert!(matches!(reply.outcome, Ok(Done::Rotated(_))), "{reply:?}");
     }
 
-    fn judge_and_enter(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
+    fn apply_and_check(&mut self, step: &Step, command: &Arc<Command>) -> Reply {
         // A gap between entries counts as an outage, which the next entry always records.
         if matches!(command.operation, Operation::Rotate(_))
             && level::in_force(&self.tables).unwrap() >= Level::OF_INTERRUPTED_GRACE
         {
             self.maintain(Operation::DigestAt);
         }
-        let judged = self.judged(command);
+        let read_path_result = self.try_read_path(command);
         let before = self.tables.clone();
-        let events = self.said.events.len();
-        self.enter(vec![Arc::clone(command)]);
-        let reply = self.said.replies.last().unwrap().clone();
-        match judged {
+        let events = self.output.events.len();
+        self.apply_entry(vec![Arc::clone(command)]);
+        let reply = self.output.replies.last().unwrap().clone();
+        match read_path_result {
             Some(RotationRead::Settled(settled)) => {
                 assert_eq!(settled.outcome, reply.outcome, "reads agree with apply");
                 assert_eq!(self.tables, before);
-                assert_eq!(self.said.events.len(), events);
+                assert_eq!(self.output.events.len(), events);
             }
-            Some(RotationRead::Enter | RotationRead::Reuse) => {
-                let silent = self.tables == before && self.said.events.len() == events;
+            Some(RotationRead::NeedsEntry | RotationRead::Reuse) => {
+                let silent = self.tables == before && self.output.events.len() == events;
                 assert!(!silent, "an entry for nothing: {reply:?}");
             }
             None => {}
@@ -442,7 +446,7 @@ impl World {
         reply
     }
 
-    fn judged(&self, command: &Command) -> Option<RotationRead> {
+    fn try_read_path(&self, command: &Command) -> Option<RotationRead> {
         let Operation::Rotate(operation) = &command.operation else { return None };
         let tenant = command.tenant.as_ref().unwrap();
         let name = command.request.as_ref().unwrap();
@@ -454,65 +458,66 @@ impl World {
         )
     }
 
-    fn enter(&mut self, commands: Vec<Arc<Command>>) {
+    fn apply_entry(&mut self, commands: Vec<Arc<Command>>) {
         let index = self.log.last().map_or(1, |(index, _)| index + 1);
-        let lease_advance = std::mem::take(&mut self.leased);
-        let replies = self.said.replies.len();
-        let notices = self.said.notices.len();
+        let lease_advance = std::mem::take(&mut self.pending_lease_time);
+        let replies = self.output.replies.len();
+        let notices = self.output.notices.len();
         let entry = Entry { stamp: self.now, lease_advance, commands };
         self.log.push((index, codec::encode_entry(&entry)));
-        self.machine.apply(&mut self.tables, LogIndex(index), &entry, &mut self.said).unwrap();
+        self.machine.apply(&mut self.tables, LogIndex(index), &entry, &mut self.output).unwrap();
         assert_eq!(self.machine.meta().rows, digest(&self.tables), "the digest follows the rows");
-        let said = (&self.said.replies[replies..], &self.said.notices[notices..]);
+        let output = (&self.output.replies[replies..], &self.output.notices[notices..]);
         let meta = self.machine.meta();
-        self.locks.check_entry(&entry, said, meta);
+        self.locks.check_entry(&entry, output, meta);
     }
 
     /// Reads every family of the model.
-    pub fn views(&self) -> Vec<Result<FamilyView, Refusal>> {
-        let known = self.known.keys();
+    pub fn family_views(&self) -> Vec<Result<FamilyView, Refusal>> {
+        let known = self.families.keys();
         let view = |(tenant, family): &(u8, FamilyId)| {
-            read::family(&self.tables, self.now, &tenant_id(*tenant), *family).map_err(refused)
+            read::family(&self.tables, self.now, &tenant_id(*tenant), *family)
+                .map_err(unwrap_refusal)
         };
         known.map(view).collect()
     }
 
     /// Returns one command of each type, with `generation` as the value of its numeric fields.
-    pub fn everything(&mut self, generation: u64) -> Vec<Arc<Command>> {
+    pub fn all_commands(&mut self, generation: u64) -> Vec<Arc<Command>> {
         let all = [
-            What::Tenant,
-            What::Settings,
-            What::Key,
-            What::Compromise,
-            What::Create,
-            What::Rotate,
-            What::Touch,
-            What::Update,
-            What::Revoke,
-            What::RevokeToken,
-            What::Cut,
-            What::Acquire,
-            What::Renew,
-            What::Release,
-            What::Publish,
-            What::Withdraw,
-            What::ExpireLeases,
-            What::Deny,
-            What::Session(Ask::Create),
-            What::Session(Ask::Touch),
-            What::Session(Ask::End),
-            What::Session(Ask::Suspend),
-            What::Session(Ask::Resume),
-            What::Session(Ask::Reauthenticate),
-            What::Record(records::PUT),
+            Action::Tenant,
+            Action::Settings,
+            Action::Key,
+            Action::Compromise,
+            Action::Create,
+            Action::Rotate,
+            Action::Touch,
+            Action::Update,
+            Action::Revoke,
+            Action::RevokeToken,
+            Action::Cut,
+            Action::Acquire,
+            Action::Renew,
+            Action::Release,
+            Action::Publish,
+            Action::Withdraw,
+            Action::ExpireLeases,
+            Action::Deny,
+            Action::Session(SessionAction::Create),
+            Action::Session(SessionAction::Touch),
+            Action::Session(SessionAction::End),
+            Action::Session(SessionAction::Suspend),
+            Action::Session(SessionAction::Resume),
+            Action::Session(SessionAction::Reauthenticate),
+            Action::Record(records::PUT),
         ];
         let mut commands = Vec::new();
-        for what in all {
-            let step = Step { what, back: generation as u8, ..Step::calm() };
+        for action in all {
+            let step = Step { action, selector: generation as u8, ..Step::baseline() };
             let mut operation = self.operation(&step);
             match &mut operation {
-                Operation::Rotate(operation) => ahead(&mut operation.token, generation),
-                Operation::Touch(operation) => ahead(&mut operation.token, generation),
+                Operation::Rotate(operation) => set_generation(&mut operation.token, generation),
+                Operation::Touch(operation) => set_generation(&mut operation.token, generation),
                 Operation::CreateFamily(operation) => {
                     operation.lifetime = Some(DurationMs(generation));
                     operation.idle = Some(DurationMs(generation));

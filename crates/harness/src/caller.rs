@@ -21,7 +21,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
     ///
     /// # Errors
     /// Fails if reading fails, or if the request is not UTF-8 text with a `Content-Length`.
-    pub async fn take(mut stream: S) -> io::Result<Option<Self>> {
+    pub async fn receive(mut stream: S) -> io::Result<Option<Self>> {
         let mut bytes = Vec::new();
         loop {
             if stream.read_buf(&mut bytes).await? == 0 {
@@ -44,9 +44,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Call<S> {
     ///
     /// # Errors
     /// Fails if the peer has disconnected.
-    pub async fn answer(mut self, status: u16, body: &str) -> io::Result<()> {
+    pub async fn respond(mut self, status: u16, body: &str) -> io::Result<()> {
         let length = body.len();
-        let answer = format!("HTTP/1.1 {status} so\r\nContent-Length: {length}\r\n\r\n{body}");
-        self.stream.write_all(answer.as_bytes()).await
+        let response = format!("HTTP/1.1 {status} so\r\nContent-Length: {length}\r\n\r\n{body}");
+        self.stream.write_all(response.as_bytes()).await
     }
 }

@@ -34,31 +34,31 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use fault::Fault;
 
-use crate::checked_login::{CheckedLogin, Way};
+use crate::checked_login::{CheckedLogin, LogoutMethod};
 use crate::cluster::{Cluster, ClusterSpec, Host};
 use crate::distances::RoundTrips;
-use crate::plays::{KINDS, SESSIONS, Setup, play_with};
+use crate::plays::{OBJECT_KINDS, SESSION_KIND, Setup, exercise_object};
 use crate::recorder::Recorder;
 use crate::redis_apps;
 use crate::scratch::Scratch;
 use crate::tick::Tick;
 use crate::web_apps::{USER_FIELD, WebApp};
-use crate::workload::{self, Drill, Moment, TENANTS};
+use crate::workload::{self, Drill, DrillProgress, TENANTS};
 use disk::Disk;
 use evidence::Evidence;
-use fault::Needs;
-use inject::{HEALED_WITHIN, Injector};
+use fault::Requirement;
+use inject::{Injector, RECOVERY_TIMEOUT};
 use network::Network;
-use tool::ToolFailed;
+use tool::ToolError;
 
 /// Timeout for all calls to one object, which may span several faults.
-const OBJECT_WITHIN: Duration = Duration::from_secs(180);
+const OBJECT_TIMEOUT: Duration = Duration::from_secs(180);
 /// Timeout for a login check. It is long enough for a paused node to resume and respond.
-const CHECKED_WITHIN: Duration = Duration::from_secs(10);
+const LOGIN_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while waiting for all nodes to be upgraded.
-const POLL: Duration = Duration::from_millis(100);
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Node flags for small logs and frequent base files, so that restarts exercise every kind of file.
-const FLAGS: [&str; 5] = [
+const NODE_FLAGS: [&str; 5] = [
     "--checkpoint-bytes=1048576",
     "--base-bytes-min=1048576",
     "--overlay-bytes-max=4194304",
@@ -66,10 +66,10 @@ const FLAGS: [&str; 5] = [
     "--log-filter=warn",
 ];
 /// The flag that tells nodes how to find the user in a Redis session.
-const REDIS_SUBJECTS: &str = "--redis-subjects";
+const REDIS_SUBJECTS_FLAG: &str = "--redis-subjects";
 /// Object kinds that are numbered after those of the `plays` module.
-const REDIS_APPS: usize = KINDS;
-const WEB_APPS: usize = KINDS + 1;
+const REDIS_APPS_KIND: usize = OBJECT_KINDS;
+const WEB_APPS_KIND: usize = OBJECT_KINDS + 1;
 
 /// Settings of a run.
 #[derive(Debug, Clone)]
@@ -109,20 +109,20 @@ pub struct Report {
     /// The number of objects whose history was checked for linearizability.
     pub objects: u64,
     /// The number of injected faults, by kind.
-    pub faults: BTreeMap<Fault, Count>,
+    pub faults: BTreeMap<Fault, FaultCount>,
     /// The faults that can't run on this machine, with the reasons.
-    pub left_out: BTreeMap<Fault, String>,
+    pub skipped: BTreeMap<Fault, String>,
     /// Longest time without a write after a fault had ended, and which fault that was.
     pub longest_gap: Option<(Duration, Fault)>,
     /// A description of each violated guarantee.
     pub violations: Vec<String>,
     /// The directory with the history and logs, after a violation or with [`Plan::keep`].
-    pub kept: Option<PathBuf>,
+    pub evidence_dir: Option<PathBuf>,
 }
 
 /// How often a fault took effect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct FaultCount {
     /// The total number of injections.
     pub times: u64,
     /// The number of injections that affected all nodes at once.
@@ -141,49 +141,56 @@ impl Report {
 }
 
 /// The nodes' isolated networks and disks.
-struct Machines {
+struct NodeResources {
     network: Option<Network>,
     disks: Vec<Disk>,
-    left_out: BTreeMap<Fault, String>,
+    skipped: BTreeMap<Fault, String>,
 }
 
-impl Machines {
+impl NodeResources {
     /// Creates the networks and disks that the planned faults need.
     fn new(plan: &Plan, dir: &Path) -> Self {
-        let mut machines = Self { network: None, disks: Vec::new(), left_out: BTreeMap::new() };
-        let mut why_not = BTreeMap::new();
-        let needed = |needs| plan.faults.iter().any(|fault| fault.needs() == needs);
+        let mut resources = Self { network: None, disks: Vec::new(), skipped: BTreeMap::new() };
+        let mut skip_reasons = BTreeMap::new();
+        let needed = |needs| plan.faults.iter().any(|fault| fault.requirement() == needs);
         if plan.from.is_none() {
-            why_not.insert(Needs::Release, "needs the binary of an older release".to_owned());
+            skip_reasons
+                .insert(Requirement::Release, "needs the binary of an older release".to_owned());
         }
         if !plan.isolated {
             let root = "needs root, Linux namespaces, and the tools unshare and ip";
-            why_not.extend([Needs::Network, Needs::Disks].map(|needs| (needs, root.to_owned())));
+            skip_reasons.extend(
+                [Requirement::Network, Requirement::Disks].map(|needs| (needs, root.to_owned())),
+            );
         } else {
-            if needed(Needs::Network) {
+            if needed(Requirement::Network) {
                 match Network::new(dir, plan.nodes) {
-                    Ok(network) => machines.network = Some(network),
-                    Err(error) => drop(why_not.insert(Needs::Network, format!("{error:#}"))),
+                    Ok(network) => resources.network = Some(network),
+                    Err(error) => {
+                        drop(skip_reasons.insert(Requirement::Network, format!("{error:#}")))
+                    }
                 }
             }
-            if needed(Needs::Disks) {
+            if needed(Requirement::Disks) {
                 match (1..=plan.nodes).map(|node| Disk::new(dir, node)).collect() {
-                    Ok(disks) => machines.disks = disks,
-                    Err(error) => drop(why_not.insert(Needs::Disks, format!("{error:#}"))),
+                    Ok(disks) => resources.disks = disks,
+                    Err(error) => {
+                        drop(skip_reasons.insert(Requirement::Disks, format!("{error:#}")))
+                    }
                 }
             }
         }
         for fault in &plan.faults {
-            if let Some(why) = why_not.get(&fault.needs()) {
-                machines.left_out.insert(*fault, why.clone());
+            if let Some(reason) = skip_reasons.get(&fault.requirement()) {
+                resources.skipped.insert(*fault, reason.clone());
             }
         }
-        machines
+        resources
     }
 
-    fn possible(&self, plan: &Plan) -> Vec<Fault> {
-        let left_out = |fault: &Fault| self.left_out.contains_key(fault);
-        plan.faults.iter().filter(|fault| !left_out(fault)).copied().collect()
+    fn available_faults(&self, plan: &Plan) -> Vec<Fault> {
+        let is_skipped = |fault: &Fault| self.skipped.contains_key(fault);
+        plan.faults.iter().filter(|fault| !is_skipped(fault)).copied().collect()
     }
 
     fn hosts(&self, nodes: usize) -> Vec<Host> {
@@ -193,7 +200,7 @@ impl Machines {
                 None => Host { data_dir, ..Host::default() },
                 Some(network) => Host {
                     ip: network::address(node).into(),
-                    network: Some(network.space(node)),
+                    network: Some(network.namespace(node)),
                     data_dir,
                 },
             }
@@ -215,40 +222,40 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         network::enable_loopback()?;
     }
     // Dropped in reverse order: the nodes, then their networks and disks, then all files.
-    let machines = Machines::new(plan, &dir);
-    for (fault, why) in &machines.left_out {
-        log(&format!("{fault} is left out: {why}"));
+    let resources = NodeResources::new(plan, &dir);
+    for (fault, reason) in &resources.skipped {
+        log(&format!("{fault} is left out: {reason}"));
     }
-    ensure!(!machines.possible(plan).is_empty(), "none of these faults is possible here");
+    ensure!(!resources.available_faults(plan).is_empty(), "none of these faults is possible here");
     let mut spec = ClusterSpec::new(plan.from.as_ref().unwrap_or(&plan.binary), plan.nodes);
     spec.dir = Some(dir.clone());
-    spec.flags = FLAGS.map(Into::into).into();
-    let has_redis_subjects = knows_flag(&spec.binary, REDIS_SUBJECTS).await?;
+    spec.flags = NODE_FLAGS.map(Into::into).into();
+    let has_redis_subjects = supports_flag(&spec.binary, REDIS_SUBJECTS_FLAG).await?;
     if has_redis_subjects {
-        spec.flags.push(format!("{REDIS_SUBJECTS}={USER_FIELD}").into())
+        spec.flags.push(format!("{REDIS_SUBJECTS_FLAG}={USER_FIELD}").into())
     } else {
         log("Redis sessions with users are left out: the older release has none")
     }
     spec.settings.clone_from(&plan.settings);
-    spec.wrong_clocks = true;
+    spec.adjustable_clocks = true;
     spec.round_trips.clone_from(&plan.round_trips);
-    spec.hosts = machines.hosts(plan.nodes);
+    spec.hosts = resources.hosts(plan.nodes);
     let mut cluster = Cluster::start(spec)?;
     log(&format!("{} nodes start, data in {}", plan.nodes, dir.display()));
-    cluster.wait_ready(HEALED_WITHIN).await?;
+    cluster.wait_ready(RECOVERY_TIMEOUT).await?;
     if plan.local_checks {
         wait_for_level(&cluster).await?;
-        cluster.client(0)?.admin().enable_local_checks(&[], &[], HEALED_WITHIN).await?;
+        cluster.client(0)?.admin().enable_local_checks(&[], &[], RECOVERY_TIMEOUT).await?;
     }
 
     let run = Run {
         plan,
-        machines: &machines,
+        resources: &resources,
         recorder: Recorder::default(),
-        report: Mutex::new(Report { left_out: machines.left_out.clone(), ..Report::default() }),
-        objects: AtomicU64::new(plan.seed.wrapping_mul(1_000_000)),
-        is_new: AtomicBool::new(plan.from.is_none()),
-        over: AtomicBool::new(false),
+        report: Mutex::new(Report { skipped: resources.skipped.clone(), ..Report::default() }),
+        next_object: AtomicU64::new(plan.seed.wrapping_mul(1_000_000)),
+        is_upgraded: AtomicBool::new(plan.from.is_none()),
+        is_finished: AtomicBool::new(false),
         has_redis_subjects,
         timeline: Mutex::default(),
     };
@@ -259,15 +266,20 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
         callers: plan.callers,
         ..workload::Plan::default()
     };
-    let say = |moment| match moment {
-        Moment::Ready { families, .. } => log(&format!("callers begin with {families} logins")),
-        Moment::Surveying { families } => {
+    let log_progress = |moment| match moment {
+        DrillProgress::Ready { families, .. } => {
+            log(&format!("callers begin with {families} logins"))
+        }
+        DrillProgress::Surveying { families } => {
             log(&format!("callers have stopped; every node is asked for {families} logins"));
         }
         _ => {}
     };
-    let happen = async |cluster: &mut Cluster| run.all_at_once(cluster, &log).await.map(|()| 0);
-    let drill = Drill::run_while(drill, &mut cluster, run.recorder.clone(), say, happen).await;
+    let run_faults = async |cluster: &mut Cluster| {
+        run.run_workloads_with_faults(cluster, &log).await.map(|()| 0)
+    };
+    let drill =
+        Drill::run_while(drill, &mut cluster, run.recorder.clone(), log_progress, run_faults).await;
     let mut report = run.report.into_inner();
     report.operations += run.recorder.totals().calls;
     let failure = match drill {
@@ -284,26 +296,26 @@ pub async fn run(plan: &Plan, log: impl Fn(&str)) -> Result<Report> {
     let evidence = Evidence { violations: &report.violations, faults: &faults, history: &history };
     if plan.keep {
         evidence.write(&dir)?;
-        report.kept = Some(dir);
+        report.evidence_dir = Some(dir);
     } else if failure.is_some() || !report.violations.is_empty() {
         let nodes: Vec<&str> = (0..cluster.len()).map(|node| cluster.name(node)).collect();
         // A failure to save the evidence must not hide the result.
-        let kept = Scratch::new().and_then(|kept| evidence.keep_in(kept, &dir, &nodes));
-        report.kept =
-            kept.inspect_err(|error| log(&format!("no evidence is kept: {error:#}"))).ok();
+        let saved = Scratch::new().and_then(|saved| evidence.save_to(saved, &dir, &nodes));
+        report.evidence_dir =
+            saved.inspect_err(|error| log(&format!("no evidence is kept: {error:#}"))).ok();
     }
-    match (failure, &report.kept) {
+    match (failure, &report.evidence_dir) {
         (None, _) => Ok(report),
         (Some(error), None) => Err(error),
-        (Some(error), Some(kept)) => {
-            log(&format!("history and logs: {}", kept.display()));
+        (Some(error), Some(saved)) => {
+            log(&format!("history and logs: {}", saved.display()));
             Err(error)
         }
     }
 }
 
 /// Returns whether this binary's `server` command accepts a flag.
-async fn knows_flag(binary: &Path, flag: &str) -> Result<bool> {
+async fn supports_flag(binary: &Path, flag: &str) -> Result<bool> {
     let help = tokio::process::Command::new(binary).args(["server", "--help"]).output().await;
     let help = help.with_context(|| format!("can't start {}", binary.display()))?;
     Ok(String::from_utf8_lossy(&help.stdout).contains(flag))
@@ -312,14 +324,14 @@ async fn knows_flag(binary: &Path, flag: &str) -> Result<bool> {
 /// The state of a run in progress.
 struct Run<'p> {
     plan: &'p Plan,
-    machines: &'p Machines,
+    resources: &'p NodeResources,
     recorder: Recorder,
     report: Mutex<Report>,
     /// The number of the next object.
-    objects: AtomicU64,
+    next_object: AtomicU64,
     /// Whether all nodes run the binary under test.
-    is_new: AtomicBool,
-    over: AtomicBool,
+    is_upgraded: AtomicBool,
+    is_finished: AtomicBool,
     has_redis_subjects: bool,
     /// Log lines with the start and end time of each fault.
     timeline: Mutex<Vec<String>>,
@@ -327,7 +339,11 @@ struct Run<'p> {
 
 impl Run<'_> {
     /// Runs the object workloads while injecting faults.
-    async fn all_at_once(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
+    async fn run_workloads_with_faults(
+        &self,
+        cluster: &mut Cluster,
+        log: &impl Fn(&str),
+    ) -> Result<()> {
         let tenant = TENANTS[0].name;
         // Use one client pinned to each node, and one client that chooses its node.
         let mut clients = cluster.pinned()?;
@@ -336,16 +352,18 @@ impl Run<'_> {
             clients.iter().map(|client| client.tenant(tenant)).collect::<Result<_, _>>()?;
         let nodes = cluster.endpoints();
         // Only a logout in a fault's first second can meet a stale node, so run many concurrently.
-        let more = Way::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSIONS);
-        let players =
-            (0..=WEB_APPS).chain(more).map(|kind| self.play(kind, &clients, &tenants, &nodes));
+        let extra_kinds =
+            LogoutMethod::ALL.iter().filter(|_| self.plan.local_checks).map(|_| SESSION_KIND);
+        let workloads = (0..=WEB_APPS_KIND)
+            .chain(extra_kinds)
+            .map(|kind| self.run_workload(kind, &clients, &tenants, &nodes));
         let faults = async {
-            let happened = self.faults(cluster, log).await;
-            self.over.store(true, Relaxed);
-            happened
+            let result = self.inject_faults(cluster, log).await;
+            self.is_finished.store(true, Relaxed);
+            result
         };
-        match select(pin!(faults), pin!(join_all(players))).await {
-            Either::Left((Ok(()), players)) => drop(players.await),
+        match select(pin!(faults), pin!(join_all(workloads))).await {
+            Either::Left((Ok(()), workloads)) => drop(workloads.await),
             // Don't await the workloads, which may be waiting for nodes that never recover.
             Either::Left((Err(error), _)) => return Err(error),
             Either::Right((_, faults)) => faults.await?,
@@ -354,31 +372,42 @@ impl Run<'_> {
     }
 
     /// Runs the workload of `kind` on one object after another, until the run ends.
-    async fn play(&self, kind: usize, clients: &[Client], tenants: &[Tenant], nodes: &[String]) {
+    async fn run_workload(
+        &self,
+        kind: usize,
+        clients: &[Client],
+        tenants: &[Tenant],
+        nodes: &[String],
+    ) {
         let tenant = TENANTS[0].name;
         let redis_nodes = self.has_redis_subjects.then_some(nodes);
-        while !self.over.load(Relaxed) {
+        while !self.is_finished.load(Relaxed) {
             // Older releases don't support all kinds of objects.
-            if !self.is_new.load(Relaxed) {
-                sleep(POLL).await;
+            if !self.is_upgraded.load(Relaxed) {
+                sleep(UPGRADE_POLL_INTERVAL).await;
                 continue;
             }
-            let object = self.objects.fetch_add(1, Relaxed);
-            let played = timeout(OBJECT_WITHIN, async {
+            let object = self.next_object.fetch_add(1, Relaxed);
+            let result = timeout(OBJECT_TIMEOUT, async {
                 match kind {
-                    REDIS_APPS => {
+                    REDIS_APPS_KIND => {
                         redis_apps::run(nodes, tenant, object, &AtomicUsize::new(0)).await
                     }
-                    WEB_APPS => WebApp { clients, redis_nodes, tenant }.run(object).await,
-                    SESSIONS if self.plan.local_checks => end_a_login(clients, object).await,
-                    _ => play_with(kind, Setup { tenants, rest: Duration::ZERO }, object).await,
+                    WEB_APPS_KIND => WebApp { clients, redis_nodes, tenant }.run(object).await,
+                    SESSION_KIND if self.plan.local_checks => {
+                        end_and_check_login(clients, object).await
+                    }
+                    _ => {
+                        exercise_object(kind, Setup { tenants, max_delay: Duration::ZERO }, object)
+                            .await
+                    }
                 }
             });
-            let played = played.await.unwrap_or_else(|_| {
-                Err(anyhow::anyhow!("object {object}: callers still wait after {OBJECT_WITHIN:?}"))
+            let result = result.await.unwrap_or_else(|_| {
+                Err(anyhow::anyhow!("object {object}: callers still wait after {OBJECT_TIMEOUT:?}"))
             });
             let mut report = self.report.lock();
-            match played {
+            match result {
                 Ok(calls) => {
                     report.operations += calls as u64;
                     report.objects += 1;
@@ -392,14 +421,14 @@ impl Run<'_> {
 
     /// Injects faults in sequence until the duration has elapsed and each kind has occurred. Each
     /// round contains each kind once.
-    async fn faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
-        let mut kinds = self.machines.possible(self.plan);
+    async fn inject_faults(&self, cluster: &mut Cluster, log: &impl Fn(&str)) -> Result<()> {
+        let mut kinds = self.resources.available_faults(self.plan);
         let mut injector = Injector {
             binary: &self.plan.binary,
-            machines: self.machines,
+            resources: self.resources,
             recorder: &self.recorder,
             rng: StdRng::seed_from_u64(self.plan.seed),
-            old: if kinds.contains(&Fault::Upgrade) {
+            outdated_nodes: if kinds.contains(&Fault::Upgrade) {
                 (0..cluster.len()).collect()
             } else {
                 BTreeSet::new()
@@ -409,56 +438,62 @@ impl Run<'_> {
         let mut round = Vec::new();
         let mut last = None;
         let end = Instant::now() + self.plan.duration;
-        injector.rest(cluster).await?;
-        let happened = |fault: &Fault| self.report.lock().faults.contains_key(fault);
-        while Instant::now() < end || !injector.old.is_empty() || !kinds.iter().all(happened) {
+        injector.run_without_faults(cluster).await?;
+        let has_occurred = |fault: &Fault| self.report.lock().faults.contains_key(fault);
+        while Instant::now() < end
+            || !injector.outdated_nodes.is_empty()
+            || !kinds.iter().all(has_occurred)
+        {
             if round.is_empty() {
                 round.clone_from(&kinds);
                 round.shuffle(&mut injector.rng);
             }
             // Every second fault is an upgrade, until all nodes are upgraded.
             let fault = match round.pop() {
-                _ if last != Some(Fault::Upgrade) && !injector.old.is_empty() => Fault::Upgrade,
+                _ if last != Some(Fault::Upgrade) && !injector.outdated_nodes.is_empty() => {
+                    Fault::Upgrade
+                }
                 // In older releases, the grace runs during an outage.
-                Some(Fault::Outage) if !injector.old.is_empty() => Fault::Upgrade,
+                Some(Fault::Outage) if !injector.outdated_nodes.is_empty() => Fault::Upgrade,
                 Some(fault) => fault,
                 None => {
-                    injector.rest(cluster).await?;
+                    injector.run_without_faults(cluster).await?;
                     continue;
                 }
             };
             last = Some(fault);
             let healed = async {
                 self.timeline.lock().push(format!("{}  {fault} begins", Tick::now()));
-                let done = injector.inject(fault, cluster).await?;
-                let names: Vec<&str> = done.nodes.iter().map(|node| cluster.name(*node)).collect();
+                let injected = injector.inject(fault, cluster).await?;
+                let names: Vec<&str> =
+                    injected.nodes.iter().map(|node| cluster.name(*node)).collect();
                 let now = Tick::now();
                 let names = names.join(", ");
                 self.timeline
                     .lock()
-                    .push(format!("{now}  {fault} has ended: {names}: {}", done.proof));
-                if injector.old.is_empty() && !self.is_new.load(Relaxed) {
+                    .push(format!("{now}  {fault} has ended: {names}: {}", injected.proof));
+                if injector.outdated_nodes.is_empty() && !self.is_upgraded.load(Relaxed) {
                     wait_for_level(cluster).await?;
-                    self.is_new.store(true, Relaxed);
+                    self.is_upgraded.store(true, Relaxed);
                 }
-                anyhow::Ok((done, injector.rest(cluster).await?))
+                anyhow::Ok((injected, injector.run_without_faults(cluster).await?))
             };
-            let (done, gap) = match healed.await {
+            let (injected, gap) = match healed.await {
                 Ok(healed) => healed,
-                Err(error) if error.is::<ToolFailed>() => return Err(error),
+                Err(error) if error.is::<ToolError>() => return Err(error),
                 Err(error) => {
                     let violation = format!("at {}: {fault}: {error:#}", Tick::now());
                     self.report.lock().violations.push(violation);
                     return Err(error);
                 }
             };
-            let on_all = done.nodes.len() == cluster.len();
-            let names: Vec<&str> = done.nodes.iter().map(|node| cluster.name(*node)).collect();
-            let who = if on_all { "all nodes".to_owned() } else { names.join(", ") };
-            log(&format!("{fault}: {who}: {}", done.proof));
+            let on_all = injected.nodes.len() == cluster.len();
+            let names: Vec<&str> = injected.nodes.iter().map(|node| cluster.name(*node)).collect();
+            let affected = if on_all { "all nodes".to_owned() } else { names.join(", ") };
+            log(&format!("{fault}: {affected}: {}", injected.proof));
             let mut report = self.report.lock();
             let count = report.faults.entry(fault).or_default();
-            count.times += done.times;
+            count.times += injected.times;
             count.on_all_nodes += u64::from(on_all);
             if report.longest_gap.is_none_or(|(longest, _)| longest < gap) {
                 report.longest_gap = Some((gap, fault));
@@ -469,26 +504,26 @@ impl Run<'_> {
 }
 
 /// Logs a user in, ends the login through two nodes, and checks it on every node.
-async fn end_a_login(clients: &[Client], object: u64) -> Result<usize> {
+async fn end_and_check_login(clients: &[Client], object: u64) -> Result<usize> {
     let mut rng = StdRng::seed_from_u64(object);
-    let way = Way::ALL[object as usize % Way::ALL.len()];
-    let enders: Vec<Client> = clients.choose_multiple(&mut rng, 2).cloned().collect();
-    let login = CheckedLogin::new(&enders[0], TENANTS[0].name, object, way).await?;
+    let way = LogoutMethod::ALL[object as usize % LogoutMethod::ALL.len()];
+    let logout_clients: Vec<Client> = clients.choose_multiple(&mut rng, 2).cloned().collect();
+    let login = CheckedLogin::new(&logout_clients[0], TENANTS[0].name, object, way).await?;
     sleep(Duration::from_millis(rng.random_range(100..1_000))).await;
-    login.end_and_check(&enders, clients, CHECKED_WITHIN).await
+    login.end_and_check(&logout_clients, clients, LOGIN_CHECK_TIMEOUT).await
 }
 
 /// Waits until the cluster's level has risen to the level that all members support.
 async fn wait_for_level(cluster: &Cluster) -> Result<()> {
-    let deadline = Instant::now() + HEALED_WITHIN;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     loop {
-        let leader = cluster.leader(HEALED_WITHIN).await?;
+        let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
         if let Ok(status) = cluster.status(leader).await
             && status.members.iter().all(|member| member.level == Some(status.level))
         {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "the level does not rise after an upgrade");
-        sleep(POLL).await;
+        sleep(UPGRADE_POLL_INTERVAL).await;
     }
 }

@@ -29,14 +29,14 @@ use std::fmt;
 use jeton_core::ids::{Generation, SubjectId, TenantId};
 
 use crate::history::{
-    Caller, CodeHistory, Creation, FamilyHistory, FamilyKey, FamilySeen, History, NodeView,
+    Caller, CodeHistory, Creation, FamilyHistory, FamilyKey, History, NodeView, ObservedFamily,
     Revocation, Target,
 };
 
 /// The number of preceding generations whose rotations are printed with a violation.
-const GENERATIONS_PRINTED: u64 = 8;
+const PRINTED_GENERATIONS_MAX: u64 = 8;
 /// The maximum number of rotations printed with a violation.
-const ROTATIONS_PRINTED: usize = 24;
+const PRINTED_ROTATIONS_MAX: usize = 24;
 
 /// The kind of guarantee that was violated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -125,14 +125,14 @@ impl CheckReport {
 
 /// Checks the history of a run and the nodes' final states against all invariants.
 pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
-    let case = Case::new(history, nodes);
+    let indexed = IndexedHistory::new(history, nodes);
     let mut report = CheckReport::default();
-    for story in case.stories() {
-        chain::check(&story, &mut report);
-        durable::check(&story, &mut report);
-        revoked::check(&story, &mut report);
-        stolen::check(&story, &mut report);
-        codes::check_family(&story, &mut report);
+    for trace in indexed.family_traces() {
+        chain::check(&trace, &mut report);
+        durable::check(&trace, &mut report);
+        revoked::check(&trace, &mut report);
+        stolen::check(&trace, &mut report);
+        codes::check_family(&trace, &mut report);
     }
     codes::check(history, &mut report);
     locks::check(history, &mut report);
@@ -142,7 +142,7 @@ pub fn check_history(history: &History, nodes: &[NodeView]) -> CheckReport {
 }
 
 /// The history of a run, indexed by subject and family.
-struct Case<'a> {
+struct IndexedHistory<'a> {
     history: &'a History,
     nodes: &'a [NodeView],
     /// Revocations with a subject.
@@ -156,7 +156,7 @@ struct Case<'a> {
 }
 
 /// One family with all operations and observations that concern it.
-struct Story<'a> {
+struct FamilyTrace<'a> {
     key: &'a FamilyKey,
     creation: &'a Creation,
     family: &'a FamilyHistory,
@@ -164,14 +164,14 @@ struct Story<'a> {
     code: Option<&'a CodeHistory>,
     /// The revocations that cover the family, acknowledged or with an unknown outcome, at any
     /// position.
-    aimed: Vec<&'a Revocation>,
+    revocations: Vec<&'a Revocation>,
     /// The family's final state on each node, or `None` if the node was not queried.
-    seen: Vec<(&'a str, Option<&'a FamilySeen>)>,
+    node_states: Vec<(&'a str, Option<&'a ObservedFamily>)>,
 }
 
-impl<'a> Case<'a> {
+impl<'a> IndexedHistory<'a> {
     fn new(history: &'a History, nodes: &'a [NodeView]) -> Self {
-        let mut case = Self {
+        let mut indexed = Self {
             history,
             nodes,
             by_subject: HashMap::new(),
@@ -180,28 +180,28 @@ impl<'a> Case<'a> {
             codes: HashMap::new(),
         };
         for code in &history.codes {
-            case.codes.extend(code.families().map(|key| (key, code)));
+            indexed.codes.extend(code.families().map(|key| (key, code)));
         }
         for revocation in &history.revocations {
             match &revocation.target {
                 Target::Family(key) | Target::Token(key) => {
-                    case.by_family.entry(key).or_default().push(revocation);
+                    indexed.by_family.entry(key).or_default().push(revocation);
                 }
                 Target::Where { tenant, subject: Some(subject), .. } => {
-                    case.by_subject.entry((tenant, subject)).or_default().push(revocation);
+                    indexed.by_subject.entry((tenant, subject)).or_default().push(revocation);
                 }
-                Target::Where { .. } => case.general.push(revocation),
+                Target::Where { .. } => indexed.general.push(revocation),
             }
         }
-        case
+        indexed
     }
 
     /// Returns the families whose creation was acknowledged. No guarantee applies to the others.
-    fn stories(&self) -> impl Iterator<Item = Story<'_>> {
+    fn family_traces(&self) -> impl Iterator<Item = FamilyTrace<'_>> {
         self.history.families.iter().filter_map(|(key, family)| {
             let creation = family.creation.as_ref()?;
             let subject = self.by_subject.get(&(&key.tenant, &creation.roots.subject));
-            let aimed = subject
+            let revocations = subject
                 .into_iter()
                 .chain(self.by_family.get(key))
                 .flatten()
@@ -209,39 +209,51 @@ impl<'a> Case<'a> {
                 .copied()
                 .filter(|r| r.target.covers(key, &creation.roots))
                 .collect();
-            let seen = self.nodes.iter().map(|n| (n.node.as_str(), n.families.get(key))).collect();
+            let node_states =
+                self.nodes.iter().map(|n| (n.node.as_str(), n.families.get(key))).collect();
             let code = self.codes.get(key).copied();
-            Some(Story { key, creation, family, code, aimed, seen })
+            Some(FamilyTrace { key, creation, family, code, revocations, node_states })
         })
     }
 }
 
-impl Story<'_> {
+impl FamilyTrace<'_> {
     /// Returns the acknowledged revocations after the family's creation, which must be in effect.
-    fn in_force(&self) -> impl Iterator<Item = &Revocation> {
-        let born = self.creation.position;
-        self.aimed.iter().copied().filter(move |r| r.acknowledged.is_some_and(|at| at > born))
+    fn effective_revocations(&self) -> impl Iterator<Item = &Revocation> {
+        let created = self.creation.position;
+        self.revocations
+            .iter()
+            .copied()
+            .filter(move |r| r.acknowledged.is_some_and(|position| position > created))
     }
 
     /// Builds a violation at the family's last presented generation.
     fn violation(&self, rule: Rule, detail: String) -> Violation {
-        let last = self.family.rotations.iter().map(|it| it.presented).max();
+        let last = self.family.rotations.iter().map(|rotation| rotation.presented).max();
         self.violation_at(last.unwrap_or(Generation(0)), rule, detail)
     }
 
     /// Builds a violation that lists the rotations up to `generation`, and every operation that may
     /// have ended the family.
-    fn violation_at(&self, at: Generation, rule: Rule, detail: String) -> Violation {
-        let near = at.0.saturating_sub(GENERATIONS_PRINTED)..=at.0;
+    fn violation_at(&self, generation: Generation, rule: Rule, detail: String) -> Violation {
+        let printed_range = generation.0.saturating_sub(PRINTED_GENERATIONS_MAX)..=generation.0;
         let rotations = self.family.rotations.iter().rev();
-        let (thefts, own): (Vec<_>, Vec<_>) = rotations.partition(|it| it.caller == Caller::Thief);
-        let own = own.into_iter().filter(|it| near.contains(&it.presented.0));
-        let rotations = own.take(ROTATIONS_PRINTED).chain(thefts);
+        let (thefts, legitimate): (Vec<_>, Vec<_>) =
+            rotations.partition(|rotation| rotation.caller == Caller::Thief);
+        let legitimate =
+            legitimate.into_iter().filter(|rotation| printed_range.contains(&rotation.presented.0));
+        let rotations = legitimate.take(PRINTED_ROTATIONS_MAX).chain(thefts);
         let redemptions = self.code.into_iter().flat_map(|code| &code.redemptions);
         let mut lines = vec![(self.creation.call.invoked, self.creation.to_string())];
-        lines.extend(rotations.map(|it| (it.call.invoked, it.to_string())));
-        lines.extend(redemptions.map(|it| (it.call.invoked, it.to_string())));
-        lines.extend(self.aimed.iter().map(|it| (it.call.invoked, it.to_string())));
+        lines.extend(rotations.map(|rotation| (rotation.call.invoked, rotation.to_string())));
+        lines.extend(
+            redemptions.map(|redemption| (redemption.call.invoked, redemption.to_string())),
+        );
+        lines.extend(
+            self.revocations
+                .iter()
+                .map(|revocation| (revocation.call.invoked, revocation.to_string())),
+        );
         lines.sort();
         let operations = lines.into_iter().map(|(_, line)| line).collect();
         Violation { rule, family: Some(self.key.clone()), detail, operations }

@@ -12,17 +12,17 @@ use jeton_client::{
 };
 
 /// Timeout for one call, long enough to span elections.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than the test, so that nothing ends by itself.
-const LIFETIME: Duration = Duration::from_secs(3_600);
+const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
 /// A kind of records that local checks cover.
-const KIND: &str = "web/session";
+const RECORD_KIND: &str = "web/session";
 /// The credentials that are checked for each login.
-const THINGS: [&str; 3] = ["access token", "session", "web session"];
+const CREDENTIALS: [&str; 3] = ["access token", "session", "web session"];
 
 /// A way to end a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum LogoutMethod {
     RevokeFamily,
     RevokeToken,
     Reuse,
@@ -37,7 +37,7 @@ pub enum Way {
     DeleteRecord,
 }
 
-impl Way {
+impl LogoutMethod {
     /// All variants.
     pub const ALL: [Self; 12] = [
         Self::RevokeFamily,
@@ -55,7 +55,7 @@ impl Way {
     ];
 
     /// Returns which of the [`CREDENTIALS`] stay active.
-    fn spares(self) -> [bool; 3] {
+    fn surviving_credentials(self) -> [bool; 3] {
         match self {
             Self::DenyJti => [false, true, true],
             Self::DeleteRecord => [true, true, false],
@@ -73,24 +73,31 @@ impl Way {
 pub struct CheckedLogin {
     tenant: &'static str,
     name: String,
-    way: Way,
-    first: Issued,
+    method: LogoutMethod,
+    issued: Issued,
 }
 
 impl CheckedLogin {
     /// Logs in a new user, whose login will later be ended by `method`.
-    pub async fn new(at: &Client, tenant: &'static str, number: u64, way: Way) -> Result<Self> {
-        let store = at.tenant(tenant)?;
+    pub async fn new(
+        client: &Client,
+        tenant: &'static str,
+        number: u64,
+        method: LogoutMethod,
+    ) -> Result<Self> {
+        let store = client.tenant(tenant)?;
         let name = &*format!("checked-{number}");
-        let record = |kind| NewRecord::new(kind, digest(name)).lifetime(LIFETIME);
-        let session = store.create_session(NewSession::new(name, name), PATIENCE);
-        try_join(session, store.put_record(record("code"), PATIENCE)).await?;
+        let record = |kind| NewRecord::new(kind, digest(name)).lifetime(RECORD_LIFETIME);
+        let session = store.create_session(NewSession::new(name, name), CALL_TIMEOUT);
+        try_join(session, store.put_record(record("code"), CALL_TIMEOUT)).await?;
         let new = NewFamily::new(name, name).session(name).grace(Duration::ZERO);
         let code = Consumption::new("code", digest(name));
-        let first = store.create_family(new.code(code), PATIENCE).await?;
-        store.rotate(&first.token, RotateContext::new(name), PATIENCE).await?;
-        store.put_record(record(KIND).subject(name).family_root(first.family), PATIENCE).await?;
-        Ok(Self { tenant, name: name.to_owned(), way, first })
+        let issued = store.create_family(new.code(code), CALL_TIMEOUT).await?;
+        store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT).await?;
+        store
+            .put_record(record(RECORD_KIND).subject(name).family_root(issued.family), CALL_TIMEOUT)
+            .await?;
+        Ok(Self { tenant, name: name.to_owned(), method, issued })
     }
 
     /// Ends the login through all `enders` concurrently, so that most calls are duplicates. As soon
@@ -104,66 +111,81 @@ impl CheckedLogin {
         &self,
         enders: &[Client],
         nodes: &[Client],
-        within: Duration,
+        timeout: Duration,
     ) -> Result<usize> {
         select_ok(enders.iter().map(|ender| self.end(ender).boxed_local())).await?;
         let nodes = nodes.iter().map(|node| node.tenant(self.tenant));
         let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
-        let answers = join_all(nodes.iter().map(|node| self.check(node, within))).await;
-        let Self { name, way, .. } = self;
-        for (node, answers) in (1..).zip(&answers) {
-            for ((thing, is_spared), answer) in THINGS.iter().zip(way.spares()).zip(answers) {
-                let is = if is_spared { "has ended" } else { "is active" };
+        let responses = join_all(nodes.iter().map(|node| self.check(node, timeout))).await;
+        let Self { name, method, .. } = self;
+        for (node, responses) in (1..).zip(&responses) {
+            for ((credential, is_spared), response) in
+                CREDENTIALS.iter().zip(method.surviving_credentials()).zip(responses)
+            {
+                let state = if is_spared { "has ended" } else { "is active" };
                 ensure!(
-                    *answer != Some(!is_spared),
-                    "after {way:?}, the {thing} of {name} {is} at node {node}"
+                    *response != Some(!is_spared),
+                    "after {method:?}, the {credential} of {name} {state} at node {node}"
                 );
             }
         }
-        Ok(answers.iter().flatten().flatten().count())
+        Ok(responses.iter().flatten().flatten().count())
     }
 
-    async fn end(&self, at: &Client) -> Result<()> {
-        let store = at.tenant(self.tenant)?;
+    async fn end(&self, client: &Client) -> Result<()> {
+        let store = client.tenant(self.tenant)?;
         let name = &*self.name;
-        let first = &self.first;
-        match self.way {
-            Way::RevokeFamily => _ = store.revoke_family(first.family, None, PATIENCE).await?,
-            Way::RevokeToken => _ = store.revoke_token(&first.token, name, PATIENCE).await?,
-            Way::Reuse => {
-                let present = || store.rotate(&first.token, RotateContext::new(name), PATIENCE);
+        let issued = &self.issued;
+        match self.method {
+            LogoutMethod::RevokeFamily => {
+                _ = store.revoke_family(issued.family, None, CALL_TIMEOUT).await?
+            }
+            LogoutMethod::RevokeToken => {
+                _ = store.revoke_token(&issued.token, name, CALL_TIMEOUT).await?
+            }
+            LogoutMethod::Reuse => {
+                let present =
+                    || store.rotate(&issued.token, RotateContext::new(name), CALL_TIMEOUT);
                 let mut reuse = present().await?;
                 // After all nodes restart, the cluster may use a clock that is behind. A request
                 // that waited through the outage then seems older than the rotation.
-                for _ in 0..PATIENCE.as_secs() {
+                for _ in 0..CALL_TIMEOUT.as_secs() {
                     let Rotation::Replayed(_) = reuse else { break };
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     reuse = present().await?;
                 }
                 ensure!(matches!(reuse, Rotation::Refused(_)), "a spent token gets {reuse:?}");
             }
-            Way::Cap => {
+            LogoutMethod::Cap => {
                 let scope = CapScope::Subject;
                 let policy = CapPolicy::EvictOldest;
                 let new = NewFamily::new(name, name).cap(FamilyCap { max: 1, scope, policy });
-                store.create_family(new, PATIENCE).await?;
+                store.create_family(new, CALL_TIMEOUT).await?;
             }
-            Way::ReplayCode => {
-                let again = Consumption::new("code", digest(name)).revoke_on_replay();
-                store.consume(again, PATIENCE).await?;
+            LogoutMethod::ReplayCode => {
+                let replay = Consumption::new("code", digest(name)).revoke_on_replay();
+                store.consume(replay, CALL_TIMEOUT).await?;
             }
-            Way::DenyJti => _ = store.revoke_access_token(name, name, None, PATIENCE).await?,
-            Way::EndSession => _ = store.end_session(name, None, PATIENCE).await?,
-            Way::LogOut => _ = store.revoke_where(Cut::of_subject(name), PATIENCE).await?,
-            Way::Erase => _ = at.admin().erase_subject(self.tenant, name, PATIENCE).await?,
-            Way::Suspend => {
-                store.suspend(Suspendable::Subject(SubjectId::new(name)?), None, PATIENCE).await?;
+            LogoutMethod::DenyJti => {
+                _ = store.revoke_access_token(name, name, None, CALL_TIMEOUT).await?
             }
-            Way::Transaction => {
-                store.transact().then(Step::end_session(name, None)).send(PATIENCE).await?;
+            LogoutMethod::EndSession => _ = store.end_session(name, None, CALL_TIMEOUT).await?,
+            LogoutMethod::LogOut => {
+                _ = store.revoke_where(Cut::of_subject(name), CALL_TIMEOUT).await?
             }
-            Way::DeleteRecord => {
-                _ = store.delete_record(KIND, digest(name), None, PATIENCE).await?
+            LogoutMethod::Erase => {
+                _ = client.admin().erase_subject(self.tenant, name, CALL_TIMEOUT).await?
+            }
+            LogoutMethod::Suspend => {
+                store
+                    .suspend(Suspendable::Subject(SubjectId::new(name)?), None, CALL_TIMEOUT)
+                    .await?;
+            }
+            LogoutMethod::Transaction => {
+                store.transact().then(Step::end_session(name, None)).send(CALL_TIMEOUT).await?;
+            }
+            LogoutMethod::DeleteRecord => {
+                _ = store.delete_record(RECORD_KIND, digest(name), None, CALL_TIMEOUT).await?
             }
         }
         Ok(())
@@ -171,28 +193,28 @@ impl CheckedLogin {
 
     /// Returns whether each of the [`CREDENTIALS`] is active, or `None` if the node doesn't
     /// respond.
-    async fn check(&self, node: &Tenant, within: Duration) -> [Option<bool>; 3] {
+    async fn check(&self, node: &Tenant, timeout: Duration) -> [Option<bool>; 3] {
         let name = &*self.name;
-        let usual = Consistency::default();
+        let consistency = Consistency::default();
         let claims = [Claims {
             subject: Some(name),
             client: Some(name),
             jti: Some(name),
-            family: Some(self.first.family),
-            position: Some(self.first.position),
+            family: Some(self.issued.family),
+            position: Some(self.issued.position),
             ..Claims::default()
         }];
         let (token, session, record) = join3(
-            node.check_access(&claims, usual, within),
-            node.get_session(name, usual, within),
-            node.get_record(KIND, digest(name), usual, within),
+            node.check_access(&claims, consistency, timeout),
+            node.get_session(name, consistency, timeout),
+            node.get_record(RECORD_KIND, digest(name), consistency, timeout),
         )
         .await;
-        let answers = [
+        let responses = [
             token.map(|read| read.value == [Access::Active]),
             session.map(|read| read.value.dead.is_none()),
             record.map(|_| true),
         ];
-        answers.map(|answer| answer.map_or_else(|error| error.refusal().map(|_| false), Some))
+        responses.map(|response| response.map_or_else(|error| error.refusal().map(|_| false), Some))
     }
 }

@@ -32,11 +32,11 @@ use crate::process::{Process, ProcessSpec};
 use crate::scratch::Scratch;
 
 /// Time between checks while waiting for a condition.
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Time limit for a node to join a cluster.
-const JOIN_WITHIN: Duration = Duration::from_secs(60);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for one status request.
-const LOOK: Duration = Duration::from_millis(800);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The file of a node's audit log.
 const AUDIT_LOG: &str = "audit.jsonl";
@@ -62,7 +62,7 @@ pub struct ClusterSpec {
     /// node with that number, counted from 1. A later setting replaces an earlier one.
     pub settings: Vec<(String, String)>,
     /// Whether [`Cluster::set_clock`] can change a node's clock.
-    pub wrong_clocks: bool,
+    pub adjustable_clocks: bool,
     /// Whether all connections must use TLS, with certificates made for this cluster.
     pub tls: bool,
     /// Whether each node writes an audit log: see [`Cluster::audit_log`].
@@ -103,7 +103,7 @@ impl ClusterSpec {
             log_segment_bytes: None,
             flags: Vec::new(),
             settings: Vec::new(),
-            wrong_clocks: false,
+            adjustable_clocks: false,
             tls: false,
             audited: false,
             hosts: Vec::new(),
@@ -143,12 +143,12 @@ pub struct Cluster {
     dir: PathBuf,
     temporary: Option<Scratch>,
     pki: Option<Pki>,
-    how: Option<How>,
+    configure_client: Option<ClientConfigurator>,
     relays: Option<Relays>,
 }
 
 /// Changes a client's configuration so that it can call the nodes.
-type How = Box<dyn Fn(Config) -> Config + Send + Sync>;
+type ClientConfigurator = Box<dyn Fn(Config) -> Config + Send + Sync>;
 
 #[derive(Debug)]
 struct Node {
@@ -172,15 +172,16 @@ impl Cluster {
         for node in 0..spec.nodes {
             let given = spec.first_client_address.filter(|_| node == 0);
             addresses.push((
-                given.map_or_else(|| address_on(&spec, node), Ok)?,
-                address_on(&spec, node)?,
+                given.map_or_else(|| allocate_address(&spec, node), Ok)?,
+                allocate_address(&spec, node)?,
             ));
         }
         let peers: Vec<String> = addresses.iter().map(|(_, peer)| peer.to_string()).collect();
         let expect = spec.bootstrap_expect.unwrap_or(spec.nodes);
         let pki = if spec.tls { Some(Pki::new(&dir)?) } else { None };
         let relays = spec.round_trips.clone().map(Relays::new);
-        let mut cluster = Self { spec, nodes: Vec::new(), dir, temporary, pki, how: None, relays };
+        let mut cluster =
+            Self { spec, nodes: Vec::new(), dir, temporary, pki, configure_client: None, relays };
         for (client, peer) in addresses {
             cluster.start_node(client, peer, expect, &peers)?;
         }
@@ -192,7 +193,12 @@ impl Cluster {
         let peers: Vec<String> =
             self.nodes.iter().map(|node| node.peer_address.to_string()).collect();
         let new = self.nodes.len();
-        self.start_node(address_on(&self.spec, new)?, address_on(&self.spec, new)?, 0, &peers)?;
+        self.start_node(
+            allocate_address(&self.spec, new)?,
+            allocate_address(&self.spec, new)?,
+            0,
+            &peers,
+        )?;
         Ok(self.nodes.len() - 1)
     }
 
@@ -211,16 +217,17 @@ impl Cluster {
         peers: &[String],
     ) -> Result<()> {
         let name = format!("node-{}", self.nodes.len() + 1);
-        let home = self.dir.join(&name);
-        std::fs::create_dir_all(&home).with_context(|| format!("can't make {}", home.display()))?;
-        let host = host_of(&self.spec, self.nodes.len());
-        let data_dir = host.data_dir.unwrap_or_else(|| home.join("data"));
+        let node_dir = self.dir.join(&name);
+        std::fs::create_dir_all(&node_dir)
+            .with_context(|| format!("can't make {}", node_dir.display()))?;
+        let host = node_host(&self.spec, self.nodes.len());
+        let data_dir = host.data_dir.unwrap_or_else(|| node_dir.join("data"));
         // With relays, the relay owns the peer address, so the node listens on another port.
         let listen = match self.relays {
-            Some(_) => address_on(&self.spec, self.nodes.len())?,
+            Some(_) => allocate_address(&self.spec, self.nodes.len())?,
             None => peer_address,
         };
-        let mut args = server_args(&self.spec, expect, &home, client_address, listen, peers);
+        let mut args = server_args(&self.spec, expect, &node_dir, client_address, listen, peers);
         if self.relays.is_some() {
             args.extend([
                 "--timing=regions".into(),
@@ -229,14 +236,14 @@ impl Cluster {
         }
         args.extend(["--data-dir".into(), data_dir.clone().into()]);
         if let Some(pki) = &self.pki {
-            args.extend(pki.node(&name, &home)?);
+            args.extend(pki.issue_for_node(&name, &node_dir)?);
         }
         if self.spec.audited {
-            args.extend(["--audit-log".into(), home.join(AUDIT_LOG).into()]);
+            args.extend(["--audit-log".into(), node_dir.join(AUDIT_LOG).into()]);
         }
         self.spec.apply_settings(self.nodes.len(), &mut args)?;
         let binary = self.spec.binary.clone();
-        let log = home.join("log");
+        let log = node_dir.join("log");
         let network = host.network.clone();
         let process = Process::start(ProcessSpec { binary, args, log, network })?;
         if let Some(relays) = &mut self.relays {
@@ -318,16 +325,19 @@ impl Cluster {
     /// Returns a client configuration for `endpoints`.
     pub fn config(&self, endpoints: Vec<String>) -> Config {
         let config = Config::new(endpoints);
-        match (&self.how, &self.pki) {
-            (Some(how), _) => how(config),
+        match (&self.configure_client, &self.pki) {
+            (Some(configure_client), _) => configure_client(config),
             (None, Some(pki)) => config.tls(Tls::new().authorities(pki.authorities())),
             (None, None) => config,
         }
     }
 
     /// Changes how clients connect from now on, after the nodes' settings have changed.
-    pub fn call_by(&mut self, how: impl Fn(Config) -> Config + Send + Sync + 'static) {
-        self.how = Some(Box::new(how));
+    pub fn set_client_configurator(
+        &mut self,
+        configure_client: impl Fn(Config) -> Config + Send + Sync + 'static,
+    ) {
+        self.configure_client = Some(Box::new(configure_client));
         self.nodes.iter_mut().for_each(|node| node.client = None);
     }
 
@@ -343,12 +353,12 @@ impl Cluster {
 
     /// Fetches a node's current status.
     pub async fn status(&self, node: usize) -> Result<ClusterStatus> {
-        status_of(self.client(node)?).await
+        fetch_status(self.client(node)?).await
     }
 
     /// Waits until every running node is ready.
-    pub async fn wait_ready(&mut self, within: Duration) -> Result<()> {
-        let deadline = Instant::now() + within;
+    pub async fn wait_ready(&mut self, timeout: Duration) -> Result<()> {
+        let deadline = Instant::now() + timeout;
         for node in 0..self.nodes.len() {
             if self.nodes[node].process.pid().is_some() {
                 self.wait_node_ready(node, deadline).await?;
@@ -359,13 +369,13 @@ impl Cluster {
 
     /// Waits until one node is ready.
     pub async fn wait_node_ready(&mut self, node: usize, deadline: Instant) -> Result<()> {
-        let mut last;
+        let mut last_error;
         loop {
             self.connect(node).await;
             match self.status(node).await {
                 Ok(ClusterStatus { not_ready: None, .. }) => return Ok(()),
-                Ok(ClusterStatus { not_ready: Some(why), .. }) => last = why,
-                Err(error) => last = format!("{error:#}"),
+                Ok(ClusterStatus { not_ready: Some(reason), .. }) => last_error = reason,
+                Err(error) => last_error = format!("{error:#}"),
             }
             let node = &mut self.nodes[node];
             if !node.process.is_running() {
@@ -373,9 +383,9 @@ impl Cluster {
             }
             if Instant::now() > deadline {
                 let log = node.process.log_tail(20);
-                bail!("{} is not ready ({last}); the end of its log:\n{log}", node.name);
+                bail!("{} is not ready ({last_error}); the end of its log:\n{log}", node.name);
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -389,25 +399,25 @@ impl Cluster {
     }
 
     /// Waits until a majority of all nodes agrees on a running leader. Returns its index.
-    pub async fn leader(&self, within: Duration) -> Result<usize> {
-        let deadline = Instant::now() + within;
+    pub async fn leader(&self, timeout: Duration) -> Result<usize> {
+        let deadline = Instant::now() + timeout;
         loop {
             let mut votes: BTreeMap<u64, usize> = BTreeMap::new();
-            let mut places: BTreeMap<u64, usize> = BTreeMap::new();
+            let mut index_by_id: BTreeMap<u64, usize> = BTreeMap::new();
             for node in 0..self.nodes.len() {
                 if let Ok(status) = self.status(node).await {
-                    places.insert(status.node_id, node);
+                    index_by_id.insert(status.node_id, node);
                     *votes.entry(status.leader_id.unwrap_or_default()).or_default() += 1;
                 }
             }
             let majority = votes.iter().find(|(_, votes)| **votes * 2 > self.nodes.len());
-            if let Some(place) = majority.and_then(|(leader, _)| places.get(leader)) {
-                return Ok(*place);
+            if let Some(index) = majority.and_then(|(leader, _)| index_by_id.get(leader)) {
+                return Ok(*index);
             }
             if Instant::now() > deadline {
-                bail!("no leader that a majority agrees on within {within:?}");
+                bail!("no leader that a majority agrees on within {timeout:?}");
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -425,9 +435,9 @@ impl Cluster {
     }
 
     /// Sends SIGTERM to one node and waits until it ends.
-    pub async fn stop(&mut self, node: usize, within: Duration) -> Result<()> {
+    pub async fn stop(&mut self, node: usize, timeout: Duration) -> Result<()> {
         let name = self.nodes[node].name.clone();
-        let status = self.nodes[node].process.stop(within).await?;
+        let status = self.nodes[node].process.stop(timeout).await?;
         if !status.success() {
             bail!("{name} stopped with {status}:\n{}", self.nodes[node].process.log_tail(20));
         }
@@ -447,15 +457,15 @@ impl Cluster {
 
     /// Adds a started node to the cluster, and waits until it serves. Returns its id.
     pub async fn join(&mut self, node: usize, voter: bool) -> Result<u64> {
-        let deadline = Instant::now() + JOIN_WITHIN;
+        let deadline = Instant::now() + JOIN_TIMEOUT;
         let client = Client::connect(self.config(self.endpoints())).await?;
         let address = self.peer_address(node);
         let id = loop {
-            match client.admin().add_member(&address, voter, JOIN_WITHIN).await {
+            match client.admin().add_member(&address, voter, JOIN_TIMEOUT).await {
                 Ok(id) => break id,
                 Err(error) if Instant::now() > deadline => return Err(error.into()),
                 // The new node may not listen yet, or the response was lost.
-                Err(_) => sleep(POLL).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
             self.connect(node).await;
             if let Ok(status) = self.status(node).await
@@ -464,48 +474,48 @@ impl Cluster {
                 break status.node_id;
             }
         };
-        self.wait_node_ready(node, Instant::now() + JOIN_WITHIN).await?;
+        self.wait_node_ready(node, Instant::now() + JOIN_TIMEOUT).await?;
         Ok(id)
     }
 
     /// Replaces a stopped node, whose id was `id`, by a new one with an empty directory. Returns
     /// the new one's id.
     pub async fn replace(&mut self, node: usize, id: u64) -> Result<u64> {
-        self.forget(node, id).await?;
+        self.remove_and_wipe(node, id).await?;
         self.restart(node)?;
         self.join(node, true).await
     }
 
     /// Removes a stopped node, whose id was `id`, from the cluster, and empties its directory.
-    pub async fn forget(&mut self, node: usize, id: u64) -> Result<()> {
+    pub async fn remove_and_wipe(&mut self, node: usize, id: u64) -> Result<()> {
         let client = Client::connect(self.config(self.endpoints())).await?;
-        let deadline = Instant::now() + JOIN_WITHIN;
+        let deadline = Instant::now() + JOIN_TIMEOUT;
         loop {
-            let removed = client.admin().remove_member(id, JOIN_WITHIN).await;
+            let removed = client.admin().remove_member(id, JOIN_TIMEOUT).await;
             // After a lost response, the list of members shows what happened.
-            let status = client.admin().status(JOIN_WITHIN).await?;
+            let status = client.admin().status(JOIN_TIMEOUT).await?;
             if status.members.iter().all(|member| member.node_id != id) {
                 break;
             }
             if Instant::now() > deadline {
                 removed?;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         let data = self.data_dir(node);
         std::fs::remove_dir_all(&data).with_context(|| format!("can't empty {}", data.display()))
     }
 
     /// Sets the binary of nodes that are added from now on.
-    pub fn grow_with(&mut self, binary: &Path) {
+    pub fn set_binary_for_new_nodes(&mut self, binary: &Path) {
         binary.clone_into(&mut self.spec.binary);
     }
 
     /// Sends SIGTERM to all running nodes, one after the other.
-    pub async fn stop_all(&mut self, within: Duration) -> Result<()> {
+    pub async fn stop_all(&mut self, timeout: Duration) -> Result<()> {
         for node in 0..self.nodes.len() {
             if self.nodes[node].process.is_running() {
-                self.stop(node, within).await?;
+                self.stop(node, timeout).await?;
             }
         }
         Ok(())
@@ -514,14 +524,14 @@ impl Cluster {
     /// Sets the offset of a node's wall clock in milliseconds; 0 makes it correct again. The node
     /// applies the offset at its next reading, and keeps it over restarts.
     pub fn set_clock(&self, node: usize, offset_ms: i64) -> Result<()> {
-        if !self.spec.wrong_clocks {
+        if !self.spec.adjustable_clocks {
             bail!("this cluster's clocks can't be changed: see ClusterSpec::adjustable_clocks");
         }
-        let home = self.dir.join(&self.nodes[node].name);
+        let node_dir = self.dir.join(&self.nodes[node].name);
         // Replace the file, so that readers see either the old or the new number.
-        let mut file = tempfile::NamedTempFile::new_in(&home).context("can't make a file")?;
+        let mut file = tempfile::NamedTempFile::new_in(&node_dir).context("can't make a file")?;
         write!(file, "{offset_ms}").context("can't write an offset")?;
-        file.persist(clock_file(&home)).context("can't put an offset in its place")?;
+        file.persist(clock_file(&node_dir)).context("can't put an offset in its place")?;
         Ok(())
     }
 
@@ -529,8 +539,8 @@ impl Cluster {
     /// leader reports it. `None` while there is no leader.
     pub async fn clock_skew_ms(&self, node: usize) -> Option<i64> {
         let id = self.status(node).await.ok()?.node_id;
-        for asked in 0..self.nodes.len() {
-            let Ok(status) = self.status(asked).await else { continue };
+        for queried in 0..self.nodes.len() {
+            let Ok(status) = self.status(queried).await else { continue };
             if status.leader_id == Some(status.node_id) {
                 let member = status.members.iter().find(|member| member.node_id == id);
                 return member.and_then(|member| member.clock_skew_ms);
@@ -541,7 +551,7 @@ impl Cluster {
 
     /// Memory of each node's process; `None` for stopped nodes.
     pub fn memory(&self) -> Vec<Option<Memory>> {
-        self.nodes.iter().map(|node| node.process.pid().and_then(Memory::of)).collect()
+        self.nodes.iter().map(|node| node.process.pid().and_then(Memory::from_pid)).collect()
     }
 
     /// Disk space of each node's data, in bytes.
@@ -561,28 +571,28 @@ impl Cluster {
 }
 
 /// Fetches the status of the node that `client` is connected to.
-pub async fn status_of(client: &Client) -> Result<ClusterStatus> {
-    Ok(client.admin().status(LOOK).await?)
+pub async fn fetch_status(client: &Client) -> Result<ClusterStatus> {
+    Ok(client.admin().status(STATUS_TIMEOUT).await?)
 }
 
-fn host_of(spec: &ClusterSpec, node: usize) -> Host {
+fn node_host(spec: &ClusterSpec, node: usize) -> Host {
     spec.hosts.get(node).cloned().unwrap_or_default()
 }
 
 /// Returns an unused address on the node's host.
-fn address_on(spec: &ClusterSpec, node: usize) -> Result<SocketAddr> {
-    Ok(SocketAddr::new(host_of(spec, node).ip, free_address()?.port()))
+fn allocate_address(spec: &ClusterSpec, node: usize) -> Result<SocketAddr> {
+    Ok(SocketAddr::new(node_host(spec, node).ip, free_address()?.port()))
 }
 
 /// The file with the clock offset of the node in this directory.
-fn clock_file(home: &Path) -> PathBuf {
-    home.join("clock")
+fn clock_file(node_dir: &Path) -> PathBuf {
+    node_dir.join("clock")
 }
 
 fn server_args(
     spec: &ClusterSpec,
     expect: usize,
-    home: &Path,
+    node_dir: &Path,
     client_address: SocketAddr,
     peer_address: SocketAddr,
     peers: &[String],
@@ -592,14 +602,14 @@ fn server_args(
     args.extend(["--peer-listen".into(), peer_address.to_string().into()]);
     args.extend(["--bootstrap-expect".into(), expect.to_string().into()]);
     args.extend(["--join".into(), peers.join(",").into()]);
-    if spec.wrong_clocks {
-        args.extend(["--chaos-clock-offset-file".into(), clock_file(home).into()]);
+    if spec.adjustable_clocks {
+        args.extend(["--chaos-clock-offset-file".into(), clock_file(node_dir).into()]);
     }
-    const SEGMENT: &str = "--log-segment-bytes";
+    const SEGMENT_FLAG: &str = "--log-segment-bytes";
     if let Some(bytes) =
-        spec.log_segment_bytes.filter(|_| !spec.flags.iter().any(|it| it == SEGMENT))
+        spec.log_segment_bytes.filter(|_| !spec.flags.iter().any(|flag| flag == SEGMENT_FLAG))
     {
-        args.extend([SEGMENT.into(), bytes.to_string().into()]);
+        args.extend([SEGMENT_FLAG.into(), bytes.to_string().into()]);
     }
     args.extend(spec.flags.iter().cloned());
     args

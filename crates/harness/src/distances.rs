@@ -30,10 +30,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// `timing = "regions"` allows for 200 ms between voters. A learner may be further away.
 const ROUND_TRIP_MAX_MS: u64 = 300;
 /// The size of a relay's reads, and the maximum number of chunks in flight.
-const PIECE_BYTES: usize = 64 * 1024;
-const PIECES_MAX: usize = 1_024;
+const CHUNK_BYTES: usize = 64 * 1024;
+const CHUNKS_IN_FLIGHT_MAX: usize = 1_024;
 /// Timers round up to a millisecond, so on average they fire half a millisecond late.
-const TIMERS_LATE: Duration = Duration::from_micros(500);
+const MEAN_TIMER_DELAY: Duration = Duration::from_micros(500);
 
 /// Round-trip times between regions. Nodes are assigned to regions round-robin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,9 +55,9 @@ impl FromStr for RoundTrips {
         };
         let pairs = text.split(',').map(pair).collect::<Result<Vec<_>, _>>()?;
         let regions = (2..=5).find(|regions| regions * (regions - 1) / 2 == pairs.len());
-        let wanted =
+        let usage =
             "name a round trip for each pair of regions: 1, 3, 6 or 10 numbers, such as 65,80,140";
-        Ok(Self { pairs, regions: regions.ok_or(wanted)? })
+        Ok(Self { pairs, regions: regions.ok_or(usage)? })
     }
 }
 
@@ -95,7 +95,7 @@ pub(crate) struct Relays {
     round_trips: RoundTrips,
     /// The process id of each node.
     pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
-    running: Vec<oneshot::Sender<()>>,
+    shutdown_senders: Vec<oneshot::Sender<()>>,
     /// The partitioned node, whose messages are held back in both directions.
     pub cut_off: watch::Sender<Option<usize>>,
 }
@@ -105,7 +105,7 @@ impl Relays {
         Self {
             round_trips,
             pids: Arc::default(),
-            running: Vec::new(),
+            shutdown_senders: Vec::new(),
             cut_off: watch::Sender::default(),
         }
     }
@@ -114,8 +114,8 @@ impl Relays {
     /// `node_address`.
     pub fn add(
         &mut self,
-        outer: SocketAddr,
-        inner: SocketAddr,
+        relay_address: SocketAddr,
+        node_address: SocketAddr,
         network: Option<&Path>,
         pid: Arc<AtomicU32>,
     ) -> Result<()> {
@@ -123,29 +123,30 @@ impl Relays {
         let round_trips = self.round_trips.clone();
         let pids = Arc::clone(&self.pids);
         let cut_off = self.cut_off.subscribe();
-        let relay = Relay { node: self.running.len(), inner, round_trips, pids, cut_off };
+        let relay =
+            Relay { node: self.shutdown_senders.len(), node_address, round_trips, pids, cut_off };
         self.pids.lock().push(pid);
-        let (running, dropped) = oneshot::channel();
-        let (bound, listens) = std::sync::mpsc::channel();
-        self.running.push(running);
+        let (shutdown_tx, shutdown_rx) = oneshot::channel();
+        let (bound_tx, bound_rx) = std::sync::mpsc::channel();
+        self.shutdown_senders.push(shutdown_tx);
         // A dedicated thread can enter the network namespace, and busy callers don't delay it.
         std::thread::Builder::new().name("relay".to_owned()).spawn(move || {
             let listen = || {
                 network.as_ref().map(enter_network).transpose()?;
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-                io::Result::Ok((runtime.block_on(TcpListener::bind(outer))?, runtime))
+                io::Result::Ok((runtime.block_on(TcpListener::bind(relay_address))?, runtime))
             };
             match listen() {
-                Err(error) => drop(bound.send(Err(error))),
+                Err(error) => drop(bound_tx.send(Err(error))),
                 Ok((listener, runtime)) => {
-                    drop(bound.send(Ok(())));
+                    drop(bound_tx.send(Ok(())));
                     runtime.spawn(relay.serve(listener));
                     // Nothing is ever sent: the sender is dropped.
-                    let _ = runtime.block_on(dropped);
+                    let _ = runtime.block_on(shutdown_rx);
                 }
             }
         })?;
-        listens.recv()?.with_context(|| format!("can't start a relay at {outer}"))
+        bound_rx.recv()?.with_context(|| format!("can't start a relay at {relay_address}"))
     }
 }
 
@@ -153,7 +154,7 @@ impl Relays {
 #[derive(Clone)]
 struct Relay {
     node: usize,
-    inner: SocketAddr,
+    node_address: SocketAddr,
     round_trips: RoundTrips,
     pids: Arc<Mutex<Vec<Arc<AtomicU32>>>>,
     cut_off: watch::Receiver<Option<usize>>,
@@ -179,14 +180,17 @@ impl Relay {
         let round_trip = self.round_trips.between(from, self.node);
         // Simulate the TCP handshake.
         sleep(round_trip).await;
-        let node = TcpStream::connect(self.inner).await?;
+        let node = TcpStream::connect(self.node_address).await?;
         caller.set_nodelay(true).and(node.set_nodelay(true))?;
-        let (calls, to_caller) = caller.into_split();
-        let (answers, to_node) = node.into_split();
-        let delay = (round_trip / 2).saturating_sub(TIMERS_LATE);
+        let (requests, to_caller) = caller.into_split();
+        let (responses, to_node) = node.into_split();
+        let delay = (round_trip / 2).saturating_sub(MEAN_TIMER_DELAY);
         let link = Link { delay, ends: [from, self.node], cut_off: self.cut_off };
-        tokio::try_join!(carry(calls, to_node, link.clone()), carry(answers, to_caller, link))
-            .map(drop)
+        tokio::try_join!(
+            forward(requests, to_node, link.clone()),
+            forward(responses, to_caller, link)
+        )
+        .map(drop)
     }
 }
 
@@ -217,23 +221,24 @@ struct Link {
 }
 
 /// Forwards bytes with the link's delay until the sender closes the connection.
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) -> io::Result<()> {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, link: Link) -> io::Result<()> {
     let Link { delay, ends, mut cut_off } = link;
-    let (sent, mut arriving) = mpsc::channel(PIECES_MAX);
+    let (chunk_tx, mut chunk_rx) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
     let read = async move {
-        let mut buffer = vec![0; PIECE_BYTES];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = from.read(&mut buffer).await
-            && sent.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_ok()
-        {}
+            && chunk_tx.send((Instant::now() + delay, buffer[..count].to_vec())).await.is_ok()
+        {
+        }
         Ok(())
     };
     let write = async move {
-        while let Some((due, bytes)) = arriving.recv().await {
+        while let Some((due, bytes)) = chunk_rx.recv().await {
             if due > Instant::now() {
                 sleep_until(due).await;
             }
-            let is_whole = |cut: &Option<usize>| cut.is_none_or(|node| !ends.contains(&node));
-            cut_off.wait_for(is_whole).await.map_err(io::Error::other)?;
+            let is_connected = |cut: &Option<usize>| cut.is_none_or(|node| !ends.contains(&node));
+            cut_off.wait_for(is_connected).await.map_err(io::Error::other)?;
             to.write_all(&bytes).await?;
         }
         to.shutdown().await
@@ -246,16 +251,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_nodes_in_three_regions_are_two_and_two_and_one() {
+    fn nodes_are_assigned_to_regions_round_robin() {
         let trips: RoundTrips = "65, 80,140".parse().unwrap();
         let from = |a| [0, 1, 2, 3, 4].map(|b| trips.between(a, b).as_millis());
         assert_eq!([from(0), from(2)], [[0, 65, 80, 0, 65], [80, 140, 0, 80, 140]]);
     }
 
     #[test]
-    fn round_trips_that_make_no_regions_are_refused() {
-        for (text, why) in [("65,80", "each pair"), ("", "not a number"), ("301", "0 to 300")] {
-            assert!(text.parse::<RoundTrips>().unwrap_err().contains(why), "{text}");
+    fn invalid_round_trip_lists_are_refused() {
+        for (text, message) in [("65,80", "each pair"), ("", "not a number"), ("301", "0 to 300")] {
+            assert!(text.parse::<RoundTrips>().unwrap_err().contains(message), "{text}");
         }
     }
 }

@@ -22,7 +22,7 @@ pub struct Memory {
 impl Memory {
     /// Memory of the process with this id; `None` if there is no such process, or the system does
     /// not report it.
-    pub fn of(pid: u32) -> Option<Self> {
+    pub fn from_pid(pid: u32) -> Option<Self> {
         Self::parse(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
     }
 
@@ -44,16 +44,16 @@ pub fn disk_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     let mut folders = vec![dir.to_owned()];
     while let Some(folder) = folders.pop() {
-        let unlisted = || format!("can't list {}", folder.display());
+        let list_error = || format!("can't list {}", folder.display());
         let entries = match std::fs::read_dir(&folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            entries => entries.with_context(unlisted)?,
+            entries => entries.with_context(list_error)?,
         };
         for entry in entries {
-            let path = entry.with_context(unlisted)?.path();
+            let path = entry.with_context(list_error)?.path();
             match std::fs::symlink_metadata(&path) {
                 Ok(entry) if entry.is_dir() => folders.push(path),
-                Ok(entry) => bytes += allocated(&entry),
+                Ok(entry) => bytes += allocated_bytes(&entry),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => {
                     return Err(error).with_context(|| format!("can't look at {}", path.display()));
@@ -64,7 +64,7 @@ pub fn disk_bytes(dir: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-fn allocated(file: &Metadata) -> u64 {
+fn allocated_bytes(file: &Metadata) -> u64 {
     file.blocks() * BLOCK_BYTES
 }
 
@@ -75,17 +75,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_read_from_what_the_system_says() {
+    fn memory_is_parsed_from_proc_status() {
         let status = "Name:\tVmRSS: 1 kB\nVmPeak:\t  9 kB\nVmHWM:\t  2048 kB\nVmRSS:\t 1024 kB\n";
         let memory = Memory { now_bytes: 1 << 20, peak_bytes: 2 << 20 };
         assert_eq!(Memory::parse(status), Some(memory));
         assert_eq!(Memory::parse("Name:\tkthreadd\n"), None, "kernel threads have none");
-        let own = Memory::of(std::process::id()).unwrap();
-        assert!(own.now_bytes > 0 && own.peak_bytes >= own.now_bytes);
+        let current = Memory::from_pid(std::process::id()).unwrap();
+        assert!(current.now_bytes > 0 && current.peak_bytes >= current.now_bytes);
     }
 
     #[test]
-    fn a_directory_takes_what_its_files_hold_and_not_their_holes() {
+    fn disk_usage_excludes_holes_in_sparse_files() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("below")).unwrap();
         let mut full = tempfile::NamedTempFile::new_in(dir.path().join("below")).unwrap();

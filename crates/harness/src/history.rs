@@ -17,8 +17,8 @@ use jeton_core::ids::{
 use jeton_core::reply::RevocationCause;
 
 pub use crate::tick::Tick;
-pub use codes::{CodeHistory, Redeemed, Redeemer, Redemption};
-pub use locks::{Guarded, GuardedWrite, Hold};
+pub use codes::{CodeHistory, Redeemer, Redemption, RedemptionOutcome};
+pub use locks::{GuardedVersion, GuardedWrite, Hold};
 pub use views::ViewDelay;
 
 /// Identifies a family across tenants.
@@ -87,12 +87,12 @@ pub struct Rotation {
     /// The start and end of the call.
     pub call: Call,
     /// The response.
-    pub seen: RotationSeen,
+    pub seen: ObservedRotation,
 }
 
 /// The response to a rotation.
 #[derive(Debug, Clone, PartialEq)]
-pub enum RotationSeen {
+pub enum ObservedRotation {
     /// This call's own successor became the newest token.
     Rotated(Successor),
     /// The response contained an earlier call's successor.
@@ -120,7 +120,7 @@ pub enum RotationSeen {
     Unknown,
 }
 
-impl RotationSeen {
+impl ObservedRotation {
     /// The successor, if the caller got one.
     pub fn successor(&self) -> Option<&Successor> {
         match self {
@@ -165,17 +165,17 @@ impl Target {
     /// Returns whether the target covers a family with these roots that predates the revocation.
     pub fn covers(&self, key: &FamilyKey, roots: &Roots) -> bool {
         match self {
-            Self::Family(hit) | Self::Token(hit) => hit == key,
+            Self::Family(target) | Self::Token(target) => target == key,
             Self::Where { .. } => self.covers_all_of(&key.tenant, roots),
         }
     }
 
     /// Returns whether the target covers everything created earlier with these roots.
-    pub fn covers_all_of(&self, within: &TenantId, roots: &Roots) -> bool {
+    pub fn covers_all_of(&self, family_tenant: &TenantId, roots: &Roots) -> bool {
         match self {
             Self::Family(_) | Self::Token(_) => false,
             Self::Where { tenant, subject, client, device } => {
-                tenant == within
+                tenant == family_tenant
                     && subject.as_ref().is_none_or(|s| *s == roots.subject)
                     && client.as_ref().is_none_or(|c| *c == roots.client)
                     && (device.is_none() || *device == roots.device)
@@ -232,7 +232,7 @@ pub struct History {
 
 /// The state of a family, as one node reports it after the run.
 #[derive(Debug, Clone, PartialEq)]
-pub enum FamilySeen {
+pub enum ObservedFamily {
     /// The node does not have the family.
     Missing,
     /// The node has the family.
@@ -240,7 +240,7 @@ pub enum FamilySeen {
         /// Generation of the newest token.
         head: Generation,
         /// Why the family is no longer active; `None` if it is active.
-        dead: Option<DeadBy>,
+        dead: Option<EndReason>,
         /// Whether the owner's newest token is valid on this node; `None` for inactive families,
         /// where this was not checked.
         newest_valid: Option<bool>,
@@ -249,7 +249,7 @@ pub enum FamilySeen {
 
 /// Why a node reports a family as inactive.
 #[derive(Debug, Clone, PartialEq)]
-pub enum DeadBy {
+pub enum EndReason {
     /// It was revoked.
     Revoked {
         /// The cause of the revocation.
@@ -267,7 +267,7 @@ pub struct NodeView {
     /// The node's name, for messages.
     pub node: String,
     /// The state that the node reports for each family in the history.
-    pub families: HashMap<FamilyKey, FamilySeen>,
+    pub families: HashMap<FamilyKey, ObservedFamily>,
     /// Digests of its state by position, in hexadecimal.
     pub digests: BTreeMap<Position, String>,
 }

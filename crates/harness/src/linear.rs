@@ -33,7 +33,7 @@ use crate::tick::Tick;
 /// Highest number of operations on one object.
 pub const OPERATIONS_MAX: usize = 512;
 /// Number of visited states after which the search gives up.
-const REMEMBERED_MAX: usize = 4_000_000;
+const VISITED_STATES_MAX: usize = 4_000_000;
 
 /// An operation on one kind of object, with its response if there was one.
 pub trait Operation: Clone + fmt::Display + Serialize {
@@ -46,7 +46,7 @@ pub trait Operation: Clone + fmt::Display + Serialize {
 
     /// Returns this operation without its response, or `None` if it is read-only and its outcome
     /// therefore doesn't matter.
-    fn unanswered(&self) -> Option<Self>;
+    fn without_response(&self) -> Option<Self>;
 }
 
 /// An operation as its caller saw it. Its times are [`Tick`]s.
@@ -107,14 +107,14 @@ impl<O: Operation> Recording<O> {
     }
 
     /// Records an operation that received a response.
-    pub fn answered(&self, caller: usize, invoked: u64, operation: O) {
+    pub fn record_completed(&self, caller: usize, invoked: u64, operation: O) {
         let returned = Some(self.invoke());
         self.calls.lock().push(Call { caller, invoked, returned, operation });
     }
 
     /// Records an operation with an unknown outcome.
-    pub fn unknown(&self, caller: usize, invoked: u64, operation: &O) {
-        if let Some(operation) = operation.unanswered() {
+    pub fn record_unknown(&self, caller: usize, invoked: u64, operation: &O) {
+        if let Some(operation) = operation.without_response() {
             self.calls.lock().push(Call { caller, invoked, returned: None, operation });
         }
     }
@@ -124,9 +124,9 @@ impl<O: Operation> Recording<O> {
         let calls = self.calls.lock();
         // Sort plain numbers, so that the sort isn't monomorphized for each operation type.
         let mut order: Vec<(u64, usize)> =
-            calls.iter().enumerate().map(|(place, call)| (call.invoked, place)).collect();
+            calls.iter().enumerate().map(|(index, call)| (call.invoked, index)).collect();
         order.sort_unstable();
-        History(order.into_iter().map(|(_, place)| calls[place].clone()).collect())
+        History(order.into_iter().map(|(_, index)| calls[index].clone()).collect())
     }
 }
 
@@ -138,7 +138,7 @@ pub fn check<O: Operation>(history: &History<O>) -> Linearizability<O> {
 }
 
 fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
-    match explains(&history.0) {
+    match is_linearizable(&history.0) {
         Some(true) => return Linearizability::Linearizable,
         None => return Linearizability::Undecided,
         Some(false) => {}
@@ -147,14 +147,18 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
     // shortest.
     let mut ends: Vec<u64> = history.0.iter().filter_map(|call| call.returned).collect();
     ends.sort_unstable();
-    let fine = ends.partition_point(|end| explains(&until(&history.0, *end)) != Some(false));
-    let mut shortest =
-        ends.get(fine).map_or_else(|| history.0.clone(), |end| until(&history.0, *end));
+    let linearizable_prefixes =
+        ends.partition_point(|end| is_linearizable(&prefix_until(&history.0, *end)) != Some(false));
+    let mut shortest = ends
+        .get(linearizable_prefixes)
+        .map_or_else(|| history.0.clone(), |end| prefix_until(&history.0, *end));
     // Also drop each read-only operation that the counterexample doesn't need.
-    for place in (0..shortest.len()).rev() {
+    for index in (0..shortest.len()).rev() {
         let mut without = shortest.clone();
-        let left_out = without.remove(place);
-        if left_out.operation.unanswered().is_none() && explains(&without) == Some(false) {
+        let left_out = without.remove(index);
+        if left_out.operation.without_response().is_none()
+            && is_linearizable(&without) == Some(false)
+        {
             shortest = without;
         }
     }
@@ -162,13 +166,13 @@ fn search<O: Operation>(history: &History<O>) -> Linearizability<O> {
 }
 
 /// Returns the history as it was known at tick `end`.
-fn until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
+fn prefix_until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
     let seen =
         calls.iter().take_while(|call| call.invoked < end).filter_map(|call| match call.returned {
             Some(returned) if returned <= end => Some(call.clone()),
             _ => Some(Call {
                 returned: None,
-                operation: call.operation.unanswered()?,
+                operation: call.operation.without_response()?,
                 ..call.clone()
             }),
         });
@@ -176,27 +180,27 @@ fn until<O: Operation>(calls: &[Call<O>], end: u64) -> Vec<Call<O>> {
 }
 
 /// Returns whether the calls are linearizable, or `None` if the search gave up.
-fn explains<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
+fn is_linearizable<O: Operation>(calls: &[Call<O>]) -> Option<bool> {
     if calls.len() > OPERATIONS_MAX {
         return None;
     }
-    let answered = calls.iter().filter(|call| call.returned.is_some()).count();
-    let mut search = Search { calls, met: HashSet::new() };
-    let found = search.order(Done::default(), &O::Object::default(), answered);
-    (found || search.met.len() < REMEMBERED_MAX).then_some(found)
+    let completed = calls.iter().filter(|call| call.returned.is_some()).count();
+    let mut search = Search { calls, visited: HashSet::new() };
+    let found = search.linearize(AppliedSet::default(), &O::Object::default(), completed);
+    (found || search.visited.len() < VISITED_STATES_MAX).then_some(found)
 }
 
 /// A bit set of the operations that have taken effect.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
-struct Done([u64; OPERATIONS_MAX / 64]);
+struct AppliedSet([u64; OPERATIONS_MAX / 64]);
 
-impl Done {
-    fn has(self, place: usize) -> bool {
-        self.0[place / 64] >> (place % 64) & 1 == 1
+impl AppliedSet {
+    fn contains(self, index: usize) -> bool {
+        self.0[index / 64] >> (index % 64) & 1 == 1
     }
 
-    fn with(mut self, place: usize) -> Self {
-        self.0[place / 64] |= 1 << (place % 64);
+    fn with(mut self, index: usize) -> Self {
+        self.0[index / 64] |= 1 << (index % 64);
         self
     }
 }
@@ -204,28 +208,30 @@ impl Done {
 struct Search<'h, O: Operation> {
     /// All calls, in the order of their start.
     calls: &'h [Call<O>],
-    met: HashSet<(Done, O::Object)>,
+    visited: HashSet<(AppliedSet, O::Object)>,
 }
 
 impl<O: Operation> Search<'_, O> {
     /// Returns whether the `remaining` completed operations can be linearized after those in
     /// `done`.
-    fn order(&mut self, done: Done, object: &O::Object, left: usize) -> bool {
-        if left == 0 {
+    fn linearize(&mut self, done: AppliedSet, object: &O::Object, remaining: usize) -> bool {
+        if remaining == 0 {
             return true;
         }
         let calls = self.calls;
-        let open = || calls.iter().enumerate().filter(|(place, _)| !done.has(*place));
+        let open = || calls.iter().enumerate().filter(|(index, _)| !done.contains(*index));
         // An operation called after this tick can't come next.
         let first_end = open().filter_map(|(_, call)| call.returned).min().unwrap_or(u64::MAX);
-        for (place, call) in open().take_while(|(_, call)| call.invoked < first_end) {
-            let left = left - usize::from(call.returned.is_some());
+        for (index, call) in open().take_while(|(_, call)| call.invoked < first_end) {
+            let remaining = remaining - usize::from(call.returned.is_some());
             for next in call.operation.apply(object) {
-                let done = done.with(place);
-                if self.met.len() >= REMEMBERED_MAX {
+                let done = done.with(index);
+                if self.visited.len() >= VISITED_STATES_MAX {
                     return false;
                 }
-                if self.met.insert((done, next.clone())) && self.order(done, &next, left) {
+                if self.visited.insert((done, next.clone()))
+                    && self.linearize(done, &next, remaining)
+                {
                     return true;
                 }
             }

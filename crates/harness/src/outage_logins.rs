@@ -12,9 +12,9 @@ use jeton_client::{NewFamily, RefreshToken, Refusal, RotateContext, Rotation, Te
 use tokio::time::sleep;
 
 /// Minimum time by which the outage exceeds the grace.
-const BEYOND_GRACE: Duration = Duration::from_secs(3);
+const OUTAGE_MARGIN: Duration = Duration::from_secs(3);
 /// Number of logins in each group of honest apps.
-const APPS: usize = 6;
+const APPS_PER_GROUP: usize = 6;
 /// Timeout for an app's refresh during the outage.
 const APP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for all other calls.
@@ -26,10 +26,10 @@ pub struct OutageLogins {
     tenant: Tenant,
     grace: Duration,
     /// Tokens of apps whose response was lost just before the outage.
-    unanswered: Vec<RefreshToken>,
+    response_lost: Vec<RefreshToken>,
     /// Tokens of apps that refresh as the outage begins. The leader may commit these rotations
     /// after the outage.
-    under_way: Vec<RefreshToken>,
+    in_flight: Vec<RefreshToken>,
     /// Spent tokens that must be refused despite the outage, each with the reason.
     stolen: [(RefreshToken, &'static str); 2],
     /// A spent token that a thief presents after the restarted grace has ended.
@@ -39,33 +39,34 @@ pub struct OutageLogins {
 impl OutageLogins {
     /// Creates the logins, and spends tokens. The outage must begin right afterwards.
     pub async fn new(tenant: Tenant, grace: Duration) -> Result<Self> {
-        let unanswered = try_join_all((0..APPS).map(|_| log_in(&tenant, grace))).await?;
-        let under_way = try_join_all((0..APPS).map(|_| log_in(&tenant, grace))).await?;
+        let response_lost =
+            try_join_all((0..APPS_PER_GROUP).map(|_| log_in(&tenant, grace))).await?;
+        let in_flight = try_join_all((0..APPS_PER_GROUP).map(|_| log_in(&tenant, grace))).await?;
         let strict = log_in(&tenant, Duration::ZERO).await?;
         let stolen_late = log_in(&tenant, grace).await?;
-        let overtaken = log_in(&tenant, grace).await?;
-        let successor = refresh(&tenant, &overtaken).await?;
-        let spent = unanswered.iter().chain([&strict, &stolen_late, &successor]);
+        let superseded = log_in(&tenant, grace).await?;
+        let successor = refresh(&tenant, &superseded).await?;
+        let spent = response_lost.iter().chain([&strict, &stolen_late, &successor]);
         try_join_all(spent.map(|token| refresh(&tenant, token))).await?;
-        let stolen = [(strict, "without a grace"), (overtaken, "after its successor's use")];
-        Ok(Self { tenant, grace, unanswered, under_way, stolen, stolen_late })
+        let stolen = [(strict, "without a grace"), (superseded, "after its successor's use")];
+        Ok(Self { tenant, grace, response_lost, in_flight, stolen, stolen_late })
     }
 
     /// Sends refreshes that must fail, and returns when the outage has lasted long enough.
-    pub async fn fail(&self) -> Result<()> {
+    pub async fn refresh_during_outage(&self) -> Result<()> {
         let attempts = self
-            .under_way
+            .in_flight
             .iter()
             .map(|token| self.tenant.rotate(token, RotateContext::new(CLIENT), APP_TIMEOUT));
-        let (answers, ()) = join(join_all(attempts), sleep(self.grace + BEYOND_GRACE)).await;
-        ensure!(answers.iter().all(Result::is_err), "a refresh was answered without a majority");
+        let (responses, ()) = join(join_all(attempts), sleep(self.grace + OUTAGE_MARGIN)).await;
+        ensure!(responses.iter().all(Result::is_err), "a refresh was answered without a majority");
         Ok(())
     }
 
     /// Retries the refreshes: one group while the cluster recovers, and the other afterwards.
     pub async fn retry(&mut self) -> Result<()> {
         let tenant = &self.tenant;
-        for tokens in [&mut self.under_way, &mut self.unanswered] {
+        for tokens in [&mut self.in_flight, &mut self.response_lost] {
             let successors = try_join_all(tokens.iter().map(|token| refresh(tenant, token))).await;
             *tokens = successors.context("a retry after an outage has failed")?;
         }
@@ -76,7 +77,7 @@ impl OutageLogins {
     }
 
     /// Returns how long the cluster must serve before it refuses all previously spent tokens.
-    pub fn graces_end(&self) -> Duration {
+    pub fn max_grace(&self) -> Duration {
         self.grace * 2 + Duration::from_secs(1)
     }
 
@@ -84,7 +85,7 @@ impl OutageLogins {
     /// honest apps are still logged in.
     pub async fn check(&self) -> Result<usize> {
         catch_thief(&self.tenant, &self.stolen_late, "after two graces").await?;
-        let honest = self.under_way.iter().chain(&self.unanswered);
+        let honest = self.in_flight.iter().chain(&self.response_lost);
         Ok(try_join_all(honest.map(|token| refresh(&self.tenant, token))).await?.len())
     }
 }
@@ -103,9 +104,9 @@ async fn refresh(tenant: &Tenant, token: &RefreshToken) -> Result<RefreshToken> 
 }
 
 async fn catch_thief(tenant: &Tenant, token: &RefreshToken, when: &str) -> Result<()> {
-    let answer = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
+    let response = tenant.rotate(token, RotateContext::new(CLIENT), CALL_TIMEOUT).await?;
     // If the client library has repeated the call, the first attempt has revoked the family.
-    let is_caught = matches!(answer, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(is_caught, "after an outage, a stolen token is excused {when}: {answer:?}");
+    let is_caught = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+    ensure!(is_caught, "after an outage, a stolen token is excused {when}: {response:?}");
     Ok(())
 }

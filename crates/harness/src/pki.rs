@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
-use jeton_pki::{AUTHORITY, Authority, Purpose};
+use jeton_pki::{Authority, CA_CERTIFICATE_FILE, Purpose};
 
 /// Longer than any test.
-const LIFETIME: Duration = Duration::from_secs(30 * 86_400);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 
 /// The authority of a test cluster.
 pub struct Pki {
@@ -26,8 +26,8 @@ impl fmt::Debug for Pki {
 impl Pki {
     /// Creates an authority and writes its certificate to `dir`.
     pub fn new(dir: &Path) -> Result<Self> {
-        let (authority, _) = Authority::new("Jeton test", LIFETIME)?;
-        let authorities = dir.join(AUTHORITY);
+        let (authority, _) = Authority::new("Jeton test", CERTIFICATE_LIFETIME)?;
+        let authorities = dir.join(CA_CERTIFICATE_FILE);
         jeton_pki::write(&authorities, authority.certificate(), true, "")?;
         Ok(Self { authority, authorities })
     }
@@ -38,11 +38,11 @@ impl Pki {
     }
 
     /// Issues a certificate for a node on loopback. Returns the flags that make the node use it.
-    pub fn node(&self, name: &str, home: &Path) -> Result<Vec<OsString>> {
+    pub fn issue_for_node(&self, name: &str, node_dir: &Path) -> Result<Vec<OsString>> {
         let names = [name, "localhost", "127.0.0.1"].map(str::to_owned);
-        let issued = self.authority.issue(Purpose::Node, &names, LIFETIME)?;
-        let certificate = home.join("cert.pem");
-        let key = home.join("key.pem");
+        let issued = self.authority.issue(Purpose::Node, &names, CERTIFICATE_LIFETIME)?;
+        let certificate = node_dir.join("cert.pem");
+        let key = node_dir.join("key.pem");
         jeton_pki::write(&certificate, &issued.certificate, true, "")?;
         jeton_pki::write(&key, &issued.key, true, "")?;
         let mut flags = Vec::new();
@@ -50,8 +50,8 @@ impl Pki {
             flags.extend([format!("--{port}-tls").into(), "require".into()]);
             let files = [("certificate", &certificate), ("key", &key)];
             let authorities = ("authorities", &self.authorities);
-            for (what, path) in files.into_iter().chain([authorities]) {
-                flags.extend([format!("--{port}-tls-{what}").into(), path.into()]);
+            for (suffix, path) in files.into_iter().chain([authorities]) {
+                flags.extend([format!("--{port}-tls-{suffix}").into(), path.into()]);
             }
         }
         Ok(flags)

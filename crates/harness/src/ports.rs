@@ -9,12 +9,12 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Result, bail};
 
-const FIRST: u32 = 15_000;
-const COUNT: u32 = 16_000;
+const FIRST_PORT: u32 = 15_000;
+const PORT_COUNT: u32 = 16_000;
 
 /// Number of ports that this process has tried. Processes start at different ports, so that they
 /// find a free one soon.
-static LOOKED_AT: AtomicU32 = AtomicU32::new(0);
+static PORTS_TRIED: AtomicU32 = AtomicU32::new(0);
 
 /// One socket for each address that this process was given. Nothing is sent over them: they keep
 /// other processes from taking an address before a node listens there.
@@ -23,15 +23,15 @@ static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 /// Returns a loopback address that is free now. No process gets it again while this one runs.
 pub fn free_address() -> Result<SocketAddr> {
     let start = std::process::id().wrapping_mul(331);
-    for _ in 0..COUNT {
-        let step = LOOKED_AT.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(FIRST + start.wrapping_add(step) % COUNT)?;
+    for _ in 0..PORT_COUNT {
+        let step = PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
+        let port = u16::try_from(FIRST_PORT + start.wrapping_add(step) % PORT_COUNT)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if reserve(address) {
             return Ok(address);
         }
     }
-    bail!("no free loopback port between {FIRST} and {}", FIRST + COUNT)
+    bail!("no free loopback port between {FIRST_PORT} and {}", FIRST_PORT + PORT_COUNT)
 }
 
 fn reserve(address: SocketAddr) -> bool {
@@ -52,13 +52,13 @@ mod tests {
         let a = free_address().unwrap();
         let b = free_address().unwrap();
         assert_ne!(a, b);
-        let one = TcpListener::bind(a).unwrap();
-        let two = TcpListener::bind(b).unwrap();
-        assert_eq!(one.local_addr().unwrap(), a);
-        assert_eq!(two.local_addr().unwrap(), b);
+        let first = TcpListener::bind(a).unwrap();
+        let second = TcpListener::bind(b).unwrap();
+        assert_eq!(first.local_addr().unwrap(), a);
+        assert_eq!(second.local_addr().unwrap(), b);
     }
     #[test]
-    fn an_address_is_given_once_even_before_anything_listens_there() {
+    fn address_is_reserved_before_anything_listens_on_it() {
         let address = free_address().unwrap();
         assert!(!reserve(address));
         assert!(TcpListener::bind(address).is_ok());

@@ -22,8 +22,8 @@ pub const ENDS_WITH_STDIN: &str = "JETON_ENDS_WITH_STDIN";
 
 /// How long `drop` waits for a killed process to exit, and how often it polls. A process in the
 /// middle of an fsync exits only after the disk has finished.
-const GONE_WITHIN: Duration = Duration::from_secs(30);
-const GONE_POLL: Duration = Duration::from_millis(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The command of a process, which may be started several times.
 #[derive(Debug, Clone)]
@@ -76,9 +76,12 @@ impl Process {
         let mut command = match &self.spec.network {
             None => Command::new(&self.spec.binary),
             // `nsenter` execs the program, so the process id stays the same.
-            Some(space) => {
+            Some(namespace) => {
                 let mut enter = Command::new("nsenter");
-                enter.arg(format!("--net={}", space.display())).arg("--").arg(&self.spec.binary);
+                enter
+                    .arg(format!("--net={}", namespace.display()))
+                    .arg("--")
+                    .arg(&self.spec.binary);
                 enter
             }
         };
@@ -147,9 +150,9 @@ impl Process {
         let threads =
             std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         let mut states =
-            threads.filter_map(|it| std::fs::read_to_string(it.path().join("status")).ok());
+            threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
         states.any(|status| {
-            ["R", "S", "D"].iter().any(|it| status.contains(&format!("State:\t{it}")))
+            ["R", "S", "D"].iter().any(|state| status.contains(&format!("State:\t{state}")))
         })
     }
 
@@ -159,7 +162,7 @@ impl Process {
     }
 
     /// Sends SIGHUP: a node reloads its configuration and certificates.
-    pub fn hang_up(&self) -> Result<()> {
+    pub fn send_sighup(&self) -> Result<()> {
         self.signal(Signal::HUP).context("can't send SIGHUP")
     }
 
@@ -171,27 +174,31 @@ impl Process {
 
     /// Sends SIGTERM and waits for the process to shut down. After the timeout it kills the
     /// process and returns an error.
-    pub async fn stop(&mut self, within: Duration) -> Result<ExitStatus> {
+    pub async fn stop(&mut self, timeout: Duration) -> Result<ExitStatus> {
         // A process that has ended by itself has no id any more.
         if self.child()?.id().is_some() {
             self.signal(Signal::TERM).context("can't send SIGTERM")?;
         }
-        self.wait_or_kill(within, &format!("did not stop within {within:?} of SIGTERM; killed"))
+        self.wait_or_kill(timeout, &format!("did not stop within {timeout:?} of SIGTERM; killed"))
             .await
     }
 
     /// Waits until the process ends by itself. After the timeout it kills the process and
     /// returns an error.
-    pub async fn ended(&mut self, within: Duration) -> Result<ExitStatus> {
-        self.wait_or_kill(within, &format!("did not end by itself within {within:?}")).await
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> Result<ExitStatus> {
+        self.wait_or_kill(timeout, &format!("did not end by itself within {timeout:?}")).await
     }
 
-    async fn wait_or_kill(&mut self, within: Duration, late: &str) -> Result<ExitStatus> {
-        if let Ok(status) = tokio::time::timeout(within, self.wait()).await {
+    async fn wait_or_kill(
+        &mut self,
+        timeout: Duration,
+        timeout_message: &str,
+    ) -> Result<ExitStatus> {
+        if let Ok(status) = tokio::time::timeout(timeout, self.wait()).await {
             return status;
         }
         self.kill().await?;
-        bail!("{late}; log: {}", self.spec.log.display())
+        bail!("{timeout_message}; log: {}", self.spec.log.display())
     }
 
     fn child(&mut self) -> Result<&mut Child> {
@@ -210,7 +217,7 @@ impl Process {
 
     /// User and system CPU time of all runs so far.
     pub fn cpu_time(&self) -> Duration {
-        let now = self.pid().and_then(|pid| cpu_time_of(pid).ok()).unwrap_or_default();
+        let now = self.pid().and_then(|pid| read_cpu_time(pid).ok()).unwrap_or_default();
         self.cpu_before + now
     }
 
@@ -244,16 +251,16 @@ impl Drop for Process {
         let Some(child) = &mut self.child else { return };
         // An error means that it has already ended.
         let _ = child.start_kill();
-        let mut left = GONE_WITHIN;
-        while matches!(child.try_wait(), Ok(None)) && !left.is_zero() {
-            std::thread::sleep(GONE_POLL);
-            left = left.saturating_sub(GONE_POLL);
+        let mut remaining = EXIT_TIMEOUT;
+        while matches!(child.try_wait(), Ok(None)) && !remaining.is_zero() {
+            std::thread::sleep(EXIT_POLL_INTERVAL);
+            remaining = remaining.saturating_sub(EXIT_POLL_INTERVAL);
         }
     }
 }
 
 /// CPU time of a process, from `/proc/<pid>/stat`.
-fn cpu_time_of(pid: u32) -> Result<Duration> {
+fn read_cpu_time(pid: u32) -> Result<Duration> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("no such process")?;
     let ticks = cpu_ticks(&text).context("unexpected format of /proc/<pid>/stat")?;
     Ok(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
@@ -306,7 +313,7 @@ mod tests {
     }
 
     /// Starts a bash script, and waits until it prints "up".
-    async fn up(dir: &Path, script: &str) -> Process {
+    async fn start_script(dir: &Path, script: &str) -> Process {
         let spec = ProcessSpec { binary: "/bin/bash".into(), ..spec(dir, script) };
         let process = Process::start(spec).unwrap();
         let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
@@ -318,9 +325,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_who_gives_up_waiting_leaves_a_process_behind() {
+    async fn process_is_killed_on_drop_after_a_cancelled_stop() {
         let dir = tempfile::tempdir().unwrap();
-        let mut process = up(dir.path(), "trap '' TERM; echo up; while :; do :; done").await;
+        let mut process =
+            start_script(dir.path(), "trap '' TERM; echo up; while :; do :; done").await;
         let pid = process.pid().unwrap();
         {
             let stopped = std::pin::pin!(process.stop(Duration::from_secs(600)));
@@ -335,7 +343,7 @@ mod tests {
     async fn stop_waits_for_the_handler_of_the_process() {
         let dir = tempfile::tempdir().unwrap();
         let script = "trap 'kill $!; echo bye; exit 0' TERM; sleep 60 & echo up; wait";
-        let mut process = up(dir.path(), script).await;
+        let mut process = start_script(dir.path(), script).await;
         let status = process.stop(Duration::from_secs(10)).await.unwrap();
         assert!(status.success());
         assert_eq!(process.log_tail(2), "up\nbye");

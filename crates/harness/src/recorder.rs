@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::history::{
-    Call, Caller, CodeHistory, Creation, FamilyKey, GuardedWrite, History, Hold, Redeemed,
-    Redeemer, Redemption, Revocation, Roots, Rotation, RotationSeen, Target, Tick, ViewDelay,
+    Call, Caller, CodeHistory, Creation, FamilyKey, GuardedWrite, History, Hold, ObservedRotation,
+    Redeemer, Redemption, RedemptionOutcome, Revocation, Roots, Rotation, Target, Tick, ViewDelay,
 };
 use jeton_core::ids::{Generation, Position};
 
@@ -48,7 +48,7 @@ pub struct Totals {
     /// Stolen tokens that were detected.
     pub reused: u64,
     /// Rotations refused because the family was revoked.
-    pub refused_dead: u64,
+    pub refused_revoked: u64,
     /// Rotations and revocations with an unknown outcome.
     pub unknown: u64,
     /// Acknowledged revocations.
@@ -68,7 +68,7 @@ pub struct Totals {
 impl Totals {
     /// Whether every kind of event that a drill checks has occurred, except kills.
     #[must_use]
-    pub fn have_all(&self) -> bool {
+    pub fn covers_all_events(&self) -> bool {
         let Self {
             rotated, replayed, reused, revoked, codes, grants, stale_refused, denied, ..
         } = *self;
@@ -81,19 +81,19 @@ impl Totals {
 /// The start of a call. Callers keep it until the response arrives.
 #[derive(Debug, Clone, Copy)]
 #[must_use]
-pub struct Invoked(Tick);
+pub struct Invocation(Tick);
 
 impl Recorder {
     /// Must be called before the first attempt of an operation.
-    pub fn invoke(&self) -> Invoked {
-        Invoked(Tick::now())
+    pub fn invoke(&self) -> Invocation {
+        Invocation(Tick::now())
     }
 
     /// Records that a family was created.
-    pub fn created(&self, invoked: Invoked, key: FamilyKey, roots: Roots, position: Position) {
-        let call = self.returned(invoked);
+    pub fn created(&self, invoked: Invocation, key: FamilyKey, roots: Roots, position: Position) {
+        let call = self.finish_call(invoked);
         self.0.totals.lock().created += 1;
-        self.succeeded();
+        self.record_success();
         let creation = Creation { roots, position, call };
         self.0.history.lock().families.entry(key).or_default().creation = Some(creation);
     }
@@ -101,37 +101,37 @@ impl Recorder {
     /// Records the response to a rotation, or that its outcome is unknown.
     pub fn rotation(
         &self,
-        invoked: Invoked,
+        invoked: Invocation,
         key: &FamilyKey,
         presented: Generation,
         caller: Caller,
-        seen: RotationSeen,
+        seen: ObservedRotation,
     ) {
-        let call = self.returned(invoked);
+        let call = self.finish_call(invoked);
         let mut totals = self.0.totals.lock();
         match &seen {
-            RotationSeen::Rotated(_) => totals.rotated += 1,
-            RotationSeen::Replayed(_) => totals.replayed += 1,
-            RotationSeen::Reused { .. } => totals.reused += 1,
-            RotationSeen::Revoked { .. } => totals.refused_dead += 1,
-            RotationSeen::Unknown => totals.unknown += 1,
-            RotationSeen::Superseded { .. } | RotationSeen::Refused(_) => {}
+            ObservedRotation::Rotated(_) => totals.rotated += 1,
+            ObservedRotation::Replayed(_) => totals.replayed += 1,
+            ObservedRotation::Reused { .. } => totals.reused += 1,
+            ObservedRotation::Revoked { .. } => totals.refused_revoked += 1,
+            ObservedRotation::Unknown => totals.unknown += 1,
+            ObservedRotation::Superseded { .. } | ObservedRotation::Refused(_) => {}
         }
         drop(totals);
-        if matches!(seen, RotationSeen::Rotated(_)) {
-            self.succeeded();
+        if matches!(seen, ObservedRotation::Rotated(_)) {
+            self.record_success();
         }
         let rotation = Rotation { presented, caller, call, seen };
         self.0.history.lock().families.entry(key.clone()).or_default().rotations.push(rotation);
     }
 
     /// Records a revocation. `acknowledged` is its position; `None`: its outcome is unknown.
-    pub fn revocation(&self, invoked: Invoked, target: Target, acknowledged: Option<Position>) {
-        let call = self.returned(invoked);
+    pub fn revocation(&self, invoked: Invocation, target: Target, acknowledged: Option<Position>) {
+        let call = self.finish_call(invoked);
         match acknowledged {
             Some(_) => {
                 self.0.totals.lock().revoked += 1;
-                self.succeeded();
+                self.record_success();
             }
             None => self.0.totals.lock().unknown += 1,
         }
@@ -139,11 +139,16 @@ impl Recorder {
     }
 
     /// Records an attempt to redeem a code.
-    pub fn redemption(&self, invoked: Invoked, by: Redeemer, seen: Redeemed) -> Redemption {
-        let call = self.returned(invoked);
-        if matches!(seen, Redeemed::First(_)) {
+    pub fn redemption(
+        &self,
+        invoked: Invocation,
+        by: Redeemer,
+        seen: RedemptionOutcome,
+    ) -> Redemption {
+        let call = self.finish_call(invoked);
+        if matches!(seen, RedemptionOutcome::First(_)) {
             self.0.totals.lock().codes += 1;
-            self.succeeded();
+            self.record_success();
         }
         Redemption { by, call, seen }
     }
@@ -161,8 +166,8 @@ impl Recorder {
 
     /// Records a write that a lock guards, or its refusal.
     pub fn guarded(&self, write: GuardedWrite) {
-        match write.made {
-            Some(_) => self.succeeded(),
+        match write.written {
+            Some(_) => self.record_success(),
             None => self.0.totals.lock().stale_refused += 1,
         }
         self.0.history.lock().guarded.push(write);
@@ -203,11 +208,11 @@ impl Recorder {
     }
 
     /// Puts the history back after [`Recorder::take`], so that it can be taken again.
-    pub fn give_back(&self, history: History) {
+    pub fn restore(&self, history: History) {
         *self.0.history.lock() = history;
     }
 
-    fn succeeded(&self) {
+    fn record_success(&self) {
         let mut gap = self.0.gap.lock();
         if let Some(since) = gap.since {
             let now = Instant::now();
@@ -216,7 +221,7 @@ impl Recorder {
         }
     }
 
-    fn returned(&self, invoked: Invoked) -> Call {
+    fn finish_call(&self, invoked: Invocation) -> Call {
         self.0.totals.lock().calls += 1;
         Call::since(invoked.0)
     }
@@ -234,13 +239,13 @@ mod tests {
         let key = FamilyKey { tenant: TenantId::new("t").unwrap(), family: FamilyId([1; 16]) };
         let first = recorder.invoke();
         let second = recorder.invoke();
-        recorder.rotation(second, &key, Generation(0), Caller::Owner, RotationSeen::Unknown);
+        recorder.rotation(second, &key, Generation(0), Caller::Owner, ObservedRotation::Unknown);
         recorder.rotation(
             first,
             &key,
             Generation(0),
             Caller::Thief,
-            RotationSeen::Reused { revoked: true },
+            ObservedRotation::Reused { revoked: true },
         );
         let totals = recorder.totals();
         assert_eq!((totals.unknown, totals.reused, totals.rotated), (1, 1, 0));

@@ -17,7 +17,7 @@ const APPS: usize = 4;
 /// Number of rounds that each app runs.
 const ROUNDS: usize = 6;
 /// A Lua script that deletes a lock only if the app holds it, as lock libraries do.
-const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
+const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
 /// Runs the apps on fresh keys whose names contain `object`. `rounds` tracks the progress of the
@@ -39,47 +39,52 @@ pub async fn run(
     // A `SET` with an unknown outcome may still arrive after the value was taken.
     let mut maybe_set_twice = BTreeSet::new();
     for round in 0..ROUNDS {
-        while reader.ask(&["SET", &shared.code(round), "once"]).await?.is_none() {
+        while reader.send(&["SET", &shared.code_key(round), "once"]).await?.is_none() {
             maybe_set_twice.insert(round);
         }
     }
     let apps = try_join_all((0..APPS).map(|number| App::new(&shared, number).work())).await?;
 
-    let mut counted = 0;
-    let mut unsure = 0;
+    let mut increments = 0;
+    let mut unknown_increments = 0;
     let mut maybe_won = BTreeSet::new();
     let mut winners = BTreeMap::new();
-    for (number, known) in apps.into_iter().enumerate() {
-        for session in known.sessions {
+    for (number, result) in apps.into_iter().enumerate() {
+        for session in result.sessions {
             let found = reader.read(&session).await?;
             ensure!(
                 found == Some(session.clone()),
                 "{session} was acknowledged, and is {found:?}{}",
-                journal.of(&session)
+                journal.recent_commands(&session)
             );
         }
-        counted += known.counted;
-        unsure += known.unsure;
-        for code in known.won {
+        increments += result.increments;
+        unknown_increments += result.unknown_increments;
+        for code in result.won {
             let other = winners.insert(code, number);
             ensure!(
                 other.is_none() || maybe_set_twice.contains(&code),
                 "code {code} was taken by apps {number} and {other:?}{}",
-                journal.of(&shared.code(code))
+                journal.recent_commands(&shared.code_key(code))
             );
         }
-        maybe_won.extend(known.maybe_won);
+        maybe_won.extend(result.maybe_won);
     }
-    let hits = reader.read(&shared.hits()).await?;
+    let hits = reader.read(&shared.counter_key()).await?;
     let hits: i64 = hits.and_then(|hits| hits.parse().ok()).unwrap_or_default();
     ensure!(
-        (counted..=counted + unsure).contains(&hits),
-        "the counter is {hits}, after {counted} increments and {unsure} unknown ones{}",
-        journal.of(&shared.hits())
+        (increments..=increments + unknown_increments).contains(&hits),
+        "the counter is {hits}, after {increments} increments and {unknown_increments} unknown \
+         ones{}",
+        journal.recent_commands(&shared.counter_key())
     );
     for code in 0..ROUNDS {
         let is_won = winners.contains_key(&code) || maybe_won.contains(&code);
-        ensure!(is_won, "nobody got code {code}{}", journal.of(&shared.code(code)));
+        ensure!(
+            is_won,
+            "nobody got code {code}{}",
+            journal.recent_commands(&shared.code_key(code))
+        );
     }
     Ok(journal.commands())
 }
@@ -96,11 +101,11 @@ struct Shared<'s> {
 }
 
 impl Shared<'_> {
-    fn code(&self, round: usize) -> String {
+    fn code_key(&self, round: usize) -> String {
         format!("code:{}:{round}", self.object)
     }
 
-    fn hits(&self) -> String {
+    fn counter_key(&self) -> String {
         format!("hits:{}", self.object)
     }
 }
@@ -115,9 +120,9 @@ struct App<'s> {
 #[derive(Default)]
 struct AppResult {
     sessions: Vec<String>,
-    counted: i64,
+    increments: i64,
     /// Increments whose outcome is unknown.
-    unsure: i64,
+    unknown_increments: i64,
     won: BTreeSet<usize>,
     /// One-time values that the app may have consumed.
     maybe_won: BTreeSet<usize>,
@@ -132,48 +137,52 @@ impl<'s> App<'s> {
     /// Holds the lock for a moment.
     async fn lock(&mut self, token: &str) -> Result<()> {
         let name = format!("lock:{}", self.shared.object);
-        let mut is_unsure = false;
+        let mut may_hold_lock = false;
         loop {
-            match self.redis.ask(&["SET", &name, token, "NX", "PX", "60000"]).await? {
+            match self.redis.send(&["SET", &name, token, "NX", "PX", "60000"]).await? {
                 Some(RedisAnswer::Ok) => break,
                 Some(_) => sleep(Duration::from_millis(5)).await,
-                None => is_unsure = true,
+                None => may_hold_lock = true,
             }
             // An attempt whose outcome was unknown may have succeeded.
-            if is_unsure && self.redis.read(&name).await?.as_deref() == Some(token) {
+            if may_hold_lock && self.redis.read(&name).await?.as_deref() == Some(token) {
                 break;
             }
         }
         let others = self.shared.holders.fetch_add(1, SeqCst);
-        ensure!(others == 0, "{name} has two holders{}", self.shared.journal.of(&name));
+        ensure!(
+            others == 0,
+            "{name} has two holders{}",
+            self.shared.journal.recent_commands(&name)
+        );
         tokio::task::yield_now().await;
         self.shared.holders.fetch_sub(1, SeqCst);
-        while self.redis.ask(&["EVAL", RELEASE, "1", &name, token]).await?.is_none() {}
+        while self.redis.send(&["EVAL", RELEASE_SCRIPT, "1", &name, token]).await?.is_none() {}
         Ok(())
     }
 
     async fn work(mut self) -> Result<AppResult> {
-        let mut known = AppResult::default();
+        let mut result = AppResult::default();
         let shared = self.shared;
         for round in 0..ROUNDS {
             shared.rounds.fetch_max(round, SeqCst);
             let session = format!("session:{}:{}:{round}", shared.object, self.number);
-            if self.redis.ask(&["SET", &session, &session, "EX", "600"]).await?
+            if self.redis.send(&["SET", &session, &session, "EX", "600"]).await?
                 == Some(RedisAnswer::Ok)
             {
-                known.sessions.push(session.clone());
+                result.sessions.push(session.clone());
             }
-            match self.redis.ask(&["INCR", &shared.hits()]).await? {
-                Some(_) => known.counted += 1,
-                None => known.unsure += 1,
+            match self.redis.send(&["INCR", &shared.counter_key()]).await? {
+                Some(_) => result.increments += 1,
+                None => result.unknown_increments += 1,
             }
-            match self.redis.ask(&["GETDEL", &shared.code(round)]).await? {
-                Some(RedisAnswer::Text(_)) => drop(known.won.insert(round)),
+            match self.redis.send(&["GETDEL", &shared.code_key(round)]).await? {
+                Some(RedisAnswer::Text(_)) => drop(result.won.insert(round)),
                 Some(_) => {}
-                None => drop(known.maybe_won.insert(round)),
+                None => drop(result.maybe_won.insert(round)),
             }
             self.lock(&session).await?;
         }
-        Ok(known)
+        Ok(result)
     }
 }

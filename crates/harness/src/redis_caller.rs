@@ -12,22 +12,22 @@ use crate::history::{Call, Tick};
 
 /// Error prefixes that guarantee the command had no effect: the node is unavailable, its disk is
 /// full, or a script conflicted with other scripts.
-const NOTHING_DONE: [&str; 4] = ["CLUSTERDOWN", "LOADING", "OOM", "TRYAGAIN"];
+const RETRYABLE_ERRORS: [&str; 4] = ["CLUSTERDOWN", "LOADING", "OOM", "TRYAGAIN"];
 /// Maximum number of commands printed with a violation.
-const PRINTED_MAX: usize = 40;
+const PRINTED_COMMANDS_MAX: usize = 40;
 
 /// A log of Redis commands, with their times and replies.
 #[derive(Default)]
 pub(crate) struct Journal(Mutex<Vec<String>>);
 
 impl Journal {
-    fn add(&self, call: Call, words: &[&str], answer: Option<&RedisAnswer>) {
-        let answer = match answer {
+    fn add(&self, call: Call, args: &[&str], reply: Option<&RedisAnswer>) {
+        let reply = match reply {
             Some(RedisAnswer::Text(text)) => String::from_utf8_lossy(text).into_owned(),
             Some(other) => format!("{other:?}"),
             None => "no answer".to_owned(),
         };
-        self.0.lock().push(format!("\n  {call}  {} : {answer}", words.join(" ")));
+        self.0.lock().push(format!("\n  {call}  {} : {reply}", args.join(" ")));
     }
 
     /// Number of commands.
@@ -36,12 +36,12 @@ impl Journal {
     }
 
     /// Returns the latest commands on `key`, one per line.
-    pub fn of(&self, key: &str) -> String {
+    pub fn recent_commands(&self, key: &str) -> String {
         let all = self.0.lock();
         let word = format!(" {key} ");
         let lines: Vec<&str> =
-            all.iter().map(String::as_str).filter(|it| it.contains(&word)).collect();
-        lines[lines.len().saturating_sub(PRINTED_MAX)..].concat()
+            all.iter().map(String::as_str).filter(|line| line.contains(&word)).collect();
+        lines[lines.len().saturating_sub(PRINTED_COMMANDS_MAX)..].concat()
     }
 }
 
@@ -51,38 +51,39 @@ pub(crate) struct RedisCaller<'c> {
     tenant: &'c str,
     journal: &'c Journal,
     /// Number of connections so far, each to the next node.
-    tries: usize,
+    connect_attempts: usize,
     connection: Option<RedisConnection>,
 }
 
 impl<'c> RedisCaller<'c> {
     /// Creates a caller. `number` selects the node that it connects to first.
     pub fn new(nodes: &'c [String], tenant: &'c str, journal: &'c Journal, number: usize) -> Self {
-        Self { nodes, tenant, journal, tries: number, connection: None }
+        Self { nodes, tenant, journal, connect_attempts: number, connection: None }
     }
 
     /// Sends a command until a node accepts it. `None`: its outcome is unknown.
-    pub async fn ask(&mut self, words: &[&str]) -> Result<Option<RedisAnswer>> {
+    pub async fn send(&mut self, args: &[&str]) -> Result<Option<RedisAnswer>> {
         loop {
             let Some(connection) = &mut self.connection else {
                 self.connection = self.connect().await;
                 continue;
             };
             let invoked = Tick::now();
-            let answer = connection.ask(&[words.to_vec()]).await.ok().and_then(|mut it| it.pop());
-            self.journal.add(Call::since(invoked), words, answer.as_ref());
-            match answer {
+            let reply =
+                connection.ask(&[args.to_vec()]).await.ok().and_then(|mut replies| replies.pop());
+            self.journal.add(Call::since(invoked), args, reply.as_ref());
+            match reply {
                 Some(RedisAnswer::Error(error)) => {
                     let error = error.to_string();
                     if error.starts_with("ERR outcome unknown") {
                         return Ok(None);
                     }
-                    if !NOTHING_DONE.iter().any(|it| error.starts_with(it)) {
-                        bail!("{words:?} was answered {error:?}");
+                    if !RETRYABLE_ERRORS.iter().any(|prefix| error.starts_with(prefix)) {
+                        bail!("{args:?} was answered {error:?}");
                     }
                     self.connection = None;
                 }
-                Some(answer) => return Ok(Some(answer)),
+                Some(reply) => return Ok(Some(reply)),
                 None => {
                     self.connection = None;
                     return Ok(None);
@@ -92,11 +93,11 @@ impl<'c> RedisCaller<'c> {
     }
 
     async fn connect(&mut self) -> Option<RedisConnection> {
-        self.tries += 1;
-        let node = &self.nodes[self.tries % self.nodes.len()];
+        self.connect_attempts += 1;
+        let node = &self.nodes[self.connect_attempts % self.nodes.len()];
         if let Ok(mut new) = RedisConnection::connect(node, None).await {
-            let known = new.ask(&[vec!["AUTH", self.tenant, "any"]]).await;
-            if known.is_ok_and(|it| it == [RedisAnswer::Ok]) {
+            let auth_result = new.ask(&[vec!["AUTH", self.tenant, "any"]]).await;
+            if auth_result.is_ok_and(|replies| replies == [RedisAnswer::Ok]) {
                 return Some(new);
             }
         }
@@ -107,7 +108,7 @@ impl<'c> RedisCaller<'c> {
 
     pub async fn read(&mut self, key: &str) -> Result<Option<String>> {
         loop {
-            match self.ask(&["GET", key]).await? {
+            match self.send(&["GET", key]).await? {
                 Some(RedisAnswer::Text(text)) => {
                     return Ok(Some(String::from_utf8_lossy(&text).into_owned()));
                 }

@@ -22,12 +22,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// Name prefix of all scratch directories.
-const PREFIX: &str = "jeton-";
+const DIR_PREFIX: &str = "jeton-";
 /// The lock file that a directory's owner holds.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 /// Timeout for killed nodes to exit.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
-const GONE_POLL: Duration = Duration::from_millis(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A temporary directory. It is removed when it is dropped, or when the next one is created.
 #[derive(Debug)]
@@ -39,17 +39,17 @@ pub struct Scratch {
 impl Scratch {
     /// Creates a directory, and removes those left by killed processes.
     pub fn new() -> Result<Self> {
-        Self::within(&std::env::temp_dir())
+        Self::new_in(&std::env::temp_dir())
     }
 
     /// Creates a directory in `parent`, and removes those that killed processes left there.
-    pub fn within(parent: &Path) -> Result<Self> {
-        remove_left(parent);
-        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
+    pub fn new_in(parent: &Path) -> Result<Self> {
+        remove_abandoned(parent);
+        let dir = tempfile::Builder::new().prefix(DIR_PREFIX).tempdir_in(parent);
         let dir = dir.context("can't make a temporary directory")?;
         let locked = tempfile::NamedTempFile::new_in(dir.path()).context("can't make a file")?;
         locked.as_file().try_lock().context("can't lock a new file")?;
-        let owner = locked.persist(dir.path().join(OWNER)).context("can't name a file")?;
+        let owner = locked.persist(dir.path().join(OWNER_FILE)).context("can't name a file")?;
         Ok(Self { dir, owner })
     }
 
@@ -67,35 +67,38 @@ impl Scratch {
 }
 
 /// Removes directories without an owner. Skips those that can't be read or removed.
-fn remove_left(parent: &Path) {
+fn remove_abandoned(parent: &Path) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
-    let ours = entries.filter(|it| it.file_name().to_string_lossy().starts_with(PREFIX));
+    let ours = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DIR_PREFIX));
     for dir in ours.map(|entry| entry.path()) {
         // Skip links, which could lead anywhere.
-        let is_dir = dir.symlink_metadata().is_ok_and(|it| it.is_dir() && is_own(&it));
-        let owner = OpenOptions::new().read(true).write(true).open(dir.join(OWNER));
+        let is_dir = dir
+            .symlink_metadata()
+            .is_ok_and(|metadata| metadata.is_dir() && is_owned_by_user(&metadata));
+        let owner = OpenOptions::new().read(true).write(true).open(dir.join(OWNER_FILE));
         let Ok(owner) = owner else { continue };
         if !is_dir {
             continue;
         }
-        let left = owner.try_lock().is_ok() && owner.metadata().is_ok_and(|it| it.len() == 0);
-        if left && end_nodes(&dir) {
+        let is_abandoned =
+            owner.try_lock().is_ok() && owner.metadata().is_ok_and(|metadata| metadata.len() == 0);
+        if is_abandoned && kill_nodes(&dir) {
             // Another process may be removing it too.
             let _ = std::fs::remove_dir_all(&dir);
         }
     }
 }
 
-fn is_own(metadata: &std::fs::Metadata) -> bool {
+fn is_owned_by_user(metadata: &std::fs::Metadata) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     metadata.uid() == rustix::process::getuid().as_raw()
 }
 
 /// Kills the nodes with data in this directory. Returns whether all have ended.
-fn end_nodes(dir: &Path) -> bool {
-    let mut left = GONE_WITHIN;
+fn kill_nodes(dir: &Path) -> bool {
+    let mut remaining = EXIT_TIMEOUT;
     loop {
-        let nodes = nodes_of(dir);
+        let nodes = find_node_pids(dir);
         if nodes.is_empty() {
             return true;
         }
@@ -103,25 +106,26 @@ fn end_nodes(dir: &Path) -> bool {
             // It may have just ended.
             let _ = kill_process(pid, Signal::KILL);
         }
-        if left.is_zero() {
+        if remaining.is_zero() {
             return false;
         }
-        std::thread::sleep(GONE_POLL);
-        left = left.saturating_sub(GONE_POLL);
+        std::thread::sleep(EXIT_POLL_INTERVAL);
+        remaining = remaining.saturating_sub(EXIT_POLL_INTERVAL);
     }
 }
 
 /// Returns the ids of the processes whose `--data-dir` is below `dir`.
-fn nodes_of(dir: &Path) -> Vec<i32> {
-    let below = dir.join("").to_string_lossy().into_owned();
+fn find_node_pids(dir: &Path) -> Vec<i32> {
+    let prefix = dir.join("").to_string_lossy().into_owned();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let nodes = processes.filter_map(|process| {
         let pid: i32 = process.file_name().to_str()?.parse().ok()?;
         // A process that has ended has no command line, even if it was not reaped yet.
         let line = std::fs::read_to_string(process.path().join("cmdline")).ok()?;
-        let words: Vec<&str> = line.split('\0').collect();
-        let names_it = |pair: &[&str]| pair[0] == "--data-dir" && pair[1].starts_with(&below);
-        words.windows(2).any(names_it).then_some(pid)
+        let args: Vec<&str> = line.split('\0').collect();
+        let is_data_dir_flag =
+            |pair: &[&str]| pair[0] == "--data-dir" && pair[1].starts_with(&prefix);
+        args.windows(2).any(is_data_dir_flag).then_some(pid)
     });
     nodes.collect()
 }
@@ -143,20 +147,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_owner_has_left_is_removed_by_the_next() {
+    fn abandoned_directory_is_removed_when_the_next_is_created() {
         let parent = tempfile::tempdir().unwrap();
-        let alive = Scratch::within(parent.path()).unwrap();
-        let killed = Scratch::within(parent.path()).unwrap();
+        let alive = Scratch::new_in(parent.path()).unwrap();
+        let killed = Scratch::new_in(parent.path()).unwrap();
         std::fs::create_dir(killed.path().join("node-1")).unwrap();
-        let left = abandoned(killed);
-        assert!(left.join(OWNER).exists());
+        let leftover = abandoned(killed);
+        assert!(leftover.join(OWNER_FILE).exists());
         for other in ["jeton-of-another", "else"] {
             std::fs::create_dir(parent.path().join(other)).unwrap();
         }
         std::os::unix::fs::symlink(parent.path(), parent.path().join("jeton-link")).unwrap();
 
-        let next = Scratch::within(parent.path()).unwrap();
-        assert!(!left.exists());
+        let next = Scratch::new_in(parent.path()).unwrap();
+        assert!(!leftover.exists());
         assert!(alive.path().exists() && next.path().exists());
         drop((alive, next));
         let mut rest = names(parent.path());
@@ -165,17 +169,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_is_nobodys_to_remove() {
+    fn kept_directory_is_not_removed() {
         let parent = tempfile::tempdir().unwrap();
-        let kept = Scratch::within(parent.path()).unwrap().keep().unwrap();
-        drop(Scratch::within(parent.path()).unwrap());
-        assert_eq!(names(&kept), [OWNER]);
+        let kept = Scratch::new_in(parent.path()).unwrap().keep().unwrap();
+        drop(Scratch::new_in(parent.path()).unwrap());
+        assert_eq!(names(&kept), [OWNER_FILE]);
     }
 
     #[tokio::test]
     async fn a_node_that_outlived_its_owner_is_ended() {
         let parent = tempfile::tempdir().unwrap();
-        let killed = Scratch::within(parent.path()).unwrap();
+        let killed = Scratch::new_in(parent.path()).unwrap();
         let data = killed.path().join("node-1/data");
         let mut node = tokio::process::Command::new("sh")
             .args(["-c", "echo; while :; do sleep 1; done", "node", "--data-dir"])
@@ -187,9 +191,9 @@ mod tests {
         // Wait until the program runs. Before that, the new process still has our files open, and
         // with them the lock.
         node.stdout.take().unwrap().read_exact(&mut [0]).await.unwrap();
-        let left = abandoned(killed);
-        drop(Scratch::within(parent.path()).unwrap());
-        assert!(!left.exists());
+        let leftover = abandoned(killed);
+        drop(Scratch::new_in(parent.path()).unwrap());
+        assert!(!leftover.exists());
         assert!(!node.wait().await.unwrap().success());
     }
 }

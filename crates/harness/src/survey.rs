@@ -14,15 +14,15 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::common_position;
 use crate::cluster::Cluster;
-use crate::history::{DeadBy, FamilyKey, FamilySeen, History, NodeView};
+use crate::history::{EndReason, FamilyKey, History, NodeView, ObservedFamily};
 
 /// Number of concurrent queries to one node.
 const CONCURRENCY: usize = 256;
 /// Timeout for one query.
-const PATIENCE: Duration = Duration::from_secs(30);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the nodes to report a digest at a common position. They compute one every second.
-const DIGESTS_WITHIN: Duration = Duration::from_secs(20);
-const POLL: Duration = Duration::from_millis(100);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
+const DIGEST_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Queries every node for everything. `newest` contains the tokens that their owners consider
 /// valid.
@@ -36,7 +36,7 @@ pub async fn survey(
     for node in 0..cluster.len() {
         let name = cluster.name(node);
         let client = cluster.client(node)?;
-        let families = ask_all(client, history, newest, position)
+        let families = query_families(client, history, newest, position)
             .await
             .with_context(|| format!("{name} did not answer"))?;
         nodes.push(NodeView { node: name.to_owned(), families, digests: BTreeMap::new() });
@@ -54,48 +54,48 @@ pub fn newest_position(history: &History) -> Position {
     creations.chain(rotations).chain(revocations).max().unwrap_or_default()
 }
 
-async fn ask_all(
+async fn query_families(
     client: &Client,
     history: &History,
     newest: &HashMap<FamilyKey, RefreshToken>,
     position: Position,
-) -> Result<HashMap<FamilyKey, FamilySeen>> {
-    let asked = history.families.keys().map(|key| async move {
-        let seen = ask(client, key, newest.get(key), position).await?;
+) -> Result<HashMap<FamilyKey, ObservedFamily>> {
+    let queries = history.families.keys().map(|key| async move {
+        let seen = query_family(client, key, newest.get(key), position).await?;
         Ok::<_, Error>((key.clone(), seen))
     });
-    Ok(futures::stream::iter(asked).buffer_unordered(CONCURRENCY).try_collect().await?)
+    Ok(futures::stream::iter(queries).buffer_unordered(CONCURRENCY).try_collect().await?)
 }
 
-async fn ask(
+async fn query_family(
     client: &Client,
     key: &FamilyKey,
     token: Option<&RefreshToken>,
     position: Position,
-) -> Result<FamilySeen, Error> {
+) -> Result<ObservedFamily, Error> {
     let tenant = client.tenant(&key.tenant)?;
     let at_least = Consistency::AtLeast(position);
-    let family = match tenant.get_family(key.family, at_least, PATIENCE).await {
+    let family = match tenant.get_family(key.family, at_least, QUERY_TIMEOUT).await {
         Ok(read) => read.value,
         Err(Error::Refused(Refusal::NotFound | Refusal::TenantUnknown)) => {
-            return Ok(FamilySeen::Missing);
+            return Ok(ObservedFamily::Missing);
         }
         Err(error) => return Err(error),
     };
     let head = family.generation;
-    let dead = family.dead.map(|why| match why {
-        Refusal::Revoked(by) => DeadBy::Revoked { cause: by.cause, position: by.position },
-        other => DeadBy::Other(format!("{other:?}")),
+    let dead = family.dead.map(|refusal| match refusal {
+        Refusal::Revoked(by) => EndReason::Revoked { cause: by.cause, position: by.position },
+        other => EndReason::Other(format!("{other:?}")),
     });
     let newest_valid = match token {
         Some(token) if dead.is_none() => {
             let check = Check::new().consistency(at_least);
-            let answer = tenant.validate(token, check, PATIENCE).await?;
-            Some(matches!(answer, Validation::Active(_)))
+            let response = tenant.validate(token, check, QUERY_TIMEOUT).await?;
+            Some(matches!(response, Validation::Active(_)))
         }
         _ => None,
     };
-    Ok(FamilySeen::Present { head, dead, newest_valid })
+    Ok(ObservedFamily::Present { head, dead, newest_valid })
 }
 
 /// Collects digests until all nodes have reported one at the same position, after all positions
@@ -105,14 +105,14 @@ async fn wait_for_digests(
     nodes: &mut [NodeView],
     after: Position,
 ) -> Result<()> {
-    let deadline = Instant::now() + DIGESTS_WITHIN;
+    let deadline = Instant::now() + DIGEST_TIMEOUT;
     while common_position(nodes).is_none() && Instant::now() < deadline {
-        for (place, view) in nodes.iter_mut().enumerate() {
-            let Ok(status) = cluster.status(place).await else { continue };
+        for (index, view) in nodes.iter_mut().enumerate() {
+            let Ok(status) = cluster.status(index).await else { continue };
             let fresh = status.digests.into_iter().filter(|(position, _)| *position > after);
             view.digests.extend(fresh);
         }
-        sleep(POLL).await;
+        sleep(DIGEST_POLL_INTERVAL).await;
     }
     Ok(())
 }

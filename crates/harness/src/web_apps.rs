@@ -23,22 +23,22 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::check::check_login;
-use crate::history::web::{Access, Ending, LoginHistory, LoginKind, LoginSeen, LoginUse};
+use crate::history::web::{Access, Ending, LoginHistory, LoginKind, LoginUse, ObservedLogin};
 use crate::history::{Call, Tick};
 use crate::redis_caller::{Journal, RedisCaller};
 
 /// The field in which Redis sessions name their user: the nodes' setting `redis_subjects`.
 pub const USER_FIELD: &str = "userId";
 /// The kind of the records that store web sessions.
-const KIND: &str = "web/session";
+const RECORD_KIND: &str = "web/session";
 /// Timeout for one call, long enough to span elections.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer than the test, so that nothing ends by itself.
-const LIFETIME: Duration = Duration::from_secs(3_600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(3_600);
 /// Maximum time between a request's read and its save, in milliseconds.
 const WORK_MS_MAX: u64 = 60;
 /// Number of requests per login. The last request delays its save until after the logout.
-const REQUESTS: usize = 3;
+const REQUESTS_PER_LOGIN: usize = 3;
 
 /// A simulated web application, and its connections to the cluster.
 #[derive(Clone, Copy)]
@@ -65,9 +65,9 @@ impl WebApp<'_> {
         let neighbour = format!("{user}-neighbour");
         let mut kinds = vec![LoginKind::WebSession, LoginKind::WebSession, LoginKind::Family];
         kinds.extend(self.redis_nodes.map(|_| LoginKind::RedisSession));
-        let wanted = [&user, &neighbour].into_iter();
-        let wanted = wanted.flat_map(|user| kinds.iter().map(move |kind| (user, *kind)));
-        let logins = wanted.enumerate().map(|(number, (user, kind))| {
+        let specs = [&user, &neighbour].into_iter();
+        let specs = specs.flat_map(|user| kinds.iter().map(move |kind| (user, *kind)));
+        let logins = specs.enumerate().map(|(number, (user, kind))| {
             Login::create(self, &journal, user, kind, number, rng.random())
         });
         let mut logins = try_join_all(logins).await?;
@@ -106,19 +106,20 @@ impl WebApp<'_> {
         let invoked = Tick::now();
         loop {
             let tenant = self.tenant(client)?;
-            let done = match ending {
-                Ending::Logout => {
-                    tenant.delete_record(KIND, digest(name), None, PATIENCE).await.map(drop)
-                }
+            let result = match ending {
+                Ending::Logout => tenant
+                    .delete_record(RECORD_KIND, digest(name), None, CALL_TIMEOUT)
+                    .await
+                    .map(drop),
                 Ending::Revocation => {
-                    tenant.revoke_where(Cut::of_subject(user), PATIENCE).await.map(drop)
+                    tenant.revoke_where(Cut::of_subject(user), CALL_TIMEOUT).await.map(drop)
                 }
                 Ending::Erasure => {
                     let admin = self.clients[client % self.clients.len()].admin();
-                    admin.erase_subject(self.tenant, user, PATIENCE).await.map(drop)
+                    admin.erase_subject(self.tenant, user, CALL_TIMEOUT).await.map(drop)
                 }
             };
-            match done {
+            match result {
                 Ok(()) => return Ok(Call::since(invoked)),
                 Err(Error::Refused(refusal)) => {
                     bail!("{ending:?} of {user} is refused: {refusal:?}")
@@ -164,15 +165,15 @@ impl<'a> Login<'a> {
         match kind {
             LoginKind::WebSession => {
                 login.version =
-                    tenant.put_record(login.record().create_only(), PATIENCE).await?.version;
+                    tenant.put_record(login.record().create_only(), CALL_TIMEOUT).await?.version;
             }
             LoginKind::Family => {
                 login.family =
-                    tenant.create_family(NewFamily::new(user, "web"), PATIENCE).await?.family;
+                    tenant.create_family(NewFamily::new(user, "web"), CALL_TIMEOUT).await?.family;
             }
             // An attempt with an unknown outcome could still arrive, so retry under a new key.
             LoginKind::RedisSession => {
-                while login.set().await? == LoginSeen::Unknown {
+                while login.set().await? == ObservedLogin::Unknown {
                     login.history.name.push('+');
                 }
             }
@@ -182,13 +183,13 @@ impl<'a> Login<'a> {
 
     async fn serve(&mut self, mut is_over: watch::Receiver<bool>) -> Result<()> {
         let clients = self.app.clients.len();
-        for request in 1..=REQUESTS {
+        for request in 1..=REQUESTS_PER_LOGIN {
             let client = self.rng.random_range(0..clients);
-            if self.access(Access::Read, client).await? != LoginSeen::Active {
+            if self.access(Access::Read, client).await? != ObservedLogin::Active {
                 break;
             }
             sleep(Duration::from_millis(self.rng.random_range(0..WORK_MS_MAX))).await;
-            if request == REQUESTS || self.rng.random_bool(0.5) {
+            if request == REQUESTS_PER_LOGIN || self.rng.random_bool(0.5) {
                 is_over.wait_for(|is_over| *is_over).await?;
             }
             if self.history.kind != LoginKind::Family {
@@ -197,7 +198,7 @@ impl<'a> Login<'a> {
         }
         is_over.wait_for(|is_over| *is_over).await?;
         for client in 0..clients {
-            while self.access(Access::Read, client).await? == LoginSeen::Unknown {
+            while self.access(Access::Read, client).await? == ObservedLogin::Unknown {
                 sleep(Duration::from_millis(WORK_MS_MAX)).await;
             }
         }
@@ -205,34 +206,35 @@ impl<'a> Login<'a> {
     }
 
     /// Makes one call, and records it.
-    async fn access(&mut self, access: Access, client: usize) -> Result<LoginSeen> {
+    async fn access(&mut self, access: Access, client: usize) -> Result<ObservedLogin> {
         let tenant = self.app.tenant(client)?;
         let key = digest(&self.history.name);
         let invoked = Tick::now();
-        let fresh = Consistency::Linearizable;
+        let consistency = Consistency::Linearizable;
         let seen = match (self.history.kind, access) {
             (LoginKind::WebSession, Access::Read) => {
-                let read = tenant.get_record(KIND, key, fresh, PATIENCE).await;
-                seen(read.map(|read| self.version = read.value.version))?
+                let read = tenant.get_record(RECORD_KIND, key, consistency, CALL_TIMEOUT).await;
+                classify_response(read.map(|read| self.version = read.value.version))?
             }
             (LoginKind::WebSession, Access::Save) if self.rng.random_bool(0.5) => {
-                let update = RecordUpdate::new(KIND, key).value("changed").lifetime(LIFETIME);
-                seen(tenant.update_record(update, PATIENCE).await.map(drop))?
+                let update =
+                    RecordUpdate::new(RECORD_KIND, key).value("changed").lifetime(SESSION_LIFETIME);
+                classify_response(tenant.update_record(update, CALL_TIMEOUT).await.map(drop))?
             }
             (LoginKind::WebSession, Access::Save) => {
                 let put = self.record().at_version(self.version);
-                seen(tenant.put_record(put, PATIENCE).await.map(drop))?
+                classify_response(tenant.put_record(put, CALL_TIMEOUT).await.map(drop))?
             }
             (LoginKind::Family, _) => {
-                let read = tenant.get_family(self.family, fresh, PATIENCE).await;
-                seen(read.and_then(|read| {
-                    read.value.dead.map_or(Ok(()), |why| Err(Error::Refused(why)))
+                let read = tenant.get_family(self.family, consistency, CALL_TIMEOUT).await;
+                classify_response(read.and_then(|read| {
+                    read.value.dead.map_or(Ok(()), |refusal| Err(Error::Refused(refusal)))
                 }))?
             }
             (LoginKind::RedisSession, Access::Read) => {
                 match self.redis.read(&self.history.name).await? {
-                    Some(_) => LoginSeen::Active,
-                    None => LoginSeen::Ended,
+                    Some(_) => ObservedLogin::Active,
+                    None => ObservedLogin::Ended,
                 }
             }
             (LoginKind::RedisSession, Access::Save) => self.set().await?,
@@ -242,27 +244,27 @@ impl<'a> Login<'a> {
     }
 
     fn record(&self) -> NewRecord {
-        let new = NewRecord::new(KIND, digest(&self.history.name));
-        new.value("cart").subject(self.user).lifetime(LIFETIME)
+        let new = NewRecord::new(RECORD_KIND, digest(&self.history.name));
+        new.value("cart").subject(self.user).lifetime(SESSION_LIFETIME)
     }
 
-    async fn set(&mut self) -> Result<LoginSeen> {
+    async fn set(&mut self) -> Result<ObservedLogin> {
         let value = format!(r#"{{"{USER_FIELD}":"{}"}}"#, self.user);
-        let lifetime = LIFETIME.as_secs().to_string();
-        match self.redis.ask(&["SET", &self.history.name, &value, "EX", &lifetime]).await? {
-            Some(RedisAnswer::Ok) => Ok(LoginSeen::Accepted),
+        let lifetime = SESSION_LIFETIME.as_secs().to_string();
+        match self.redis.send(&["SET", &self.history.name, &value, "EX", &lifetime]).await? {
+            Some(RedisAnswer::Ok) => Ok(ObservedLogin::Accepted),
             Some(other) => bail!("SET {} was answered {other:?}", self.history.name),
-            None => Ok(LoginSeen::Unknown),
+            None => Ok(ObservedLogin::Unknown),
         }
     }
 }
 
 /// Infers the state of a login from a response.
-fn seen(answer: Result<(), Error>) -> Result<LoginSeen> {
-    Ok(match answer {
-        Ok(()) | Err(Error::Refused(Refusal::VersionMismatch { .. })) => LoginSeen::Active,
-        Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => LoginSeen::Ended,
+fn classify_response(response: Result<(), Error>) -> Result<ObservedLogin> {
+    Ok(match response {
+        Ok(()) | Err(Error::Refused(Refusal::VersionMismatch { .. })) => ObservedLogin::Active,
+        Err(Error::Refused(Refusal::NotFound | Refusal::Revoked(_))) => ObservedLogin::Ended,
         Err(Error::Refused(refusal)) => bail!("unexpected refusal: {refusal:?}"),
-        Err(_) => LoginSeen::Unknown,
+        Err(_) => ObservedLogin::Unknown,
     })
 }

@@ -15,12 +15,12 @@
 //! the thefts and stampedes of its families.
 
 mod caller;
+mod calls;
 mod codes;
 mod drill;
 mod family;
 mod locks;
 mod plan;
-mod present;
 mod resource;
 mod revoker;
 
@@ -39,17 +39,17 @@ use tokio::sync::Semaphore;
 use crate::history::{FamilyKey, Roots};
 use crate::recorder::Recorder;
 
-pub use drill::{Drill, Moment};
+pub use drill::{Drill, DrillProgress};
 pub use plan::{Kill, Plan, SHORT_GRACE, TENANTS, TenantPlan};
 
 use caller::Caller;
-use family::Held;
-use resource::Resource;
+use family::OwnedFamily;
+use resource::ResourceServer;
 
 /// Number of families that are created concurrently during setup.
 const SETUP_CONCURRENCY: usize = 64;
 /// Number of concurrent stampedes.
-const STAMPEDES: usize = 2;
+const CONCURRENT_STAMPEDES_MAX: usize = 2;
 
 /// A user of the workload.
 #[derive(Debug, Clone)]
@@ -89,33 +89,35 @@ impl Workload {
                 Ok(User { tenant: n % TENANTS.len(), subject })
             })
             .collect::<Result<Vec<_>>>()?;
-        let stampedes = Semaphore::new(STAMPEDES);
+        let stampedes = Semaphore::new(CONCURRENT_STAMPEDES_MAX);
         let stop = AtomicBool::new(false);
         Ok(Arc::new(Self { plan, clients, pinned, tenants, users, recorder, stop, stampedes }))
     }
 
     /// Creates the tenants and the families. Returns the families of each caller.
-    pub async fn setup(self: &Arc<Self>) -> Result<Vec<Vec<Held>>> {
+    pub async fn setup(self: &Arc<Self>) -> Result<Vec<Vec<OwnedFamily>>> {
         for tenant in &TENANTS {
-            present::create_tenant(&self.clients[0], tenant).await?;
+            calls::create_tenant(&self.clients[0], tenant).await?;
         }
         let mut rng = StdRng::seed_from_u64(self.plan.seed);
-        let wanted: Vec<(usize, Roots)> = (0..self.plan.families)
+        let specs: Vec<(usize, Roots)> = (0..self.plan.families)
             .map(|n| self.roots(&self.users[n % self.users.len()], &mut rng))
             .collect::<Result<_>>()?;
-        let make = |(place, (tenant, roots)): (usize, (usize, Roots))| async move {
-            let client = &self.clients[place % self.clients.len()];
-            let held = self.create(client, tenant, roots).await;
-            held.with_context(|| format!("family {place} could not be created"))
+        let make = |(index, (tenant, roots)): (usize, (usize, Roots))| async move {
+            let client = &self.clients[index % self.clients.len()];
+            let family = self.create(client, tenant, roots).await;
+            family.with_context(|| format!("family {index} could not be created"))
         };
-        let made: Vec<Result<Held>> = futures::stream::iter(wanted.into_iter().enumerate())
-            .map(make)
-            .buffer_unordered(SETUP_CONCURRENCY)
-            .collect()
-            .await;
-        let mut shares: Vec<Vec<Held>> = (0..self.plan.callers).map(|_| Vec::new()).collect();
-        for (place, held) in made.into_iter().enumerate() {
-            shares[place % self.plan.callers].push(held?);
+        let created: Vec<Result<OwnedFamily>> =
+            futures::stream::iter(specs.into_iter().enumerate())
+                .map(make)
+                .buffer_unordered(SETUP_CONCURRENCY)
+                .collect()
+                .await;
+        let mut shares: Vec<Vec<OwnedFamily>> =
+            (0..self.plan.callers).map(|_| Vec::new()).collect();
+        for (index, family) in created.into_iter().enumerate() {
+            shares[index % self.plan.callers].push(family?);
         }
         Ok(shares)
     }
@@ -124,21 +126,21 @@ impl Workload {
     /// family that its owner considers active.
     pub async fn run(
         self: Arc<Self>,
-        shares: Vec<Vec<Held>>,
+        shares: Vec<Vec<OwnedFamily>>,
     ) -> Result<HashMap<FamilyKey, RefreshToken>> {
-        let resource = Resource::new(&self)?;
+        let resource = ResourceServer::new(&self)?;
         let others = [
             tokio::spawn(revoker::run(Arc::clone(&self), resource)),
             tokio::spawn(codes::run(Arc::clone(&self))),
             tokio::spawn(locks::run(Arc::clone(&self))),
         ];
-        let play =
+        let spawn_caller =
             |(number, share)| tokio::spawn(Caller::new(Arc::clone(&self), number, share).run());
-        let callers: Vec<_> = shares.into_iter().enumerate().map(play).collect();
+        let callers: Vec<_> = shares.into_iter().enumerate().map(spawn_caller).collect();
         let mut newest = HashMap::new();
         for caller in callers {
-            let held = caller.await.context("a caller panicked")?;
-            newest.extend(held.into_iter().map(|held| (held.key, held.token)));
+            let family = caller.await.context("a caller panicked")?;
+            newest.extend(family.into_iter().map(|family| (family.key, family.token)));
         }
         for other in others {
             other.await.context("revoker, codes or locks panicked")?;
@@ -151,7 +153,7 @@ impl Workload {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
@@ -163,12 +165,12 @@ impl Workload {
     }
 
     /// Creates a family and records it. After an error, it is unknown whether the family exists.
-    async fn create(&self, client: &Client, tenant: usize, roots: Roots) -> Result<Held> {
+    async fn create(&self, client: &Client, tenant: usize, roots: Roots) -> Result<OwnedFamily> {
         let invoked = self.recorder.invoke();
         let tenant_id = &self.tenants[tenant];
-        let (token, position) = present::create_family(client, tenant_id, &roots).await?;
+        let (token, position) = calls::create_family(client, tenant_id, &roots).await?;
         let key = FamilyKey { tenant: tenant_id.clone(), family: token.family() };
         self.recorder.created(invoked, key.clone(), roots.clone(), position);
-        Ok(Held { tenant, key, roots, token, spent: VecDeque::new() })
+        Ok(OwnedFamily { tenant, key, roots, token, spent: VecDeque::new() })
     }
 }

@@ -27,13 +27,13 @@ use x509_parser::time::ASN1Time;
 use zeroize::Zeroizing;
 
 /// The authority's certificate, which all nodes and clients need.
-pub const AUTHORITY: &str = "ca.pem";
+pub const CA_CERTIFICATE_FILE: &str = "ca.pem";
 /// The authority's key. Anyone with this file can issue certificates for any name.
-pub const AUTHORITY_KEY: &str = "ca-key.pem";
+pub const CA_KEY_FILE: &str = "ca-key.pem";
 /// The PEM label of a revocation list.
-const LIST: &str = "X509 CRL";
+const CRL_PEM_LABEL: &str = "X509 CRL";
 /// How far a certificate's validity is backdated, to allow for clock skew.
-const EARLIER: Duration = Duration::from_secs(5 * 60);
+const BACKDATE_MARGIN: Duration = Duration::from_secs(5 * 60);
 
 /// Longest lifetime, a hundred years: a certificate's dates have four digits for the year.
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
@@ -71,11 +71,11 @@ pub enum PkiError {
     },
     /// The certificate could not be created.
     #[error("the certificate can't be created: {0}")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
 }
 
 /// Returns the error for a file with unusable content.
-fn wrong(path: &Path, problem: impl Into<String>) -> PkiError {
+fn invalid_file(path: &Path, problem: impl Into<String>) -> PkiError {
     PkiError::Authority { path: path.to_owned(), problem: problem.into() }
 }
 
@@ -89,7 +89,7 @@ pub enum Purpose {
 }
 
 /// A certificate and its key, as PEM text.
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// Its private key.
@@ -110,18 +110,19 @@ impl Authority {
     ///
     /// # Errors
     /// Returns [`PkiError::Generate`] if key generation or signing fails.
-    pub fn new(name: &str, lifetime: Duration) -> Result<(Self, Issued), PkiError> {
+    pub fn new(name: &str, lifetime: Duration) -> Result<(Self, IssuedCertificate), PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        last(&mut params, lifetime);
+        set_validity(&mut params, lifetime);
         let ends_at = params.not_after.unix_timestamp();
         let key = KeyPair::generate()?;
         let certificate = params.self_signed(&key)?.pem();
         let text = Zeroizing::new(key.serialize_pem());
-        let ends_at_unix_ms = end_of(&params);
-        let issued = Issued { certificate: certificate.clone(), key: text, ends_at_unix_ms };
+        let ends_at_unix_ms = expiry_unix_ms(&params);
+        let issued =
+            IssuedCertificate { certificate: certificate.clone(), key: text, ends_at_unix_ms };
         let issuer = Issuer::new(params, key);
         Ok((Self { certificate, issuer, ends_at }, issued))
     }
@@ -132,24 +133,32 @@ impl Authority {
     /// Fails if a file is unreadable or invalid, the key doesn't match, or the certificate has
     /// expired.
     pub fn read(dir: &Path) -> Result<Self, PkiError> {
-        let at = dir.join(AUTHORITY);
-        let key_at = dir.join(AUTHORITY_KEY);
-        let certificate = read(&at)?;
-        let key = read(&key_at)?;
+        let ca_path = dir.join(CA_CERTIFICATE_FILE);
+        let key_path = dir.join(CA_KEY_FILE);
+        let certificate = read(&ca_path)?;
+        let key = read(&key_path)?;
         let key = KeyPair::from_pem(&key);
-        let key =
-            key.map_err(|error| wrong(&key_at, format!("contains no private key: {error}")))?;
+        let key = key.map_err(|error| {
+            invalid_file(&key_path, format!("contains no private key: {error}"))
+        })?;
         let (_, pem) = parse_x509_pem(certificate.as_bytes())
-            .map_err(|_| wrong(&at, "contains no certificate"))?;
+            .map_err(|_| invalid_file(&ca_path, "contains no certificate"))?;
         let parsed = pem.parse_x509();
-        let parsed = parsed.map_err(|error| wrong(&at, format!("can't be read: {error}")))?;
+        let parsed =
+            parsed.map_err(|error| invalid_file(&ca_path, format!("can't be read: {error}")))?;
         if parsed.public_key().subject_public_key.data.as_ref() != key.public_key_raw() {
-            return Err(wrong(&key_at, format!("is not the key of {}", at.display())));
+            return Err(invalid_file(
+                &key_path,
+                format!("is not the key of {}", ca_path.display()),
+            ));
         }
         let ends_at = parsed.validity().not_after.timestamp();
         if ends_at < ASN1Time::now().timestamp() {
             let ended = parsed.validity().not_after;
-            return Err(wrong(&at, format!("expired on {ended}: create a new authority")));
+            return Err(invalid_file(
+                &ca_path,
+                format!("expired on {ended}: create a new authority"),
+            ));
         }
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
         Ok(Self { certificate: certificate.to_string(), issuer, ends_at })
@@ -178,9 +187,10 @@ impl Authority {
         purpose: Purpose,
         names: &[String],
         lifetime: Duration,
-    ) -> Result<Issued, PkiError> {
+    ) -> Result<IssuedCertificate, PkiError> {
         let mut params = CertificateParams::default();
-        params.subject_alt_names = names.iter().map(|name| san(name)).collect::<Result<_, _>>()?;
+        params.subject_alt_names =
+            names.iter().map(|name| parse_san(name)).collect::<Result<_, _>>()?;
         if let Some(first) = names.first() {
             params.distinguished_name = rcgen::DistinguishedName::new();
             params.distinguished_name.push(DnType::CommonName, first.as_str());
@@ -194,15 +204,15 @@ impl Authority {
             }
             Purpose::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
-        last(&mut params, lifetime);
+        set_validity(&mut params, lifetime);
         if params.not_after.unix_timestamp() > self.ends_at {
-            let rest = self.ends_at - params.not_after.unix_timestamp();
-            params.not_after -= Duration::from_secs(rest.unsigned_abs());
+            let excess = self.ends_at - params.not_after.unix_timestamp();
+            params.not_after -= Duration::from_secs(excess.unsigned_abs());
         }
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?.pem();
         let key = Zeroizing::new(key.serialize_pem());
-        Ok(Issued { certificate, key, ends_at_unix_ms: end_of(&params) })
+        Ok(IssuedCertificate { certificate, key, ends_at_unix_ms: expiry_unix_ms(&params) })
     }
 }
 
@@ -213,7 +223,7 @@ impl Authority {
 /// [`PkiError`] names the unusable file.
 pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError> {
     let authority = Authority::read(dir)?;
-    let at = dir.join(AUTHORITY);
+    let ca_path = dir.join(CA_CERTIFICATE_FILE);
     let now = ASN1Time::now().to_datetime();
     let revoked = |serial: &[u8], revocation_time| RevokedCertParams {
         serial_number: SerialNumber::from_slice(serial),
@@ -221,74 +231,76 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         reason_code: None,
         invalidity_date: None,
     };
-    let mut kept = String::new();
-    let mut all = BTreeMap::new();
-    let begin = format!("-----BEGIN {LIST}-----");
-    let end = format!("-----END {LIST}-----");
+    let mut other_pem = String::new();
+    let mut revoked_by_serial = BTreeMap::new();
+    let begin = format!("-----BEGIN {CRL_PEM_LABEL}-----");
+    let end = format!("-----END {CRL_PEM_LABEL}-----");
     for part in authority.certificate().split_inclusive(&end) {
         let Some((before, text)) = part.split_once(&begin) else {
-            kept.push_str(part);
+            other_pem.push_str(part);
             continue;
         };
-        kept.push_str(before);
+        other_pem.push_str(before);
         let text = format!("{begin}{text}");
         let unreadable =
-            || wrong(&at, "contains a list of revoked certificates that can't be read");
+            || invalid_file(&ca_path, "contains a list of revoked certificates that can't be read");
         let (_, pem) = parse_x509_pem(text.as_bytes()).map_err(|_| unreadable())?;
         let (_, list) =
             CertificateRevocationList::from_der(&pem.contents).map_err(|_| unreadable())?;
         if list.issuer().to_string() != authority.name()? {
             // Keep the lists of other authorities unchanged.
-            kept.push_str(&text);
+            other_pem.push_str(&text);
             continue;
         }
-        for one in list.iter_revoked_certificates() {
-            let serial = one.raw_serial();
-            let at = one.revocation_date.to_datetime();
-            all.insert(serial.to_vec(), revoked(serial, at));
+        for entry in list.iter_revoked_certificates() {
+            let serial = entry.raw_serial();
+            let revoked_at = entry.revocation_date.to_datetime();
+            revoked_by_serial.insert(serial.to_vec(), revoked(serial, revoked_at));
         }
     }
     for path in certificates {
         let text = read(path)?;
         let parsed = parse_x509_pem(text.as_bytes());
-        let (_, pem) = parsed.map_err(|_| wrong(path, "contains no certificate"))?;
-        let parsed = pem.parse_x509().map_err(|_| wrong(path, "contains no certificate"))?;
+        let (_, pem) = parsed.map_err(|_| invalid_file(path, "contains no certificate"))?;
+        let parsed = pem.parse_x509().map_err(|_| invalid_file(path, "contains no certificate"))?;
         if parsed.issuer().to_string() != authority.name()? {
             let problem = format!("was not issued by the authority in {}", dir.display());
-            return Err(wrong(path, problem));
+            return Err(invalid_file(path, problem));
         }
-        all.entry(parsed.raw_serial().to_vec()).or_insert_with_key(|it| revoked(it, now));
+        revoked_by_serial
+            .entry(parsed.raw_serial().to_vec())
+            .or_insert_with_key(|serial| revoked(serial, now));
     }
     let list = CertificateRevocationListParams {
-        this_update: now - EARLIER,
+        this_update: now - BACKDATE_MARGIN,
         next_update: now + LIFETIME_MAX,
         crl_number: SerialNumber::from(now.unix_timestamp().unsigned_abs()),
         issuing_distribution_point: None,
-        revoked_certs: all.into_values().collect(),
+        revoked_certs: revoked_by_serial.into_values().collect(),
         key_identifier_method: KeyIdMethod::Sha256,
     };
     let list = list.signed_by(&authority.issuer)?.pem()?;
-    write(&at, &format!("{}\n{list}", kept.trim()), true, "")?;
-    Ok(at)
+    write(&ca_path, &format!("{}\n{list}", other_pem.trim()), true, "")?;
+    Ok(ca_path)
 }
 
 /// Reads the names of the certificate in a file, in the form that [`Authority::issue`] accepts.
 ///
 /// # Errors
 /// [`PkiError`] if the file can't be read or contains no certificate.
-pub fn names_in(path: &Path) -> Result<Vec<String>, PkiError> {
+pub fn read_names(path: &Path) -> Result<Vec<String>, PkiError> {
     use x509_parser::extensions::GeneralName;
     let text = read(path)?;
-    let (_, pem) =
-        parse_x509_pem(text.as_bytes()).map_err(|_| wrong(path, "contains no certificate"))?;
-    let parsed = pem.parse_x509().map_err(|_| wrong(path, "contains no certificate"))?;
+    let (_, pem) = parse_x509_pem(text.as_bytes())
+        .map_err(|_| invalid_file(path, "contains no certificate"))?;
+    let parsed = pem.parse_x509().map_err(|_| invalid_file(path, "contains no certificate"))?;
     let names = parsed.subject_alternative_name().ok().flatten();
     let names = names.iter().flat_map(|names| &names.value.general_names);
     let names = names.filter_map(|name| match name {
         GeneralName::DNSName(name) | GeneralName::URI(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => {
-            let four = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-            let ip = four.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+            let ipv4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
             ip.ok().map(|ip| ip.to_string())
         }
         _ => None,
@@ -335,33 +347,33 @@ fn read(path: &Path) -> Result<Zeroizing<String>, PkiError> {
     text.map(Zeroizing::new).map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
-fn san(name: &str) -> Result<SanType, PkiError> {
-    let wrong = || PkiError::Name(name.to_owned());
+fn parse_san(name: &str) -> Result<SanType, PkiError> {
+    let invalid_name = || PkiError::Name(name.to_owned());
     if let Ok(ip) = name.trim_matches(['[', ']']).parse() {
         return Ok(SanType::IpAddress(ip));
     }
-    let text = Ia5String::try_from(name).map_err(|_| wrong())?;
+    let text = Ia5String::try_from(name).map_err(|_| invalid_name())?;
     if name.contains("://") {
         return Ok(SanType::URI(text));
     }
     let label = |label: &str| {
-        let known = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        !label.is_empty() && label.len() < 64 && label.chars().all(known)
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+        !label.is_empty() && label.len() < 64 && label.chars().all(is_allowed)
     };
     let plain = name.strip_prefix("*.").unwrap_or(name);
     if name.len() > 253 || !plain.split('.').all(label) {
-        return Err(wrong());
+        return Err(invalid_name());
     }
     Ok(SanType::DnsName(text))
 }
 
-fn last(params: &mut CertificateParams, lifetime: Duration) {
+fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     let now = ASN1Time::now().to_datetime();
-    params.not_before = now - EARLIER;
+    params.not_before = now - BACKDATE_MARGIN;
     params.not_after = now + lifetime.min(LIFETIME_MAX);
 }
 
-fn end_of(params: &CertificateParams) -> u64 {
+fn expiry_unix_ms(params: &CertificateParams) -> u64 {
     u64::try_from(params.not_after.unix_timestamp()).unwrap_or_default() * 1_000
 }
 
@@ -376,42 +388,42 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_was_kept_makes_certificates_with_the_names_that_were_asked_for() {
+    fn reloaded_authority_issues_certificates_with_the_requested_names() {
         let dir = tempfile::tempdir().unwrap();
         let (_, issued) = Authority::new("Jeton", 10 * DAY).unwrap();
-        write(&dir.path().join(AUTHORITY), &issued.certificate, false, "").unwrap();
-        write(&dir.path().join(AUTHORITY_KEY), &issued.key, false, "").unwrap();
+        write(&dir.path().join(CA_CERTIFICATE_FILE), &issued.certificate, false, "").unwrap();
+        write(&dir.path().join(CA_KEY_FILE), &issued.key, false, "").unwrap();
         let authority = Authority::read(dir.path()).unwrap();
-        let asked = names(&["node1.example", "spiffe://example/node", "127.0.0.1", "::1"]);
-        let made = authority.issue(Purpose::Node, &asked, 100 * DAY).unwrap();
-        let at = dir.path().join("new/node.pem");
-        write(&at, &made.certificate, false, "").unwrap();
-        assert_eq!(names_in(&at).unwrap(), asked);
-        let mode = std::fs::metadata(&at).unwrap().permissions().mode();
+        let requested = names(&["node1.example", "spiffe://example/node", "127.0.0.1", "::1"]);
+        let leaf = authority.issue(Purpose::Node, &requested, 100 * DAY).unwrap();
+        let path = dir.path().join("new/node.pem");
+        write(&path, &leaf.certificate, false, "").unwrap();
+        assert_eq!(read_names(&path).unwrap(), requested);
+        let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let (_, pem) = parse_x509_pem(made.certificate.as_bytes()).unwrap();
+        let (_, pem) = parse_x509_pem(leaf.certificate.as_bytes()).unwrap();
         let ends = pem.parse_x509().unwrap().validity().not_after.timestamp();
         assert_eq!(ends, authority.ends_at, "no certificate outlives its authority");
-        assert!(matches!(write(&at, "x", false, ""), Err(PkiError::Exists { .. })));
-        write(&at, "x", true, "").unwrap();
+        assert!(matches!(write(&path, "x", false, ""), Err(PkiError::Exists { .. })));
+        write(&path, "x", true, "").unwrap();
     }
 
     #[test]
-    fn what_is_no_name_is_refused() {
+    fn invalid_names_are_refused() {
         let (authority, _) = Authority::new("Jeton", DAY).unwrap();
         for name in ["", "a b", "a..b", "é.example", "a:7401", "*", "a.*.b", &"a".repeat(64)] {
-            let made = authority.issue(Purpose::Client, &names(&[name]), DAY);
-            assert!(matches!(made, Err(PkiError::Name(_))), "{name}");
+            let leaf = authority.issue(Purpose::Client, &names(&[name]), DAY);
+            assert!(matches!(leaf, Err(PkiError::Name(_))), "{name}");
         }
     }
 
     #[test]
-    fn files_of_two_authorities_are_distinguished() {
+    fn key_of_another_authority_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let (_, one) = Authority::new("one", DAY).unwrap();
         let (_, other) = Authority::new("other", DAY).unwrap();
-        write(&dir.path().join(AUTHORITY), &one.certificate, false, "").unwrap();
-        write(&dir.path().join(AUTHORITY_KEY), &other.key, false, "").unwrap();
+        write(&dir.path().join(CA_CERTIFICATE_FILE), &one.certificate, false, "").unwrap();
+        write(&dir.path().join(CA_KEY_FILE), &other.key, false, "").unwrap();
         let error = Authority::read(dir.path()).map(drop).unwrap_err().to_string();
         assert!(error.contains("is not the key of"), "{error}");
     }

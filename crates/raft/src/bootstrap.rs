@@ -107,20 +107,20 @@ use tokio::time::{sleep, timeout};
 
 use crate::host::random::random;
 use crate::peer::handler::Identity;
-use crate::peer::join_handler::{JoinHandler, Offer, OfferAnswer, ProbeAnswer, Purpose};
+use crate::peer::join_handler::{JoinHandler, Offer, OfferResponse, ProbeResponse, Purpose};
 use crate::peer::resolver::{self, Resolver};
 use crate::peer::{Connector, JoinClient};
 use crate::time::clock::Clock;
-use crate::types::cluster_age::dated;
+use crate::types::cluster_age::with_creation_time;
 use crate::types::{Member, NodeId};
-pub use join::{Invitation, JoinError, offer_place};
+pub use join::{Invitation, JoinError, offer_membership};
 pub use start_progress::{InitError, Phase, StartProgress, StartState};
 
 /// Largest number of first members. The ids up to this number are reserved for them.
 pub const FIRST_MEMBERS_MAX: u64 = 100;
 
 /// How often waiting nodes probe the others.
-const PROBE_EVERY: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of an offer. It includes the time that the receiver needs to stamp its directory.
@@ -143,14 +143,14 @@ pub struct Flags {
 
 impl Flags {
     /// Returns whether `join` is one DNS name for all first members, whatever it resolves to now.
-    fn by_name(&self) -> bool {
-        self.expect > 0 && resolver::stand_for_all(self.expect, &self.join)
+    fn uses_discovery(&self) -> bool {
+        self.expect > 0 && resolver::uses_dns_discovery(self.expect, &self.join)
     }
 }
 
 /// The result of a bootstrap.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Formed {
+pub struct BootstrapOutcome {
     /// The node's id and its cluster.
     pub identity: Identity,
     /// `Some` on the initiator: it initialises consensus with these members, itself included.
@@ -169,7 +169,7 @@ pub async fn form(
     resolver: Arc<dyn Resolver>,
     clock: Arc<dyn Clock>,
     progress: &Arc<StartProgress>,
-) -> Result<Formed, BootstrapError> {
+) -> Result<BootstrapOutcome, BootstrapError> {
     // A member ignores the flags, which may contain outdated addresses. It must never enter
     // `Phase::Waiting`, because operators are advised that they can empty a waiting node's
     // directory.
@@ -177,13 +177,13 @@ pub async fn form(
         progress.change(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
-        return Ok(Formed { identity, first_members: None });
+        return Ok(BootstrapOutcome { identity, first_members: None });
     }
-    let first_members = first_members(&progress.flags, &join_handler.own().peer_addr)?;
-    let by_name = progress.flags.by_name();
-    let expect = if by_name { 0 } else { progress.flags.expect };
-    join_handler.expect(expect, first_members.clone());
-    let calls = JoinClient::new(connector);
+    let first_members = first_members(&progress.flags, &join_handler.member().peer_addr)?;
+    let uses_discovery = progress.flags.uses_discovery();
+    let expect = if uses_discovery { 0 } else { progress.flags.expect };
+    join_handler.set_expected_members(expect, first_members.clone());
+    let client = JoinClient::new(connector);
     let join_handler = Arc::clone(join_handler);
     let plan = Arc::clone(&join_handler).plan().await.map_err(BootstrapError::Plan)?;
     let identity = join_handler.identity();
@@ -192,7 +192,7 @@ pub async fn form(
         (state.phase, state.identity, state.forming) = (Phase::Waiting, identity, forming);
     });
     let progress = Arc::clone(progress);
-    Bootstrap { expect, first_members, plan, join_handler, calls, resolver, clock, progress }
+    Bootstrap { expect, first_members, plan, join_handler, client, resolver, clock, progress }
         .run()
         .await
 }
@@ -201,8 +201,8 @@ pub async fn form(
 ///
 /// # Errors
 /// Returns [`BootstrapError::Config`] if the flags are inconsistent.
-pub fn check_flags(flags: &Flags, own: &str) -> Result<(), BootstrapError> {
-    first_members(flags, own).map(drop)
+pub fn check_flags(flags: &Flags, own_address: &str) -> Result<(), BootstrapError> {
+    first_members(flags, own_address).map(drop)
 }
 
 /// Why a bootstrap failed. Every variant needs the operator to intervene.
@@ -217,7 +217,7 @@ pub enum BootstrapError {
          and votes are lost. Remove that member (jeton cluster remove {node}), then add this node \
          as a new one (jeton cluster add {address} --voter)"
     )]
-    Remembered { cluster: ClusterId, node: NodeId, address: String },
+    LostDisk { cluster: ClusterId, node: NodeId, address: String },
     /// The initiator's log is lost. Its stamp exists, but isn't marked as having taken part in
     /// consensus.
     #[error(
@@ -228,7 +228,7 @@ pub enum BootstrapError {
     LostLog { cluster: ClusterId, address: String },
     /// A node refused the identity that it was offered.
     #[error("{address} refused to be node {node} of the new cluster {cluster}: {reason}")]
-    Refused { address: String, node: NodeId, cluster: ClusterId, why: String },
+    Refused { address: String, node: NodeId, cluster: ClusterId, reason: String },
     /// The flags changed while the cluster was being formed.
     #[error(
         "cluster {cluster} was started with other addresses in --join: start all nodes with those \
@@ -254,106 +254,111 @@ struct Bootstrap {
     /// The stored plan of a `cluster init` that is in progress.
     plan: Option<InitPlan>,
     join_handler: Arc<JoinHandler>,
-    calls: JoinClient,
+    client: JoinClient,
     resolver: Arc<dyn Resolver>,
     clock: Arc<dyn Clock>,
     progress: Arc<StartProgress>,
 }
 
 impl Bootstrap {
-    async fn run(&self) -> Result<Formed, BootstrapError> {
+    async fn run(&self) -> Result<BootstrapOutcome, BootstrapError> {
         if let Some(identity) = self.join_handler.identity() {
             let members = match &self.plan {
                 // Resume a `cluster init` that a crash interrupted.
                 Some(plan) => &plan.members,
-                None if self.initiates() && identity.node == 1 => &self.first_members,
-                None => return Ok(Formed { identity, first_members: None }),
+                None if self.is_initiator() && identity.node == 1 => &self.first_members,
+                None => return Ok(BootstrapOutcome { identity, first_members: None }),
             };
             let cluster = identity.cluster;
             let has_other_flags = self.expect > 0 && self.first_members != *members;
-            if has_other_flags || marked(cluster, members) != cluster {
+            if has_other_flags || with_members_digest(cluster, members) != cluster {
                 return Err(BootstrapError::FlagsChanged { cluster });
             }
-            return self.win_all(identity, members).await;
+            return self.offer_to_all(identity, members).await;
         }
-        if !self.initiates() {
-            return self.wait_for_place().await;
+        if !self.is_initiator() {
+            return self.wait_for_identity().await;
         }
-        if let Some(identity) = self.survey().await? {
-            return Ok(Formed { identity, first_members: None });
+        if let Some(identity) = self.wait_for_first_members().await? {
+            return Ok(BootstrapOutcome { identity, first_members: None });
         }
         let cluster = self.new_cluster(&self.first_members)?;
         let identity = self.stamp_own(Identity { cluster, node: 1 }).await?;
         // An existing cluster may have stamped this node first.
         if identity.cluster != cluster {
-            return Ok(Formed { identity, first_members: None });
+            return Ok(BootstrapOutcome { identity, first_members: None });
         }
-        self.win_all(identity, &self.first_members).await
+        self.offer_to_all(identity, &self.first_members).await
     }
 
     fn new_cluster(&self, first_members: &[String]) -> Result<ClusterId, BootstrapError> {
-        let drawn = random().map(ClusterId).map_err(BootstrapError::Worker)?;
-        Ok(marked(dated(drawn, self.clock.wall()), first_members))
+        let random_id = random().map(ClusterId).map_err(BootstrapError::Worker)?;
+        Ok(with_members_digest(with_creation_time(random_id, self.clock.wall()), first_members))
     }
 
-    fn initiates(&self) -> bool {
-        self.expect > 0 && self.first_members.first() == Some(&self.join_handler.own().peer_addr)
+    fn is_initiator(&self) -> bool {
+        self.expect > 0 && self.first_members.first() == Some(&self.join_handler.member().peer_addr)
     }
 
     fn others<'a>(&self, list: &'a [String]) -> impl Iterator<Item = &'a String> {
-        let own = self.join_handler.own().peer_addr.clone();
-        list.iter().filter(move |address| **address != own)
+        let own_address = self.join_handler.member().peer_addr.clone();
+        list.iter().filter(move |address| **address != own_address)
     }
 
     /// Makes one attempt to execute an init request. Returns `None` if it can't proceed yet.
-    async fn carry_out(&self, members: &[String]) -> Result<Option<Formed>, BootstrapError> {
-        if !self.survey_of(members).await? || !self.progress.settle(members) {
+    async fn try_init(
+        &self,
+        members: &[String],
+    ) -> Result<Option<BootstrapOutcome>, BootstrapError> {
+        if !self.are_members_available(members).await? || !self.progress.commit_request(members) {
             return Ok(None);
         }
         let cluster = self.new_cluster(members)?;
         let plan = InitPlan { cluster, members: members.to_vec() };
         Arc::clone(&self.join_handler).save_plan(plan).await.map_err(BootstrapError::Plan)?;
-        let node = place_of(members, &self.join_handler.own().peer_addr);
+        let node = node_id_in_list(members, &self.join_handler.member().peer_addr);
         let identity = self.stamp_own(Identity { cluster, node }).await?;
         self.progress.change(|state| state.identity = Some(identity));
         if identity.cluster != cluster {
-            self.progress.overtaken(identity);
-            return Ok(Some(Formed { identity, first_members: None }));
+            self.progress.refuse_as_superseded(identity);
+            return Ok(Some(BootstrapOutcome { identity, first_members: None }));
         }
         self.progress.change(|state| state.forming = Some(members.to_vec()));
-        self.win_all(identity, members).await.map(Some)
+        self.offer_to_all(identity, members).await.map(Some)
     }
 
     /// Returns whether all members respond and none is stamped. If a member is stamped, drops the
     /// init request and forgets the probe results, so that a corrected list can still succeed.
-    async fn survey_of(&self, members: &[String]) -> Result<bool, BootstrapError> {
-        let visits = self.probe_all(members).await;
-        self.progress.asked(members, self.progress.state().missing);
-        for visit in visits.iter().filter_map(|(_, visit)| visit.as_ref()) {
-            self.formed_elsewhere(visit)?;
+    async fn are_members_available(&self, members: &[String]) -> Result<bool, BootstrapError> {
+        let responses = self.probe_all(members).await;
+        self.progress.record_absent(members, self.progress.state().missing);
+        for response in responses.iter().filter_map(|(_, response)| response.as_ref()) {
+            self.existing_cluster(response)?;
         }
-        let refusal = match self.join_handler.foreign() {
+        let refusal = match self.join_handler.foreign_cluster() {
             Some(cluster) => Some(format!("cluster {cluster} exists already")),
-            None => visits.iter().find_map(|(address, visit)| occupied(address, visit.as_ref()?)),
+            None => responses
+                .iter()
+                .find_map(|(address, response)| ineligibility_reason(address, response.as_ref()?)),
         };
-        if let Some(words) = refusal {
-            self.progress.refuse(words);
+        if let Some(message) = refusal {
+            self.progress.refuse(message);
             return Ok(false);
         }
-        Ok(visits.iter().all(|(_, visit)| visit.is_some()))
+        Ok(responses.iter().all(|(_, response)| response.is_some()))
     }
 
     /// Step 1: waits until all others reply and none is in a cluster. Returns this node's identity
     /// if a cluster adds it meanwhile.
-    async fn survey(&self) -> Result<Option<Identity>, BootstrapError> {
+    async fn wait_for_first_members(&self) -> Result<Option<Identity>, BootstrapError> {
         loop {
-            let visits = self.probe_others(&self.first_members).await?;
-            if visits == self.others(&self.first_members).count()
-                && self.join_handler.foreign().is_none()
+            let responded = self.probe_others(&self.first_members).await?;
+            if responded == self.others(&self.first_members).count()
+                && self.join_handler.foreign_cluster().is_none()
             {
                 return Ok(None);
             }
-            if let Some(identity) = self.stamped_soon().await {
+            if let Some(identity) = self.poll_for_stamp().await {
                 return Ok(Some(identity));
             }
         }
@@ -361,24 +366,24 @@ impl Bootstrap {
 
     /// Waits for an offer or an init request. Every node runs this unless its flags make it the
     /// initiator.
-    async fn wait_for_place(&self) -> Result<Formed, BootstrapError> {
+    async fn wait_for_identity(&self) -> Result<BootstrapOutcome, BootstrapError> {
         loop {
             let stamped = tokio::select! {
                 biased;
-                stamped = self.stamped_soon() => stamped,
-                () = self.progress.next_order() => None,
+                stamped = self.poll_for_stamp() => stamped,
+                () = self.progress.wait_for_request() => None,
             };
             if let Some(identity) = stamped {
-                self.progress.overtaken(identity);
-                return Ok(Formed { identity, first_members: None });
+                self.progress.refuse_as_superseded(identity);
+                return Ok(BootstrapOutcome { identity, first_members: None });
             }
-            match self.progress.ordered() {
+            match self.progress.requested_members() {
                 Some(members) => {
-                    if let Some(formed) = self.carry_out(&members).await? {
+                    if let Some(formed) = self.try_init(&members).await? {
                         return Ok(formed);
                     }
                     // The nodes may have moved: resolve the names again.
-                    self.progress.drop_own_order();
+                    self.progress.drop_unwanted_request();
                 }
                 None if self.expect > 0 => drop(self.probe_others(&self.first_members).await?),
                 None => self.probe_named_nodes().await?,
@@ -387,7 +392,7 @@ impl Bootstrap {
     }
 
     async fn stamp_own(&self, identity: Identity) -> Result<Identity, BootstrapError> {
-        let stamped = Arc::clone(&self.join_handler).stamp_own(identity).await;
+        let stamped = Arc::clone(&self.join_handler).stamp_initiator(identity).await;
         stamped.map_err(BootstrapError::Worker)?.map_err(BootstrapError::Stamp)
     }
 
@@ -395,91 +400,99 @@ impl Bootstrap {
     /// the node whose address sorts first starts the bootstrap.
     async fn probe_named_nodes(&self) -> Result<(), BootstrapError> {
         let flags = &self.progress.flags;
-        let found = resolver::all_behind(self.resolver.as_ref(), &flags.join).await;
-        let named = found.nodes;
+        let found = resolver::resolve_all(self.resolver.as_ref(), &flags.join).await;
+        let listed_count = found.nodes;
         let is_resolved = found.failures.is_empty();
         self.progress.change(|state| state.unresolved = found.failures.into_iter().collect());
         let found: Vec<_> = found.addresses.into_iter().collect();
-        let visits = self.probe_all(&found).await;
-        let own = &self.join_handler.own().peer_addr;
-        let mut there = BTreeSet::from([own.clone()]);
-        for visit in visits.iter().filter_map(|(_, visit)| visit.as_ref()) {
-            self.consider(visit)?;
-            there.insert(visit.own.peer_addr.clone());
+        let responses = self.probe_all(&found).await;
+        let own_address = &self.join_handler.member().peer_addr;
+        let mut reachable = BTreeSet::from([own_address.clone()]);
+        for response in responses.iter().filter_map(|(_, response)| response.as_ref()) {
+            self.record_existing_cluster(response)?;
+            reachable.insert(response.member.peer_addr.clone());
         }
-        if !flags.by_name() || self.join_handler.foreign().is_some() {
+        if !flags.uses_discovery() || self.join_handler.foreign_cluster().is_some() {
             return Ok(());
         }
-        let all_answer = is_resolved && visits.iter().all(|(_, visit)| visit.is_some());
-        if there.len() > flags.expect {
-            let there = there.into_iter().collect::<Vec<_>>().join(", ");
+        let all_responded = is_resolved && responses.iter().all(|(_, response)| response.is_some());
+        if reachable.len() > flags.expect {
+            let reachable = reachable.into_iter().collect::<Vec<_>>().join(", ");
             self.progress.refuse(format!(
-                "--bootstrap-expect is {}, but --join names more nodes: {there}",
+                "--bootstrap-expect is {}, but --join names more nodes: {reachable}",
                 flags.expect
             ));
-        } else if named > flags.expect && !all_answer {
+        } else if listed_count > flags.expect && !all_responded {
             self.progress.refuse(format!(
-                "--bootstrap-expect is {}, but --join names {named} nodes, and those that don't \
-                 answer may have a cluster already: start them, or correct --bootstrap-expect",
+                "--bootstrap-expect is {}, but --join names {listed_count} nodes, and those that \
+                 don't answer may have a cluster already: start them, or correct \
+                 --bootstrap-expect",
                 flags.expect
             ));
-        } else if there.len() == flags.expect
-            && there.first() == Some(own)
+        } else if reachable.len() == flags.expect
+            && reachable.first() == Some(own_address)
             // If discovery found no node at all, not even this one, other nodes may still exist.
-            && (visits.iter().any(|(_, visit)| visit.is_some()) || found.contains(own))
+            && (responses.iter().any(|(_, response)| response.is_some())
+                || found.contains(own_address))
         {
-            self.progress.order_itself(there.into_iter().collect());
+            self.progress.request_discovered(reachable.into_iter().collect());
         }
         Ok(())
     }
 
-    async fn stamped_soon(&self) -> Option<Identity> {
-        timeout(PROBE_EVERY, self.join_handler.stamped()).await.ok()
+    async fn poll_for_stamp(&self) -> Option<Identity> {
+        timeout(PROBE_INTERVAL, self.join_handler.stamped()).await.ok()
     }
 
     /// Probes all other nodes once, and returns how many responded. Records any existing cluster in
     /// the join handler.
     async fn probe_others(&self, list: &[String]) -> Result<usize, BootstrapError> {
-        let mut answered = 0;
-        for visit in self.probe_all(list).await.iter().filter_map(|(_, visit)| visit.as_ref()) {
-            answered += 1;
-            self.consider(visit)?;
+        let mut responded = 0;
+        for response in
+            self.probe_all(list).await.iter().filter_map(|(_, response)| response.as_ref())
+        {
+            responded += 1;
+            self.record_existing_cluster(response)?;
         }
-        Ok(answered)
+        Ok(responded)
     }
 
     /// Probes all other nodes concurrently, and records which of them don't respond.
-    async fn probe_all<'a>(&self, list: &'a [String]) -> Vec<(&'a String, Option<ProbeAnswer>)> {
+    async fn probe_all<'a>(&self, list: &'a [String]) -> Vec<(&'a String, Option<ProbeResponse>)> {
         let probes = self.others(list).map(|address| async move {
-            let visit = self.calls.probe(address, PROBE_TIMEOUT).await;
-            let visit = visit.inspect_err(
+            let response = self.client.probe(address, PROBE_TIMEOUT).await;
+            let response = response.inspect_err(
                 |error| tracing::debug!(%error, "a node can't be asked for its cluster yet"),
             );
-            (address, visit.ok())
+            (address, response.ok())
         });
-        let visits = futures::future::join_all(probes).await;
-        let missing = visits.iter().filter(|(_, visit)| visit.is_none());
+        let responses = futures::future::join_all(probes).await;
+        let missing = responses.iter().filter(|(_, response)| response.is_none());
         let missing = missing.map(|(address, _)| (*address).clone()).collect();
         self.progress.change(|state| state.missing = missing);
-        visits
+        responses
     }
 
     /// Returns the probed node's cluster, if that cluster is formed and this node has no identity
     /// yet. Fails if this node's address is among the members, which means that its data was lost.
-    fn formed_elsewhere(&self, visit: &ProbeAnswer) -> Result<Option<ClusterId>, BootstrapError> {
+    fn existing_cluster(
+        &self,
+        response: &ProbeResponse,
+    ) -> Result<Option<ClusterId>, BootstrapError> {
         // If an offer has arrived meanwhile, the cluster lists this node legitimately.
         let found =
-            visit.identity.filter(|_| visit.formed && self.join_handler.identity().is_none());
+            response.identity.filter(|_| response.formed && self.join_handler.identity().is_none());
         let Some(Identity { cluster, .. }) = found else { return Ok(None) };
-        let own = &self.join_handler.own().peer_addr;
+        let own_address = &self.join_handler.member().peer_addr;
         // A node without a leader may have been removed, and its list of members may be out of
         // date.
-        let remembered = visit.known.members.iter().find(|(_, member)| member.peer_addr == *own);
-        match remembered.filter(|_| visit.known.leader.is_some()) {
+        let remembered =
+            response.view.members.iter().find(|(_, member)| member.peer_addr == *own_address);
+        match remembered.filter(|_| response.view.leader.is_some()) {
             Some((node, _)) => {
                 let node = *node;
-                let address = own.clone();
-                Err(BootstrapError::Remembered { cluster, node, address })
+                let address = own_address.clone();
+                Err(BootstrapError::LostDisk { cluster, node, address })
             }
             None => Ok(Some(cluster)),
         }
@@ -487,61 +500,65 @@ impl Bootstrap {
 
     /// Records an existing cluster that a probe found, so that this node waits to be added. Fails
     /// if the cluster already lists this node.
-    fn consider(&self, visit: &ProbeAnswer) -> Result<(), BootstrapError> {
-        let Some(cluster) = self.formed_elsewhere(visit)? else { return Ok(()) };
-        let own = &self.join_handler.own().peer_addr;
-        let at = &visit.own.peer_addr;
+    fn record_existing_cluster(&self, response: &ProbeResponse) -> Result<(), BootstrapError> {
+        let Some(cluster) = self.existing_cluster(response)? else { return Ok(()) };
+        let own_address = &self.join_handler.member().peer_addr;
+        let at = &response.member.peer_addr;
         self.progress.change(|state| state.foreign = Some((cluster, at.clone())));
-        if self.join_handler.see(cluster, at) {
+        if self.join_handler.record_foreign_cluster(cluster, at) {
             tracing::info!(
                 %cluster,
                 at,
-                "a cluster exists and does not know this node: waiting for jeton cluster add {own} \
-                 --voter"
+                "a cluster exists and does not know this node: waiting for jeton cluster add \
+                 {own_address} --voter"
             );
         }
         Ok(())
     }
 
     /// Steps 3 and 4: offers each first member its identity until all have accepted.
-    async fn win_all(&self, identity: Identity, list: &[String]) -> Result<Formed, BootstrapError> {
-        let mut members = BTreeMap::from([(identity.node, self.join_handler.own().clone())]);
+    async fn offer_to_all(
+        &self,
+        identity: Identity,
+        list: &[String],
+    ) -> Result<BootstrapOutcome, BootstrapError> {
+        let mut members = BTreeMap::from([(identity.node, self.join_handler.member().clone())]);
         for address in self.others(list) {
-            let node = place_of(list, address);
-            let place = Identity { cluster: identity.cluster, node };
+            let node = node_id_in_list(list, address);
+            let offered = Identity { cluster: identity.cluster, node };
             let member = loop {
-                match self.offer(place, address, list).await {
+                match self.offer(offered, address, list).await {
                     Ok(Some(member)) => break member,
                     Ok(None) => {}
                     // During `cluster init` the node keeps running, so that the operator can read
                     // the reason.
-                    Err(error @ BootstrapError::Refused { .. }) if self.ordered() => {
+                    Err(error @ BootstrapError::Refused { .. }) if self.is_initializing() => {
                         self.progress.refuse(error.to_string());
                     }
                     Err(error) => return Err(error),
                 }
-                sleep(PROBE_EVERY).await;
+                sleep(PROBE_INTERVAL).await;
             };
             self.progress.change(|state| state.missing.retain(|missing| missing != address));
             members.insert(node, member);
         }
-        Ok(Formed { identity, first_members: Some(members) })
+        Ok(BootstrapOutcome { identity, first_members: Some(members) })
     }
 
     /// Returns whether this node is executing an init request.
-    fn ordered(&self) -> bool {
+    fn is_initializing(&self) -> bool {
         self.progress.state().forming.is_some()
     }
 
     /// Sends one offer. Returns `None` if the node is unreachable or asks for a retry.
     async fn offer(
         &self,
-        place: Identity,
+        offered: Identity,
         address: &str,
         list: &[String],
     ) -> Result<Option<Member>, BootstrapError> {
-        let visit = match self.calls.probe(address, PROBE_TIMEOUT).await {
-            Ok(visit) => visit,
+        let response = match self.client.probe(address, PROBE_TIMEOUT).await {
+            Ok(response) => response,
             Err(error) => {
                 // The progress reports which nodes are missing.
                 tracing::debug!(%error, "one of the first members does not answer yet");
@@ -549,27 +566,29 @@ impl Bootstrap {
                 return Ok(None);
             }
         };
-        if visit.formed && visit.identity.is_some_and(|found| found.cluster == place.cluster) {
-            let cluster = place.cluster;
+        if response.formed
+            && response.identity.is_some_and(|found| found.cluster == offered.cluster)
+        {
+            let cluster = offered.cluster;
             let address = address.to_owned();
             return Err(BootstrapError::LostLog { cluster, address });
         }
         let offer = Offer {
             purpose: Purpose::Bootstrap { expected: list.to_vec() },
-            identity: place,
-            caller: self.join_handler.own().peer_addr.clone(),
+            identity: offered,
+            caller: self.join_handler.member().peer_addr.clone(),
             address: address.to_owned(),
-            boot_id: visit.boot_id,
+            boot_id: response.boot_id,
         };
-        match self.calls.offer(&offer, OFFER_TIMEOUT).await {
-            Ok(OfferAnswer::Accepted) => Ok(Some(visit.own)),
-            Ok(OfferAnswer::Refused(why)) => Err(BootstrapError::Refused {
+        match self.client.offer(&offer, OFFER_TIMEOUT).await {
+            Ok(OfferResponse::Accepted) => Ok(Some(response.member)),
+            Ok(OfferResponse::Refused(reason)) => Err(BootstrapError::Refused {
                 address: address.to_owned(),
-                node: place.node,
-                cluster: place.cluster,
-                why,
+                node: offered.node,
+                cluster: offered.cluster,
+                reason,
             }),
-            Ok(OfferAnswer::Later(why)) => {
+            Ok(OfferResponse::RetryLater(why)) => {
                 tracing::info!(address, why, "an offer to a first member will be repeated");
                 Ok(None)
             }
@@ -583,43 +602,44 @@ impl Bootstrap {
 }
 
 /// Returns the node id for `address`: its one-based index in the list.
-fn place_of(list: &[String], address: &str) -> NodeId {
+fn node_id_in_list(list: &[String], address: &str) -> NodeId {
     list.iter().take_while(|listed| *listed != address).count() as NodeId + 1
 }
 
 /// Returns the join addresses, sorted and deduplicated.
-fn list_of(flags: &Flags, own: &str) -> Vec<String> {
+fn sorted_addresses(flags: &Flags, own_address: &str) -> Vec<String> {
     let mut addresses = flags.join.clone();
     // A single node needs no list.
     if addresses.is_empty() && flags.expect == 1 {
-        addresses.push(own.to_owned());
+        addresses.push(own_address.to_owned());
     }
     addresses.sort();
     addresses.dedup();
     addresses
 }
 
-fn first_members(flags: &Flags, own: &str) -> Result<Vec<String>, BootstrapError> {
-    if flags.by_name() {
+fn first_members(flags: &Flags, own_address: &str) -> Result<Vec<String>, BootstrapError> {
+    if flags.uses_discovery() {
         return Ok(Vec::new());
     }
-    let addresses = list_of(flags, own);
-    let named = addresses.len();
+    let addresses = sorted_addresses(flags, own_address);
+    let listed_count = addresses.len();
     let expect = flags.expect;
     if expect as u64 > FIRST_MEMBERS_MAX {
-        let words = format!("a cluster starts with at most {FIRST_MEMBERS_MAX} nodes");
-        return Err(BootstrapError::Config(words));
+        let message = format!("a cluster starts with at most {FIRST_MEMBERS_MAX} nodes");
+        return Err(BootstrapError::Config(message));
     }
-    if expect > 0 && named != expect {
+    if expect > 0 && listed_count != expect {
         return Err(BootstrapError::Config(format!(
-            "--bootstrap-expect is {expect}, but --join names {named} different addresses: name \
-             the peer addresses of all {expect} first nodes, this one's too, the same everywhere"
+            "--bootstrap-expect is {expect}, but --join names {listed_count} different addresses: \
+             name the peer addresses of all {expect} first nodes, this one's too, the same \
+             everywhere"
         )));
     }
-    if expect > 0 && !addresses.iter().any(|address| address == own) {
+    if expect > 0 && !addresses.iter().any(|address| address == own_address) {
         return Err(BootstrapError::Config(format!(
-            "--join does not name this node's own peer address, {own}: the list must name every \
-             node, and be the same on all"
+            "--join does not name this node's own peer address, {own_address}: the list must name \
+             every node, and be the same on all"
         )));
     }
     Ok(addresses)
@@ -627,12 +647,12 @@ fn first_members(flags: &Flags, own: &str) -> Result<Vec<String>, BootstrapError
 
 /// Returns why the node at `address` can't be a first member: it is already stamped, or advertises
 /// another address.
-fn occupied(address: &str, visit: &ProbeAnswer) -> Option<String> {
-    let own = &visit.own.peer_addr;
-    if own != address {
-        return Some(format!("the node at {address} advertises {own}: use that address"));
+fn ineligibility_reason(address: &str, response: &ProbeResponse) -> Option<String> {
+    let own_address = &response.member.peer_addr;
+    if own_address != address {
+        return Some(format!("the node at {address} advertises {own_address}: use that address"));
     }
-    let Identity { cluster, node } = visit.identity?;
+    let Identity { cluster, node } = response.identity?;
     Some(format!(
         "{address} is node {node} of cluster {cluster}: if that cluster was never formed, empty \
          that node's data directory and start it again"
@@ -641,7 +661,7 @@ fn occupied(address: &str, visit: &ProbeAnswer) -> Option<String> {
 
 /// Puts a digest of the first members' addresses into the last four bytes of a cluster id. So the
 /// initiator's stamp also shows which flags it began with.
-fn marked(cluster: ClusterId, first_members: &[String]) -> ClusterId {
+fn with_members_digest(cluster: ClusterId, first_members: &[String]) -> ClusterId {
     // 32-bit FNV-1a is enough to detect changed flags. It need not be cryptographic.
     let mut hash = 0x811c_9dc5_u32;
     for byte in first_members.iter().flat_map(|a| a.bytes().chain(std::iter::once(0))) {

@@ -57,9 +57,9 @@ pub struct NodeConfig {
     /// Length of one log segment. Default 64 MiB.
     pub segment_bytes: u64,
     /// How often the leader proposes a digest. Default 1 s; zero turns it off.
-    pub digest_every: Duration,
+    pub digest_interval: Duration,
     /// How often the leader proposes a sweep. Default 1 s; zero turns it off.
-    pub sweep_every: Duration,
+    pub sweep_interval: Duration,
     /// Rows that one step of a revocation's sweep examines. Default 250, 1 to 1,000.
     pub revocation_step_rows: u32,
     /// Threads of the separate runtime for consensus and peers. Default 1; 0 runs them on the
@@ -67,25 +67,25 @@ pub struct NodeConfig {
     pub runtime_threads: usize,
     /// Whether to record for [`crate::Node::times`] when entries were written and applied. Default:
     /// no.
-    pub keeps_times: bool,
+    pub records_entry_times: bool,
 }
 
 /// A base file of this size takes seconds to read, so it gets an index file.
 pub(crate) const LARGE_BASE_BYTES: u64 = 64 << 20;
 
 /// The default leader priority. It also applies to releases that have no such setting.
-pub(crate) const PRIORITY_DEFAULT: u32 = 1;
+pub(crate) const LEADER_PRIORITY_DEFAULT: u32 = 1;
 
 /// A leader that lost its quorum stops its heartbeats for this many times `election_max`. That is
 /// long enough for two elections, each after the last lease that it granted has expired.
-const SILENT_ELECTIONS: u32 = 8;
+const QUORUM_LOSS_PAUSE_ELECTIONS: u32 = 8;
 
 /// Minimum time that a node must be unable to serve before it reports itself as not ready. A load
 /// spike or a leader change shouldn't drain its clients.
-const PATIENCE_MIN: Duration = Duration::from_secs(3);
+const READINESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The readiness timeout in multiples of `election_max`. Replacing an unresponsive leader takes
 /// two.
-const PATIENCE_ELECTIONS: u32 = 3;
+const READINESS_TIMEOUT_ELECTIONS: u32 = 3;
 
 /// Raft's heartbeat interval and election timeouts. They must be the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,11 +103,11 @@ pub struct Timers {
 
 impl Timers {
     /// For nodes in one region: a silent leader is replaced after 650 to 800 ms.
-    pub const LOCAL: Self = Self::of_millis(80, 250, 400);
+    pub const LOCAL: Self = Self::from_millis(80, 250, 400);
     /// For round trips of up to 200 ms: a leader is replaced after it has been silent for 1,350 ms.
-    pub const REGIONS: Self = Self::of_millis(450, 1_350, 2_000);
+    pub const REGIONS: Self = Self::from_millis(450, 1_350, 2_000);
 
-    const fn of_millis(heartbeat: u64, election_min: u64, election_max: u64) -> Self {
+    const fn from_millis(heartbeat: u64, election_min: u64, election_max: u64) -> Self {
         Self {
             heartbeat: Duration::from_millis(heartbeat),
             election_min: Duration::from_millis(election_min),
@@ -123,20 +123,20 @@ impl Timers {
     /// Returns the timeout (three heartbeats) after which followers replace their leader without
     /// waiting for openraft's timers. Only [`Self::REGIONS`] has one: custom timers apply
     /// unchanged.
-    pub(crate) fn silence_max(&self) -> Option<Duration> {
+    pub(crate) fn failover_timeout(&self) -> Option<Duration> {
         (*self == Self::REGIONS).then_some(self.election_min)
     }
 
     /// Returns how long a node may be unable to serve before it reports itself as not ready. This
     /// is longer than an election takes.
     #[must_use]
-    pub fn patience(&self) -> Duration {
-        PATIENCE_MIN.max(self.election_max * PATIENCE_ELECTIONS)
+    pub fn readiness_timeout(&self) -> Duration {
+        READINESS_TIMEOUT_MIN.max(self.election_max * READINESS_TIMEOUT_ELECTIONS)
     }
 
     /// Returns the timeout for a heartbeat's response: at least two heartbeat intervals, and less
     /// than `election_min`, as openraft requires.
-    fn answer_wait(&self) -> Duration {
+    fn heartbeat_timeout(&self) -> Duration {
         self.election_min * 2 / 3
     }
 }
@@ -156,7 +156,7 @@ impl NodeConfig {
             other_clusters: Vec::new(),
             skip_commands: Vec::new(),
             timers: Timers::LOCAL,
-            leader_priority: PRIORITY_DEFAULT,
+            leader_priority: LEADER_PRIORITY_DEFAULT,
             clock_skew_max: Duration::from_secs(2),
             state_memory_bytes: 1 << 30,
             state_engine: StateEngine::default(),
@@ -164,11 +164,11 @@ impl NodeConfig {
             overlay_bytes_max: 256 << 20,
             base_bytes_min: 256 << 20,
             segment_bytes: 64 << 20,
-            digest_every: Duration::from_secs(1),
-            sweep_every: Duration::from_secs(1),
+            digest_interval: Duration::from_secs(1),
+            sweep_interval: Duration::from_secs(1),
             revocation_step_rows: 250,
             runtime_threads: 1,
-            keeps_times: false,
+            records_entry_times: false,
         }
     }
 
@@ -188,15 +188,15 @@ impl NodeConfig {
     ///   majority can elect a leader, no node needs these heartbeats, and the log is replicated all
     ///   the same.
     pub(crate) fn openraft(&self, cluster: String) -> openraft::Config {
-        let slow = if Fault::LateElection.is_planted() { 20 } else { 1 };
+        let slowdown = if Fault::LateElection.is_planted() { 20 } else { 1 };
         openraft::Config {
             cluster_name: cluster,
-            heartbeat_interval: millis(self.timers.answer_wait()),
+            heartbeat_interval: millis(self.timers.heartbeat_timeout()),
             enable_heartbeat: false,
-            election_timeout_min: millis(self.timers.election_min * slow),
-            election_timeout_max: millis(self.timers.election_max * slow),
+            election_timeout_min: millis(self.timers.election_min * slowdown),
+            election_timeout_max: millis(self.timers.election_max * slowdown),
             quorum_loss_probe_interval: Some(millis(
-                self.timers.election_max * SILENT_ELECTIONS * slow,
+                self.timers.election_max * QUORUM_LOSS_PAUSE_ELECTIONS * slowdown,
             )),
             install_snapshot_timeout: millis(Duration::from_secs(60 * 60)),
             max_payload_entries: 256,

@@ -93,7 +93,7 @@ impl HealthMonitor {
         let mut troubles = self.server_troubles.lock().clone();
         troubles.extend(self.replica.yielded().trouble());
         troubles.extend(self.other_clusters.lock().clone());
-        troubles.extend(self.space.disk_low());
+        troubles.extend(self.space.low_space_problem());
         troubles.extend(self.stalls.trouble());
         troubles.extend(self.backlog.trouble());
         troubles

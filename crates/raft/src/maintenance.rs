@@ -2,7 +2,7 @@
 //! Backups are here too, since they are made from base files.
 
 pub(crate) mod backup;
-pub(crate) mod base_turn;
+pub(crate) mod base_permit;
 pub(crate) mod clock_jumps;
 pub(crate) mod compaction;
 pub(crate) mod level_upgrade;

@@ -24,7 +24,7 @@ pub(crate) struct Membership {
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
     /// Locked while the members change, and while the level is raised.
-    turn: Mutex<()>,
+    change_lock: Mutex<()>,
     /// Whether this node is a learner that awaits promotion. Persisted in the data directory; an
     /// offer may change it.
     wants_vote: Arc<AtomicBool>,
@@ -43,19 +43,19 @@ impl Membership {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             connector: Arc::clone(connector),
-            turn: Mutex::default(),
+            change_lock: Mutex::default(),
             wants_vote: join_handler.wants_vote(),
             dir: Arc::downgrade(join_handler.dir()),
         })
     }
 
     /// Blocks membership changes while the guard exists. Returns `None` if a change is in progress.
-    pub(crate) fn try_turn(&self) -> Option<MutexGuard<'_, ()>> {
-        self.turn.try_lock().ok()
+    pub(crate) fn try_lock_changes(&self) -> Option<MutexGuard<'_, ()>> {
+        self.change_lock.try_lock().ok()
     }
 
     /// Returns whether a learner has reported that it awaits promotion.
-    fn asks_to_vote(&self, node: NodeId) -> bool {
+    fn requests_promotion(&self, node: NodeId) -> bool {
         self.replica.liveness().last_report(node, |report| report.wants_vote) == Some(true)
     }
 

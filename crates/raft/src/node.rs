@@ -55,7 +55,7 @@ use crate::peer::member_names::MemberNames;
 use crate::read::local_checks::LocalChecks;
 use crate::read::{Consistency, ReadPoint, Reads, relay};
 use crate::replica::Replica;
-use crate::replica::distances::FAR;
+use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
 use crate::replica::seams::Seams;
 use crate::store::timeline::EntryTimes;
 use crate::types::errors::{MembersError, MembersResult, ProposeError, ReadError, StartError};
@@ -102,41 +102,41 @@ struct NodeResources {
     /// Sending or dropping it stops the peer server.
     server: oneshot::Sender<()>,
     checkpointer: jeton_storage::state::Checkpointer,
-    watch: Option<Arc<crate::store::apply_watch::ApplyWatch>>,
+    watch: Option<Arc<crate::store::apply_watch::ApplyWatchdog>>,
     data_dir: Arc<jeton_storage::data_dir::DataDir>,
 }
 
 /// The runtime of consensus and peers. It is separate, so that client load can't starve heartbeats.
 struct Runtime {
     handle: tokio::runtime::Handle,
-    own: Option<tokio::runtime::Runtime>,
+    dedicated: Option<tokio::runtime::Runtime>,
 }
 
 impl Runtime {
     fn new(threads: usize) -> std::io::Result<Self> {
         if threads == 0 {
-            return Ok(Self { handle: tokio::runtime::Handle::current(), own: None });
+            return Ok(Self { handle: tokio::runtime::Handle::current(), dedicated: None });
         }
-        let own = tokio::runtime::Builder::new_multi_thread()
+        let dedicated = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("jeton-raft")
             .enable_all()
             .build()?;
-        Ok(Self { handle: own.handle().clone(), own: Some(own) })
+        Ok(Self { handle: dedicated.handle().clone(), dedicated: Some(dedicated) })
     }
 }
 
 impl Drop for Runtime {
     fn drop(&mut self) {
         // A plain drop would block, which is not allowed on another runtime.
-        if let Some(own) = self.own.take() {
-            own.shutdown_background();
+        if let Some(dedicated) = self.dedicated.take() {
+            dedicated.shutdown_background();
         }
     }
 }
 
 /// A node that is starting. Dropping it is like a crash, which is safe at every step.
-pub struct Starting {
+pub struct StartingNode {
     progress: Arc<StartProgress>,
     disk: Arc<dyn Disk>,
     task: AbortOnDrop,
@@ -153,7 +153,7 @@ impl Drop for AbortOnDrop {
     }
 }
 
-impl Starting {
+impl StartingNode {
     /// Returns the startup progress, which also accepts `cluster init` requests.
     #[must_use]
     pub fn progress(&self) -> Arc<StartProgress> {
@@ -203,15 +203,15 @@ impl Node {
     pub fn begin(
         config: NodeConfig,
         seams: Seams,
-    ) -> BoxFuture<'static, Result<Starting, StartError>> {
+    ) -> BoxFuture<'static, Result<StartingNode, StartError>> {
         Box::pin(async move {
             let runtime = Runtime::new(config.runtime_threads).map_err(StartError::Thread)?;
-            let opened = runtime.handle.spawn(start::begin(config, seams)).await;
+            let opened = runtime.handle.spawn(start::open_node(config, seams)).await;
             let opened = opened.map_err(|join| StartError::Consensus(join.to_string()))??;
             let progress = Arc::clone(&opened.progress);
             let disk = Arc::clone(&opened.seams.disk);
             let task = runtime.handle.spawn(opened.finish());
-            Ok(Starting { progress, disk, task: AbortOnDrop(task), runtime })
+            Ok(StartingNode { progress, disk, task: AbortOnDrop(task), runtime })
         })
     }
 
@@ -264,7 +264,7 @@ impl Node {
     }
 
     /// Submits an internal command, which has no queueing delay in a socket to account for.
-    pub fn submit_own(&self, command: Command, deadline: Instant, sink: Arc<dyn ReplySink>) {
+    pub fn submit_internal(&self, command: Command, deadline: Instant, sink: Arc<dyn ReplySink>) {
         self.inner.parts.writes.submit(command, None, deadline, 0, sink);
     }
 
@@ -279,8 +279,8 @@ impl Node {
         received: Instant,
         deadline: Instant,
     ) -> Result<Instant, ProposeError> {
-        let standstills = self.inner.parts.replica.standstills().since(received);
-        standstills.shorten(received, deadline, Instant::now())
+        let stalls = self.inner.parts.replica.stalls().since(received);
+        stalls.shorten_deadline(received, deadline, Instant::now())
     }
 
     /// Proposes one command of the node itself, and waits for its reply.
@@ -338,13 +338,11 @@ impl Node {
     ///
     /// # Errors
     /// [`TablesError`] if the state can't be read.
-    pub fn ask<R>(
+    pub fn query<R>(
         &self,
-        question: impl FnOnce(&View<'_>, &Meta) -> Result<R, Error>,
+        query: impl FnOnce(&View<'_>, &Meta) -> Result<R, Error>,
     ) -> Result<Result<R, Refusal>, TablesError> {
-        self.view(|rows, meta| {
-            question(rows, meta).map(Ok).or_else(|error| error.refusal().map(Err))
-        })
+        self.view(|rows, meta| query(rows, meta).map(Ok).or_else(|error| error.refusal().map(Err)))
     }
 
     /// The status of this node, and of its cluster as this node sees it.
@@ -360,7 +358,7 @@ impl Node {
         let progress = self.inner.parts.replica.progress();
         let base = progress.base.load(Ordering::Acquire);
         let index = (position.0 >> Position::PLACE_BITS).checked_sub(base)?;
-        progress.timeline.as_ref()?.of(index)
+        progress.timeline.as_ref()?.get(index)
     }
 
     /// Returns a callback that computes how many bytes of optional files should be deleted. It aims
@@ -383,8 +381,8 @@ impl Node {
     /// the older cluster. A cluster that was restored or recovered, or that alone has logins, is
     /// not a duplicate, because the older cluster may be the unwanted one.
     #[must_use]
-    pub fn why_it_is_a_double(&self) -> Option<String> {
-        self.inner.parts.replica.yielded().trouble().map(|trouble| trouble.what)
+    pub fn duplicate_cluster_reason(&self) -> Option<String> {
+        self.inner.parts.replica.yielded().trouble().map(|trouble| trouble.description)
     }
 
     /// Sets the problems that only the caller can see, until the next call. They appear in
@@ -414,8 +412,8 @@ impl Node {
 
     /// Sends an encoded read to the leader, and returns the response. Returns `None` if there is no
     /// leader or it can't respond.
-    pub fn ask_leader(&self, read: Bytes, deadline: Instant) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(relay::ask_leader(&self.inner.parts.replica, read, deadline))
+    pub fn query_leader(&self, read: Bytes, deadline: Instant) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(relay::query_leader(&self.inner.parts.replica, read, deadline))
     }
 
     /// Forwards an encoded call that may write to the leader, and returns the response. Returns
@@ -433,31 +431,31 @@ impl Node {
 
     /// Returns the current term if this node considers itself the leader.
     #[must_use]
-    pub fn leads_in(&self) -> Option<u64> {
-        let now = self.inner.parts.replica.leadership();
-        now.leads().then_some(now.term)
+    pub fn leader_term(&self) -> Option<u64> {
+        let leadership = self.inner.parts.replica.leadership();
+        leadership.is_leader().then_some(leadership.term)
     }
 
     /// Returns whether calls at this node must wait for nodes in another data centre.
     #[must_use]
     pub fn is_far(&self) -> bool {
-        self.inner.parts.replica.distances().of_calls() >= FAR
+        self.inner.parts.replica.distances().call_latency() >= REMOTE_ROUND_TRIP_MIN
     }
 
     /// Sends an encoded read to all other members concurrently, and returns their responses by node
     /// id. A response is `None` if it didn't arrive before the deadline.
-    pub fn ask_others(
+    pub fn query_peers(
         &self,
         read: Bytes,
         deadline: Instant,
     ) -> BoxFuture<'_, Vec<(u64, Option<Bytes>)>> {
-        Box::pin(relay::ask_others(&self.inner.parts.replica, read, deadline))
+        Box::pin(relay::query_peers(&self.inner.parts.replica, read, deadline))
     }
 
     /// Sets the handler for reads that other nodes forward. Later calls do nothing.
-    pub fn answer_others(&self, answers: Box<dyn RelayHandler>) {
+    pub fn set_relay_handler(&self, relay_handler: Box<dyn RelayHandler>) {
         let parts = &self.inner.parts;
-        let handler = Arc::clone(parts.relay.get_or_init(|| answers.into()));
+        let handler = Arc::clone(parts.relay.get_or_init(|| relay_handler.into()));
         parts.monitor.describe_with(Box::new(move |status| handler.report(status)));
     }
 
@@ -467,7 +465,7 @@ impl Node {
     /// # Errors
     /// [`ReadError`] if that does not happen before the deadline.
     pub fn wait_ready(&self, deadline: Instant) -> BoxFuture<'_, Result<ReadPoint, ReadError>> {
-        Box::pin(self.inner.parts.reads.prove(deadline))
+        Box::pin(self.inner.parts.reads.prove_readiness(deadline))
     }
 
     /// Waits until every member, including learners, has applied `position`. Returns the members
@@ -480,7 +478,7 @@ impl Node {
     ) -> BoxFuture<'_, Vec<(NodeId, Member)>> {
         // A stopping node queries no members, so it reports all of them as pending.
         let all = |parts: &Parts| parts.replica.leadership().members.as_ref().clone();
-        self.on_runtime(all, async move |it| it.reads.wait_for_all(position, deadline).await)
+        self.on_runtime(all, async move |parts| parts.reads.wait_for_all(position, deadline).await)
     }
 
     /// Invites the empty node at `member.peer_addr`, and adds it as a learner. Returns its id.
@@ -493,8 +491,8 @@ impl Node {
         member: Member,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<NodeId>> {
-        self.on_runtime(timed_out, async move |it| {
-            it.membership.invite(member, false, deadline).await
+        self.on_runtime(timed_out, async move |parts| {
+            parts.membership.invite(member, false, deadline).await
         })
     }
 
@@ -508,8 +506,8 @@ impl Node {
         member: Member,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<NodeId>> {
-        self.on_runtime(timed_out, async move |it| {
-            it.membership.invite(member, true, deadline).await
+        self.on_runtime(timed_out, async move |parts| {
+            parts.membership.invite(member, true, deadline).await
         })
     }
 
@@ -518,7 +516,9 @@ impl Node {
     /// # Errors
     /// Returns a [`MembersError`], for example if the learner is unknown or lags too far.
     pub fn promote(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |it| it.membership.promote(node, deadline).await)
+        self.on_runtime(timed_out, async move |parts| {
+            parts.membership.promote(node, deadline).await
+        })
     }
 
     /// Removes a member permanently. Only on the leader.
@@ -526,7 +526,7 @@ impl Node {
     /// # Errors
     /// Returns a [`MembersError`], for example if the remaining voters would have no quorum.
     pub fn remove(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |it| it.membership.remove(node, deadline).await)
+        self.on_runtime(timed_out, async move |parts| parts.membership.remove(node, deadline).await)
     }
 
     /// Returns the best voter to hand leadership to. Only on the leader.
@@ -534,7 +534,7 @@ impl Node {
     /// # Errors
     /// Fails if this node is not the leader, or no voter is eligible.
     pub fn transfer_target(&self) -> BoxFuture<'_, MembersResult<NodeId>> {
-        self.on_runtime(timed_out, async move |it| it.transfer.transfer_target().await)
+        self.on_runtime(timed_out, async move |parts| parts.transfer.transfer_target().await)
     }
 
     /// Transfers leadership to a voter, and waits until that voter leads. For an hour, the cluster
@@ -547,7 +547,9 @@ impl Node {
         to: NodeId,
         deadline: Instant,
     ) -> BoxFuture<'_, MembersResult<()>> {
-        self.on_runtime(timed_out, async move |it| it.transfer.choose_leader(to, deadline).await)
+        self.on_runtime(timed_out, async move |parts| {
+            parts.transfer.choose_leader(to, deadline).await
+        })
     }
 
     /// Reverts the last jump of the cluster's clock, if the hosts' clocks were wrong then. Returns
@@ -567,7 +569,9 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn checkpoint(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |it| it.replica.machine().checkpoint().await.map(drop))
+        self.on_runtime(stopping, async |parts| {
+            parts.replica.machine().checkpoint().await.map(drop)
+        })
     }
 
     /// Writes a checkpoint and a base file, and purges the log entries that the base covers.
@@ -575,7 +579,7 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn rebase(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |it| it.compaction.rebase().await)
+        self.on_runtime(stopping, async |parts| parts.compaction.rebase().await)
     }
 
     /// Compacts like [`Node::rebase`], and also deletes the files with older rows and entries.
@@ -583,7 +587,7 @@ impl Node {
     /// # Errors
     /// Fails on a disk error, or if the node is stopping.
     pub fn rebase_and_forget(&self) -> BoxFuture<'_, std::io::Result<()>> {
-        self.on_runtime(stopping, async |it| it.compaction.rebase_and_forget().await)
+        self.on_runtime(stopping, async |parts| parts.compaction.rebase_and_forget().await)
     }
 
     /// Creates a backup of this node's applied state. If `encrypt` is set and the node has a key,
@@ -593,7 +597,7 @@ impl Node {
     /// Fails on a disk error, or if the state changed too much meanwhile. The latter can be
     /// retried.
     pub fn backup(&self, encrypt: bool) -> BoxFuture<'_, std::io::Result<Backup>> {
-        self.on_runtime(stopping, async move |parts| backup::make(&parts.replica, encrypt).await)
+        self.on_runtime(stopping, async move |parts| backup::create(&parts.replica, encrypt).await)
     }
 
     /// Stops the node: refuses new commands, finishes those that it proposed, hands leadership over
@@ -615,8 +619,8 @@ impl Node {
         // Box the future, so that `spawn` is monomorphized only once per result type.
         let work: BoxFuture<'static, T> = Box::pin(work(Arc::clone(&self.inner.parts)));
         Box::pin(async move {
-            let done = self.inner.runtime.handle.spawn(work).await;
-            done.unwrap_or_else(|_| stopped(&self.inner.parts))
+            let result = self.inner.runtime.handle.spawn(work).await;
+            result.unwrap_or_else(|_| stopped(&self.inner.parts))
         })
     }
 }
@@ -631,7 +635,7 @@ fn stopping<T>(_: &Parts) -> std::io::Result<T> {
 
 async fn stop(parts: &Parts, resources: NodeResources) {
     let Parts { replica, reads, writes, transfer, .. } = parts;
-    replica.begin_to_stop();
+    replica.begin_shutdown();
     writes.drain().await;
     if replica.leads() {
         transfer.hand_over().await;

@@ -31,17 +31,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
-use jeton_core::backup::{self, Header, LastingRecord, Plan, RestoreError, Survey};
+use jeton_core::backup::{self, Header, Plan, RestorableRecord, RestoreError, Survey};
 use jeton_core::codec::DecodeError;
 use jeton_core::ids::{ClusterId, DurationMs, LogIndex, Position, TenantId, UnixMs};
 use jeton_core::level;
-use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation};
+use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encrypted_backup::{KeyId, SealedError};
 use jeton_storage::encryption::{self, EncryptionError};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
-use jeton_storage::ownership::{OwnershipError, Parts};
-use jeton_storage::state::{BackupReader, Marker, State, StateError, StateOptions, base_of_backup};
+use jeton_storage::ownership::{NodeDirs, OwnershipError};
+use jeton_storage::state::{
+    BackupReader, Marker, State, StateError, StateOptions, convert_backup_to_base,
+};
 
 use crate::host::random;
 use crate::offline::inspect::InspectError;
@@ -49,23 +51,23 @@ use crate::store::state_machine::MarkerForm;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::encoding::{encode_log_id, encode_vote};
 use crate::types::{Member, NodeId, RaftMembership, Vote, log_id};
-use file::Source;
+use file::BackupInput;
 pub use jeton_storage::encrypted_backup::Passphrase;
 pub use jeton_storage::encryption::OperatorKeys;
 
-pub use file::Incoming;
+pub use file::BackupDownload;
 pub(crate) use file::{Secret, Writer};
-pub use pipe::Outgoing;
-pub use recover::{Recovered, recover};
+pub use pipe::BackupPipe;
+pub use recover::{RecoveryReport, recover};
 
 /// The first node of a restored cluster.
-const NODE: NodeId = 1;
+const FIRST_NODE_ID: NodeId = 1;
 /// The term that represents the restore.
-const TERM: u64 = 1;
+const RESTORE_TERM: u64 = 1;
 /// The log index of the backup's rows.
-const ROWS_AT: u64 = 1;
+const BACKUP_ROWS_INDEX: u64 = 1;
 /// The log index of the change that marks the rows as restored. The log begins after it.
-const MARKED_AT: u64 = 2;
+const RESTORE_MARK_INDEX: u64 = 2;
 
 /// Why a backup can't be read, written or restored.
 #[derive(Debug, thiserror::Error)]
@@ -105,7 +107,7 @@ pub enum OfflineError {
     Header(#[source] DecodeError),
     /// A row can't be read. Rows are counted from 1.
     #[error("row {row} of the backup ({kind}) can't be read: {reason}")]
-    Row { row: u64, kind: &'static str, why: String },
+    Row { row: u64, kind: &'static str, reason: String },
     /// Rows and header contradict each other.
     #[error("the backup is damaged: its rows don't match the checksum in its header")]
     Digest,
@@ -120,7 +122,7 @@ pub enum OfflineError {
         "{} is incomplete ({reason}): use the directory of another node, or restore a backup",
         dir.display()
     )]
-    NotWhole { dir: PathBuf, why: String },
+    NotWhole { dir: PathBuf, reason: String },
     /// The directory contains nothing to recover.
     #[error("{} is empty: its node never took part in a cluster", .0.display())]
     NeverFormed(PathBuf),
@@ -141,7 +143,7 @@ pub enum OfflineError {
     Log(#[from] LogError),
     /// A file operation failed.
     #[error("can't {action} {}", path.display())]
-    Io { what: &'static str, path: PathBuf, source: io::Error },
+    Io { action: &'static str, path: PathBuf, source: io::Error },
 }
 
 impl OfflineError {
@@ -153,10 +155,10 @@ impl OfflineError {
 
     /// Returns whether the data directory's encryption key is missing or wrong.
     #[must_use]
-    pub fn is_about_the_key(&self) -> bool {
+    pub fn is_key_error(&self) -> bool {
         match self {
-            Self::Encryption(error) => error.is_about_the_key(),
-            Self::Inspect(error) => error.is_about_the_key(),
+            Self::Encryption(error) => error.is_key_error(),
+            Self::Inspect(error) => error.is_key_error(),
             _ => false,
         }
     }
@@ -169,7 +171,7 @@ impl OfflineError {
 
     /// Returns whether the file or the request is at fault, so that a retry can't succeed.
     #[must_use]
-    pub fn is_verdict(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::Header(_)
             | Self::Row { .. }
@@ -181,8 +183,8 @@ impl OfflineError {
             | Self::Encrypted { .. }
             | Self::WrongKey { .. }
             | Self::NotEncrypted(_) => true,
-            Self::Inspect(error) => error.is_verdict(),
-            Self::Encryption(error) => error.is_clear_file(),
+            Self::Inspect(error) => error.is_permanent(),
+            Self::Encryption(error) => error.is_plaintext_file(),
             Self::Sealed { source, .. } => !matches!(source, SealedError::Io(_)),
             Self::File(StateError::Damaged { .. } | StateError::Newer { .. }) => true,
             _ => false,
@@ -192,7 +194,7 @@ impl OfflineError {
 
 /// The contents of a backup that was read completely.
 #[derive(Debug)]
-pub struct Verified {
+pub struct VerifiedBackup {
     /// The backup's header.
     pub header: Header,
     /// The row counts and the digest of the rows.
@@ -243,11 +245,14 @@ pub fn with_keys<T>(
 ///
 /// # Errors
 /// Returns an [`OfflineError`] that describes and locates the problem.
-pub fn verify(file: &Path, passphrase: Option<&Passphrase>) -> Result<Verified, OfflineError> {
-    read_all(&Source::open(&RealDisk, file, passphrase)?)
+pub fn verify(
+    file: &Path,
+    passphrase: Option<&Passphrase>,
+) -> Result<VerifiedBackup, OfflineError> {
+    read_all(&BackupInput::open(&RealDisk, file, passphrase)?)
 }
 
-fn read_all(source: &Source) -> Result<Verified, OfflineError> {
+fn read_all(source: &BackupInput) -> Result<VerifiedBackup, OfflineError> {
     let mut reader = source.read()?;
     let header = Header::decode(&reader.marker().opaque).map_err(OfflineError::Header)?;
     let mut survey = Survey::default();
@@ -256,14 +261,14 @@ fn read_all(source: &Source) -> Result<Verified, OfflineError> {
             survey.add(key, value).map_err(|error| OfflineError::Row {
                 row: survey.rows,
                 kind: jeton_core::inspect::kind_name(key),
-                why: error.to_string(),
+                reason: error.to_string(),
             })?;
         }
     }
     if survey.digest != reader.marker().rows || survey.rows != header.rows {
         return Err(OfflineError::Digest);
     }
-    Ok(Verified {
+    Ok(VerifiedBackup {
         header,
         survey,
         bytes: source.bytes,
@@ -275,7 +280,7 @@ fn read_all(source: &Source) -> Result<Verified, OfflineError> {
 /// Reads the records of one tenant that can be restored into a running cluster.
 pub struct TenantRecords {
     /// The backup, which was read completely.
-    pub backup: Verified,
+    pub backup: VerifiedBackup,
     tenant: TenantId,
     reader: BackupReader,
 }
@@ -290,7 +295,7 @@ impl TenantRecords {
         passphrase: Option<&Passphrase>,
         tenant: &TenantId,
     ) -> Result<Self, OfflineError> {
-        let source = Source::open(&RealDisk, file, passphrase)?;
+        let source = BackupInput::open(&RealDisk, file, passphrase)?;
         let backup = read_all(&source)?;
         if !backup.survey.tenants.contains(tenant) {
             return Err(RestoreError::NoTenant(tenant.clone()).into());
@@ -302,13 +307,13 @@ impl TenantRecords {
     ///
     /// # Errors
     /// [`OfflineError`] if the file was changed meanwhile.
-    pub fn next_records(&mut self) -> Result<Option<Vec<LastingRecord>>, OfflineError> {
+    pub fn next_records(&mut self) -> Result<Option<Vec<RestorableRecord>>, OfflineError> {
         let Some(page) = self.reader.next_rows().map_err(OfflineError::File)? else {
             return Ok(None);
         };
         let mut records = Vec::new();
         for (key, value) in &page {
-            let record = self.backup.survey.lasting(&self.tenant, key, value);
+            let record = self.backup.survey.restorable_record(&self.tenant, key, value);
             records.extend(record.map_err(RestoreError::from)?);
         }
         Ok(Some(records))
@@ -329,24 +334,24 @@ pub struct Restore {
     /// Whether to revoke all credentials in the backup.
     pub ends_credentials: bool,
     /// The longest lifetime of the proofs that `SeenOnce` checks.
-    pub proofs_live: DurationMs,
+    pub proof_lifetime: DurationMs,
     /// Keys that encrypt the directory. Without keys, it is not encrypted.
     pub encryption_keys: OperatorKeys,
 }
 
 /// The result of a restore.
 #[derive(Debug)]
-pub struct Restored {
+pub struct RestoreReport {
     /// The new cluster.
     pub cluster: ClusterId,
     /// The new cluster's only node.
     pub node: u64,
     /// The time of the restore.
-    pub at: UnixMs,
+    pub restored_at: UnixMs,
     /// The position of the restore. Everything in the backup has a lower position.
     pub position: Position,
     /// The backup that was restored.
-    pub backup: Verified,
+    pub backup: VerifiedBackup,
 }
 
 /// Makes the directory of the first node of a new cluster from a backup.
@@ -358,8 +363,8 @@ pub fn restore(
     file: &Path,
     passphrase: Option<&Passphrase>,
     restore: &Restore,
-) -> Result<Restored, OfflineError> {
-    let source = Source::open(&RealDisk, file, passphrase)?;
+) -> Result<RestoreReport, OfflineError> {
+    let source = BackupInput::open(&RealDisk, file, passphrase)?;
     restore_on(&Target::default(), &source, restore, &SystemClock)
 }
 
@@ -378,91 +383,95 @@ impl Default for Target {
 }
 
 fn restore_on(
-    place: &Target,
-    source: &Source,
+    target: &Target,
+    source: &BackupInput,
     restore: &Restore,
     clock: &dyn Clock,
-) -> Result<Restored, OfflineError> {
+) -> Result<RestoreReport, OfflineError> {
     let verified = read_all(source)?;
     let now = clock.wall();
     let plan = Plan {
         base: now.0.saturating_mul(1_000),
-        index: LogIndex(MARKED_AT),
+        index: LogIndex(RESTORE_MARK_INDEX),
         now,
-        proofs_until: now.plus(restore.proofs_live),
+        proofs_until: now.plus(restore.proof_lifetime),
         keep: restore.keep.clone(),
-        ends_credentials: restore.ends_credentials,
+        revokes_credentials: restore.ends_credentials,
     };
-    backup::admit(&verified.header, &verified.survey, &plan)?;
-    let dir = DataDir::open(Arc::clone(&place.disk), &restore.data_dir, Expect::default())?;
+    backup::check_restorable(&verified.header, &verified.survey, &plan)?;
+    let dir = DataDir::open(Arc::clone(&target.disk), &restore.data_dir, ExpectedOwner::default())?;
     let dir = Arc::new(dir);
     dir.begin_restore()?;
     let cluster = ClusterId(random()?);
-    dir.stamp(cluster, NODE)?;
+    dir.stamp(cluster, FIRST_NODE_ID)?;
     let disk = encryption::open(&dir, &restore.encryption_keys, &random::random)?;
-    let place = &Target { disk, log: place.log.clone() };
+    let target = &Target { disk, log: target.log.clone() };
     let log_dir = restore.data_dir.join("log");
     let state_dir = restore.data_dir.join("state");
-    for made in [&log_dir, &state_dir] {
-        place.disk.create_dir_all(made).map_err(io_error("create", made))?;
+    for subdir in [&log_dir, &state_dir] {
+        target.disk.create_dir_all(subdir).map_err(io_error("create", subdir))?;
     }
-    let position = write_state(place, source, &state_dir, restore, &verified, &plan)?;
-    write_log(place, &Parts { dir: &dir, log: &log_dir, state: &state_dir })?;
+    let position = write_state(target, source, &state_dir, restore, &verified, &plan)?;
+    write_log(target, &NodeDirs { dir: &dir, log: &log_dir, state: &state_dir })?;
     dir.end_restore()?;
-    Ok(Restored { cluster, node: NODE, at: now, position, backup: verified })
+    Ok(RestoreReport { cluster, node: FIRST_NODE_ID, restored_at: now, position, backup: verified })
 }
 
 fn write_state(
-    place: &Target,
-    source: &Source,
+    target: &Target,
+    source: &BackupInput,
     dir: &Path,
     restore: &Restore,
-    verified: &Verified,
+    verified: &VerifiedBackup,
     plan: &Plan,
 ) -> Result<Position, OfflineError> {
     let member =
         Member { peer_addr: restore.peer_addr.clone(), client_addr: restore.client_addr.clone() };
-    let members = BTreeMap::from([(NODE, member)]);
-    let membership = RaftMembership::new(vec![BTreeSet::from([NODE])], members)
+    let members = BTreeMap::from([(FIRST_NODE_ID, member)]);
+    let membership = RaftMembership::new(vec![BTreeSet::from([FIRST_NODE_ID])], members)
         .unwrap_or_else(|_| unreachable!("its one voter is a member"));
-    let disk = Arc::clone(&place.disk);
+    let disk = Arc::clone(&target.disk);
     let options = StateOptions::default();
     let opened = State::open(Arc::clone(&disk), dir, options);
     let (state, _) = opened.map_err(OfflineError::State)?;
     let mut meta = verified.header.meta.clone();
     meta.rows = verified.survey.digest;
     let marker = |meta, level, index| {
-        let (rows, form) =
-            MarkerForm::restored(meta, level, log_id(TERM, NODE, index), &membership);
+        let (rows, form) = MarkerForm::restored(
+            meta,
+            level,
+            log_id(RESTORE_TERM, FIRST_NODE_ID, index),
+            &membership,
+        );
         Marker { index, rows, opaque: form.encode() }
     };
-    let incoming = state.incoming_path(ROWS_AT);
-    let of_rows = marker(meta, verified.survey.level, ROWS_AT);
-    base_of_backup(disk.as_ref(), source.read()?, &incoming, &of_rows)
+    let incoming = state.incoming_path(BACKUP_ROWS_INDEX);
+    let rows_marker = marker(meta, verified.survey.level, BACKUP_ROWS_INDEX);
+    convert_backup_to_base(disk.as_ref(), source.read()?, &incoming, &rows_marker)
         .map_err(OfflineError::State)?;
     state.install(&incoming).map_err(OfflineError::State)?;
     let mut changes = state.begin().map_err(OfflineError::State)?;
     let meta = backup::restore(&mut changes, &verified.header, &verified.survey, plan)?;
     let position = meta.position;
     let level = level::in_force(&changes).map_err(RestoreError::from)?;
-    changes.commit(marker(meta, level, MARKED_AT));
+    changes.commit(marker(meta, level, RESTORE_MARK_INDEX));
     // Nothing to sync first: there is no log yet that the state could be ahead of.
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;
     state.build_base().map_err(OfflineError::State)?;
     Ok(position)
 }
 
-fn write_log(place: &Target, parts: &Parts<'_>) -> Result<(), OfflineError> {
-    let (log, _) = RaftLog::open(Arc::clone(&place.disk), parts.log, place.log.clone())?;
+fn write_log(target: &Target, parts: &NodeDirs<'_>) -> Result<(), OfflineError> {
+    let (log, _) = RaftLog::open(Arc::clone(&target.disk), parts.log, target.log.clone())?;
     parts.claim(&log, Incarnation(random()?))?;
-    let (done, waited) = mpsc::channel();
+    let (done, completions) = mpsc::channel();
     let purged = done.clone();
-    let last = encode_log_id(&log_id(TERM, NODE, MARKED_AT));
-    log.purge(MARKED_AT, last, Box::new(move |saved| drop(purged.send(saved))));
-    let vote = encode_vote(&Vote::new_committed(TERM, NODE));
+    let last = encode_log_id(&log_id(RESTORE_TERM, FIRST_NODE_ID, RESTORE_MARK_INDEX));
+    log.purge(RESTORE_MARK_INDEX, last, Box::new(move |saved| drop(purged.send(saved))));
+    let vote = encode_vote(&Vote::new_committed(RESTORE_TERM, FIRST_NODE_ID));
     log.save_vote(vote, Box::new(move |saved| drop(done.send(saved))));
     for _ in 0..2 {
-        waited.recv().unwrap_or(Err(LogError::Closed))?;
+        completions.recv().unwrap_or(Err(LogError::Closed))?;
     }
     log.shutdown();
     Ok(())
@@ -472,7 +481,7 @@ fn random<const N: usize>() -> Result<[u8; N], OfflineError> {
     random::random().map_err(io_error("draw", Path::new("a random number")))
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OfflineError {
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OfflineError {
     let path = path.to_owned();
-    move |source| OfflineError::Io { what, path, source }
+    move |source| OfflineError::Io { action, path, source }
 }

@@ -39,7 +39,7 @@ pub(crate) use client::JoinClient;
 pub use client::Peers;
 pub use client::connect::{Connector, PeerCallError, TcpConnector};
 pub use client::forward::{ForwardLink, LinkBroken};
-pub(crate) use client::send_snapshot::index_in;
+pub(crate) use client::send_snapshot::parse_snapshot_index;
 pub use server::{PeerServer, RunningNode};
 
 /// Types and stubs generated from `proto/jeton/peer/v1/peer.proto`.

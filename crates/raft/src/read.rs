@@ -30,15 +30,15 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::replica::Replica;
 use crate::types::errors::ReadError;
 use crate::types::leadership::ConfirmedIndex;
-use read_index::Counter;
+use read_index::VoteCounter;
 
 /// Interval of background read-index rounds while clients make bounded-staleness reads.
-const REFRESH_EVERY: Duration = Duration::from_millis(200);
+const BOUNDED_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Background rounds continue for this long after the last bounded-staleness read.
-const READERS_LINGER: Duration = Duration::from_secs(1);
+const BOUNDED_REFRESH_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which a node proves its readiness with a read, unless a client's read just did.
-const PROVE_EVERY: Duration = Duration::from_millis(500);
+const READINESS_PROOF_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,19 +76,19 @@ pub(crate) struct ConfirmedRound {
 pub(crate) struct Reads {
     replica: Arc<Replica>,
     /// The reads that await the next round, indexed by [`VoteCounter`].
-    waiting: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
-    more: Notify,
+    pending: Mutex<[Vec<oneshot::Sender<ConfirmedRound>>; 2]>,
+    read_queued: Notify,
     /// The send time of the newest round in which the leader reached a quorum.
-    confirmed: Mutex<Option<Instant>>,
+    confirmed_at: Mutex<Option<Instant>>,
     /// The send time of the newest leader-confirmed round whose index this node has applied.
-    proven: Mutex<Option<Instant>>,
+    proven_at: Mutex<Option<Instant>>,
     /// When this follower last failed to confirm the leader with a quorum by itself.
-    uncounted: Mutex<Option<Instant>>,
+    count_failed_at: Mutex<Option<Instant>>,
     /// The newest confirmed round whose index this node has applied.
-    reached: Mutex<Option<ConfirmedRound>>,
+    last_applied_round: Mutex<Option<ConfirmedRound>>,
     /// The time of the last bounded-staleness read.
-    bounded_at: Mutex<Option<Instant>>,
-    bounded: Notify,
+    last_bounded_read: Mutex<Option<Instant>>,
+    refresh_wakeup: Notify,
     /// This node can't keep up with its leader.
     lags: AtomicBool,
     /// Rounds that confirmed a read index since the start.
@@ -98,8 +98,8 @@ pub(crate) struct Reads {
 impl ConfirmedRound {
     /// Extrapolates the round's timestamp to `now`. The error is at most the round's duration.
     pub(crate) fn stamp_at(&self, now: Instant) -> UnixMs {
-        let passed = millis(now.saturating_duration_since(self.sent));
-        self.index.stamp.plus(DurationMs(passed))
+        let elapsed = millis(now.saturating_duration_since(self.sent));
+        self.index.stamp.plus(DurationMs(elapsed))
     }
 }
 
@@ -107,14 +107,14 @@ impl Reads {
     pub(crate) fn new(replica: &Arc<Replica>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
-            waiting: Mutex::default(),
-            more: Notify::new(),
-            confirmed: Mutex::default(),
-            proven: Mutex::default(),
-            uncounted: Mutex::default(),
-            reached: Mutex::default(),
-            bounded_at: Mutex::default(),
-            bounded: Notify::new(),
+            pending: Mutex::default(),
+            read_queued: Notify::new(),
+            confirmed_at: Mutex::default(),
+            proven_at: Mutex::default(),
+            count_failed_at: Mutex::default(),
+            last_applied_round: Mutex::default(),
+            last_bounded_read: Mutex::default(),
+            refresh_wakeup: Notify::new(),
             lags: AtomicBool::default(),
             rounds: AtomicU64::default(),
         })
@@ -122,22 +122,25 @@ impl Reads {
 
     /// Returns the cluster time as the leader reports it, without waiting to apply any entry.
     pub(crate) async fn time(&self, deadline: Instant) -> Result<UnixMs, ReadError> {
-        if let Some(why) = self.replica.not_serving() {
+        if let Some(why) = self.replica.not_serving_reason() {
             return Err(ReadError::NotServing { why });
         }
-        let confirmed = self.new_round(Counter::Reader, deadline).await?;
+        let confirmed = self.new_round(VoteCounter::Reader, deadline).await?;
         Ok(confirmed.index.stamp.max(self.replica.machine_clock()))
     }
 
     /// Waits until this node can serve a linearizable read.
-    pub(crate) async fn confirmed(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
+    pub(crate) async fn linearizable_point(
+        &self,
+        deadline: Instant,
+    ) -> Result<ReadPoint, ReadError> {
         let ConfirmedRound { index, sent, .. } = self.confirmed_round(deadline).await?;
         Ok(self.point(index.stamp, Some(sent.elapsed())))
     }
 
     /// Waits for a linearizable point that also proves that this node can serve.
-    pub(crate) async fn prove(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
-        let round = self.applied_round(Counter::Leader, deadline).await?;
+    pub(crate) async fn prove_readiness(&self, deadline: Instant) -> Result<ReadPoint, ReadError> {
+        let round = self.applied_round(VoteCounter::Leader, deadline).await?;
         Ok(self.point(round.index.stamp, Some(round.sent.elapsed())))
     }
 
@@ -147,35 +150,35 @@ impl Reads {
         &self,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
-        self.applied_round(Counter::Reader, deadline).await
+        self.applied_round(VoteCounter::Reader, deadline).await
     }
 
     async fn applied_round(
         &self,
-        counter: Counter,
+        counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         if Fault::UnconfirmedRead.is_planted() {
-            let index = self.replica.applied_now();
+            let index = self.replica.applied_index();
             let stamp = self.replica.machine_clock();
             let index = ConfirmedIndex { index, term: 0, stamp };
             return Ok(ConfirmedRound { index, sent: Instant::now(), is_proof: false });
         }
         let confirmed = self.new_round(counter, deadline).await?;
-        self.applied(confirmed.index, deadline).await?;
-        self.reach(confirmed);
+        self.wait_applied(confirmed.index, deadline).await?;
+        self.record_applied_round(confirmed);
         Ok(confirmed)
     }
 
     /// Keeps this node's data fresh while clients make bounded-staleness reads.
-    pub(crate) async fn run_refreshing(&self) {
+    pub(crate) async fn run_refresh_loop(&self) {
         loop {
-            self.bounded.notified().await;
-            while self.read_lately(Instant::now()) {
-                let next = Instant::now() + REFRESH_EVERY;
-                let until = next + self.replica.distances().of_calls() * 2;
+            self.refresh_wakeup.notified().await;
+            while self.has_recent_bounded_read(Instant::now()) {
+                let next = Instant::now() + BOUNDED_REFRESH_INTERVAL;
+                let deadline = next + self.replica.distances().call_latency() * 2;
                 // Without a quorum the data grows older, and readers receive its age.
-                if let Err(ReadError::Shutdown) = self.confirmed_round(until).await {
+                if let Err(ReadError::Shutdown) = self.confirmed_round(deadline).await {
                     return;
                 }
                 tokio::time::sleep_until(next).await;
@@ -189,64 +192,72 @@ impl Reads {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<ReadPoint, ReadError> {
-        if let Some(why) = self.replica.not_serving() {
+        if let Some(why) = self.replica.not_serving_reason() {
             return Err(ReadError::NotServing { why });
         }
         match consistency {
-            Consistency::Linearizable => self.confirmed(deadline).await,
-            Consistency::AtLeast(position) => self.at_least(position, deadline).await,
-            Consistency::Bounded(age_max) => self.bounded(age_max, deadline).await,
+            Consistency::Linearizable => self.linearizable_point(deadline).await,
+            Consistency::AtLeast(position) => self.point_at_least(position, deadline).await,
+            Consistency::Bounded(age_max) => self.bounded_point(age_max, deadline).await,
         }
     }
 
-    async fn at_least(&self, wanted: Position, deadline: Instant) -> Result<ReadPoint, ReadError> {
+    async fn point_at_least(
+        &self,
+        position: Position,
+        deadline: Instant,
+    ) -> Result<ReadPoint, ReadError> {
         let base = self.replica.progress().base.load(Ordering::Acquire);
-        let index = (wanted.0 >> Position::PLACE_BITS).saturating_sub(base);
+        let index = (position.0 >> Position::PLACE_BITS).saturating_sub(base);
         // An acknowledged position is never replaced.
         let index = ConfirmedIndex { index, term: 0, stamp: UnixMs(0) };
-        self.applied(index, deadline).await?;
-        let reached = *self.reached.lock();
+        self.wait_applied(index, deadline).await?;
+        let reached = *self.last_applied_round.lock();
         let estimate = self.replica.stamps().estimate().unwrap_or_default();
         Ok(self.point(estimate, reached.map(|last| last.sent.elapsed())))
     }
 
-    async fn bounded(&self, age_max: Duration, deadline: Instant) -> Result<ReadPoint, ReadError> {
-        self.wanted(Instant::now());
-        let reached = *self.reached.lock();
+    async fn bounded_point(
+        &self,
+        age_max: Duration,
+        deadline: Instant,
+    ) -> Result<ReadPoint, ReadError> {
+        self.record_bounded_read(Instant::now());
+        let reached = *self.last_applied_round.lock();
         if let Some(reached) = reached
             && reached.sent.elapsed() <= age_max
         {
             return Ok(self.point(reached.index.stamp, Some(reached.sent.elapsed())));
         }
         // A round sent after the read began is fresher than any bound requires.
-        self.confirmed(deadline).await
+        self.linearizable_point(deadline).await
     }
 
     /// Whether this node could serve before, and can't any more.
-    pub(crate) fn serves_no_more(&self) -> bool {
+    pub(crate) fn has_lost_readiness(&self) -> bool {
         let (proven, _) = self.last_proof();
-        proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.patience())
+        proven.is_some_and(|at| at.elapsed() >= self.replica.config().timers.readiness_timeout())
     }
 
     /// Periodically proves readiness with a linearizable read that the leader confirms. Proofs
     /// overlap, so the age of the last proof measures the node's lag, not the retry interval.
     pub(crate) async fn run_proofs(self: &Arc<Self>) {
-        let mut under_way = JoinSet::new();
-        let mut ticks = tokio::time::interval(PROVE_EVERY);
+        let mut in_flight = JoinSet::new();
+        let mut ticks = tokio::time::interval(READINESS_PROOF_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            while under_way.try_join_next().is_some() {}
+            while in_flight.try_join_next().is_some() {}
             self.update_lag();
             let (proven, _) = self.last_proof();
-            if proven.is_some_and(|at| at.elapsed() < PROVE_EVERY) {
+            if proven.is_some_and(|at| at.elapsed() < READINESS_PROOF_INTERVAL) {
                 continue;
             }
             let reads = Arc::clone(self);
-            under_way.spawn(async move {
+            in_flight.spawn(async move {
                 // A response after this deadline is too old to prove readiness.
-                let deadline = Instant::now() + reads.replica.config().timers.patience();
-                if let Err(error) = reads.prove(deadline).await {
+                let deadline = Instant::now() + reads.replica.config().timers.readiness_timeout();
+                if let Err(error) = reads.prove_readiness(deadline).await {
                     tracing::debug!(%error, "this node can't answer now");
                 }
             });
@@ -254,12 +265,16 @@ impl Reads {
     }
 
     /// Waits until this node has applied the confirmed index.
-    async fn applied(&self, until: ConfirmedIndex, deadline: Instant) -> Result<(), ReadError> {
-        if self.replica.progress().has(until, self.replica.applied_now()) {
+    async fn wait_applied(
+        &self,
+        target: ConfirmedIndex,
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
+        if self.replica.progress().has_reached(target, self.replica.applied_index()) {
             return Ok(());
         }
         let mut applied = self.replica.progress().applied.subscribe();
-        let reached = applied.wait_for(|now| self.replica.progress().has(until, *now));
+        let reached = applied.wait_for(|now| self.replica.progress().has_reached(target, *now));
         match tokio::time::timeout_at(deadline, reached).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(ReadError::Shutdown),
@@ -279,25 +294,27 @@ impl Reads {
     }
 
     /// Records a bounded-staleness read, and wakes the refresh task if it is idle.
-    fn wanted(&self, now: Instant) {
-        let before = self.bounded_at.lock().replace(now);
-        if before.is_none_or(|before| now.saturating_duration_since(before) >= READERS_LINGER) {
-            self.bounded.notify_one();
+    fn record_bounded_read(&self, now: Instant) {
+        let before = self.last_bounded_read.lock().replace(now);
+        if before.is_none_or(|before| {
+            now.saturating_duration_since(before) >= BOUNDED_REFRESH_IDLE_TIMEOUT
+        }) {
+            self.refresh_wakeup.notify_one();
         }
     }
 
-    fn read_lately(&self, now: Instant) -> bool {
-        let at = *self.bounded_at.lock();
-        at.is_some_and(|at| now.saturating_duration_since(at) < READERS_LINGER)
+    fn has_recent_bounded_read(&self, now: Instant) -> bool {
+        let at = *self.last_bounded_read.lock();
+        at.is_some_and(|at| now.saturating_duration_since(at) < BOUNDED_REFRESH_IDLE_TIMEOUT)
     }
 
     /// Records that this node has applied the round's index.
-    fn reach(&self, confirmed: ConfirmedRound) {
+    fn record_applied_round(&self, confirmed: ConfirmedRound) {
         if confirmed.is_proof {
-            let mut proven = self.proven.lock();
+            let mut proven = self.proven_at.lock();
             *proven = (*proven).max(Some(confirmed.sent));
         }
-        let mut reached = self.reached.lock();
+        let mut reached = self.last_applied_round.lock();
         if reached.is_none_or(|old| old.sent < confirmed.sent) {
             *reached = Some(confirmed);
         }
@@ -305,13 +322,13 @@ impl Reads {
 
     /// Returns the time of the last readiness proof, and of the last confirmation of a leader.
     pub(crate) fn last_proof(&self) -> (Option<Instant>, Option<Instant>) {
-        let proven = *self.proven.lock();
-        (proven, *self.confirmed.lock())
+        let proven = *self.proven_at.lock();
+        (proven, *self.confirmed_at.lock())
     }
 
     /// Fails all pending reads with [`ReadError::Shutdown`].
     pub(crate) fn close(&self) {
-        self.waiting.lock().iter_mut().for_each(Vec::clear);
+        self.pending.lock().iter_mut().for_each(Vec::clear);
     }
 
     /// Whether this node has contact to a leader, but can't keep up with it.
@@ -323,8 +340,8 @@ impl Reads {
     /// applied everything that the leader had.
     fn update_lag(&self) {
         let (reached, confirmed) = self.last_proof();
-        let patience = self.replica.config().timers.patience();
-        let lately = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < patience);
-        self.lags.store(lately(confirmed) && !lately(reached), Ordering::Relaxed);
+        let timeout = self.replica.config().timers.readiness_timeout();
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < timeout);
+        self.lags.store(is_recent(confirmed) && !is_recent(reached), Ordering::Relaxed);
     }
 }

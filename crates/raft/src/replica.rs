@@ -1,6 +1,5 @@
 //! This node's copy of the cluster: its log, its state, and its role in consensus.
 
-mod answer_times;
 pub(crate) mod candidates;
 mod chosen_leader;
 pub(crate) mod digests;
@@ -8,6 +7,7 @@ pub(crate) mod distances;
 pub(crate) mod liveness;
 mod promises;
 pub(crate) mod quorum;
+mod response_times;
 mod role;
 pub(crate) mod seams;
 mod serving;
@@ -39,21 +39,21 @@ use crate::store::log_store::LogStore;
 use crate::store::progress::Progress;
 use crate::store::state_machine::{MarkerForm, StateMachine};
 use crate::store::stores::{ClaimedStores, Stores};
-use crate::store::yielded::Yielded;
+use crate::store::yielded::YieldState;
 use crate::time::clock::{Clock, Stamps};
-use crate::time::standstills::Standstills;
-use crate::types::durations::Stages;
-use crate::types::errors::{Boxed, StartError, boxed};
+use crate::time::stalls::StallDetector;
+use crate::types::durations::StageLatencies;
+use crate::types::errors::{BoxError, StartError, boxed};
 use crate::types::leadership::Leadership;
 use crate::types::node_health::Health;
 use crate::types::{NodeId, Vote};
-use answer_times::AnswerTimes;
 use chosen_leader::ChosenLeader;
 use digests::ReportedDigests;
 use distances::Distances;
 use liveness::Liveness;
 use promises::Promises;
-use quorum::Questions;
+use quorum::QueryLimiter;
+use response_times::ResponseTimes;
 use seams::Seams;
 
 /// A node's running Raft instance, on which all other components build.
@@ -73,20 +73,20 @@ pub(crate) struct Replica {
     peers: Arc<Peers>,
     clock: Arc<dyn Clock>,
     stamps: Stamps,
-    standstills: Standstills,
-    questions: Questions,
+    stalls: StallDetector,
+    leader_queries: QueryLimiter,
     digests: Mutex<ReportedDigests>,
     leadership: watch::Sender<Leadership>,
     health: watch::Sender<Health>,
     liveness: Liveness,
     distances: Distances,
-    answer_times: AnswerTimes,
+    response_times: ResponseTimes,
     promises: Promises,
-    chosen: ChosenLeader,
-    yielded: Yielded,
-    stages: Stages,
+    chosen_leader: ChosenLeader,
+    yielded: YieldState,
+    stages: StageLatencies,
     /// Caches the last marker read, with its decoded counters.
-    seen_meta: Mutex<(Bytes, Arc<Meta>)>,
+    meta_cache: Mutex<(Bytes, Arc<Meta>)>,
 }
 
 impl Replica {
@@ -101,28 +101,29 @@ impl Replica {
         let ClaimedStores { stores: Stores { log, state }, skipped, yielded, watch } = stores;
         let sync_log = {
             let log = log.clone();
-            Arc::new(move |index| log.wait_synced(index).map_err(Boxed::from))
+            Arc::new(move |index| log.wait_synced(index).map_err(BoxError::from))
         };
         // Needed for the replay, which may fill the overlay.
         let checkpointer =
             Checkpointer::start(&state, sync_log.clone()).map_err(StartError::Thread)?;
         let levels = Levels::new(seams.level);
-        let timeline = config.keeps_times.then(Arc::default);
+        let timeline = config.records_entry_times.then(Arc::default);
         let mut log_store = LogStore::new(log.clone()).map_err(boxed(StartError::Log))?;
         log_store.timeline.clone_from(&timeline);
         log_store.skipped = (!skipped.is_empty()).then(|| Arc::new(skipped));
         let progress = Arc::new(Progress { levels, timeline, ..Progress::default() });
-        let stages = Stages { log: Arc::clone(&log_store.durations), ..Stages::default() };
+        let stages =
+            StageLatencies { log: Arc::clone(&log_store.durations), ..StageLatencies::default() };
         let reported = log_store.last_log_id().map_err(boxed(StartError::Log))?;
         let machine =
-            Applier::over(state.clone(), Arc::clone(&progress), seams.events.clone(), reported)
+            Applier::new(state.clone(), Arc::clone(&progress), seams.events.clone(), reported)
                 .and_then(|applier| {
-                    StateMachine::start(state.clone(), sync_log, applier.watched_by(watch))
+                    StateMachine::start(state.clone(), sync_log, applier.with_watchdog(watch))
                 })
                 .map_err(boxed(StartError::State))?;
         let peers = Peers::new(seams.connector.clone(), identity, Arc::clone(&seams.disk))
-            .sending(log_store.clone(), Arc::clone(&progress.waited));
-        names.locate(Arc::clone(peers.addresses()));
+            .with_log(log_store.clone(), Arc::clone(&progress.follower_waiters));
+        names.set_addresses(Arc::clone(peers.addresses()));
         let raft_config = config.openraft(identity.cluster.to_string());
         let raft_config =
             raft_config.validate().map_err(|error| StartError::Config(error.to_string()))?;
@@ -148,19 +149,19 @@ impl Replica {
             peers: Arc::new(peers),
             clock: Arc::clone(&seams.clock),
             stamps: Stamps::new(Arc::clone(&seams.clock)),
-            standstills: Standstills::new(Arc::clone(&seams.clock)),
-            questions: Questions::default(),
+            stalls: StallDetector::new(Arc::clone(&seams.clock)),
+            leader_queries: QueryLimiter::default(),
             digests: Mutex::default(),
             leadership: watch::Sender::default(),
             health: watch::Sender::new(Health::Serving),
             liveness: Liveness::default(),
             distances: Distances::default(),
-            answer_times: AnswerTimes::default(),
+            response_times: ResponseTimes::default(),
             promises: Promises::default(),
-            chosen: ChosenLeader::default(),
+            chosen_leader: ChosenLeader::default(),
             yielded,
             stages,
-            seen_meta: Mutex::default(),
+            meta_cache: Mutex::default(),
         };
         Ok((Arc::new(replica), checkpointer))
     }
@@ -181,7 +182,7 @@ impl Replica {
         &self.config
     }
 
-    pub(crate) fn yielded(&self) -> &Yielded {
+    pub(crate) fn yielded(&self) -> &YieldState {
         &self.yielded
     }
 
@@ -222,8 +223,8 @@ impl Replica {
         &self.stamps
     }
 
-    pub(crate) fn standstills(&self) -> &Standstills {
-        &self.standstills
+    pub(crate) fn stalls(&self) -> &StallDetector {
+        &self.stalls
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -234,25 +235,25 @@ impl Replica {
         &self.distances
     }
 
-    pub(crate) fn answer_times(&self) -> &AnswerTimes {
-        &self.answer_times
+    pub(crate) fn response_times(&self) -> &ResponseTimes {
+        &self.response_times
     }
 
     pub(crate) fn promises(&self) -> &Promises {
         &self.promises
     }
 
-    pub(crate) fn chosen(&self) -> &ChosenLeader {
-        &self.chosen
+    pub(crate) fn chosen_leader(&self) -> &ChosenLeader {
+        &self.chosen_leader
     }
 
-    pub(crate) fn stages(&self) -> &Stages {
+    pub(crate) fn stages(&self) -> &StageLatencies {
         &self.stages
     }
 
     /// Returns this node's persisted vote.
-    pub(crate) fn held_vote(&self) -> Option<Vote> {
-        self.log_store.held_vote()
+    pub(crate) fn persisted_vote(&self) -> Option<Vote> {
+        self.log_store.persisted_vote()
     }
 
     /// The time on this node's host.
@@ -279,12 +280,12 @@ impl Replica {
         self.stamps().report(self.id(), self.clock.wall(), now);
         // A new leader may have applied a jump, and not yet the entry that undoes it. If its stamps
         // followed that state, the clock would jump again.
-        let seen = if self.progress.term.load(Ordering::Acquire) < term {
-            self.with_view(|view, meta| clock::surely(view, meta.clock)).flatten().ok()
+        let trusted_time = if self.progress.term.load(Ordering::Acquire) < term {
+            self.with_view(|view, meta| clock::certain_time(view, meta.clock)).flatten().ok()
         } else {
             None
         };
-        self.stamps.stamp(&configs, seen.unwrap_or_else(|| self.machine_clock()), now)
+        self.stamps.stamp(&configs, trusted_time.unwrap_or_else(|| self.machine_clock()), now)
     }
 
     /// Returns the last clock jump, if it can still be reverted automatically.
@@ -295,7 +296,7 @@ impl Replica {
     }
 
     /// Index of the last applied entry.
-    pub(crate) fn applied_now(&self) -> u64 {
+    pub(crate) fn applied_index(&self) -> u64 {
         *self.progress.applied.borrow()
     }
 
@@ -305,21 +306,21 @@ impl Replica {
         read: impl FnOnce(&View<'_>, &Meta) -> R,
     ) -> Result<R, TablesError> {
         let view = self.state.view();
-        let meta = self.meta_of(&view)?;
+        let meta = self.cached_meta(&view)?;
         Ok(read(&view, &meta))
     }
 
     /// Returns the state machine's counters for `view`. They are cached until the next entry.
-    fn meta_of(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
+    fn cached_meta(&self, view: &View<'_>) -> Result<Arc<Meta>, TablesError> {
         let Some(marker) = view.marker() else { return Ok(Arc::default()) };
-        let mut seen = self.seen_meta.lock();
-        let (bytes, meta) = &*seen;
+        let mut cache = self.meta_cache.lock();
+        let (bytes, meta) = &*cache;
         if std::ptr::eq::<[u8]>(&**bytes, &*marker.opaque) {
             return Ok(Arc::clone(meta));
         }
         let form = MarkerForm::decode(&marker.opaque).map_err(|e| TablesError(Box::new(e)))?;
         let meta = Arc::new(form.meta().clone());
-        *seen = (marker.opaque.clone(), Arc::clone(&meta));
+        *cache = (marker.opaque.clone(), Arc::clone(&meta));
         Ok(meta)
     }
 }

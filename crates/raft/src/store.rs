@@ -1,7 +1,7 @@
 //! The log and the state machine as openraft uses them, on top of `jeton_storage`.
 
 pub(crate) mod applied_checks;
-mod applied_note;
+mod applied_file;
 pub(crate) mod applier;
 pub(crate) mod apply_watch;
 pub(crate) mod awaited_replies;

@@ -2,5 +2,5 @@
 
 pub(crate) mod clock;
 pub(crate) mod cluster_clock;
-pub(crate) mod standstills;
+pub(crate) mod stalls;
 pub(crate) mod work;

@@ -139,7 +139,7 @@ pub struct Applied {
     /// The index and work of each costly command, in order.
     pub costly: Vec<(usize, jeton_core::budget::Work)>,
     /// Time spent applying the entry's commands.
-    pub took: std::time::Duration,
+    pub elapsed: std::time::Duration,
 }
 
 /// Receives the outcome of a write from openraft: a closure, called on the applying thread. Dropped

@@ -36,9 +36,9 @@ use disk_space::DiskSpace;
 use pacing::WorkTicket;
 
 /// Timeout of the node's own proposals.
-const OWN_DEADLINE: Duration = Duration::from_secs(5);
+const INTERNAL_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for the commands that it has proposed.
-const DRAIN_WAIT: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Accepts commands, and replies to each exactly once.
 pub(crate) struct Writes {
@@ -51,13 +51,13 @@ pub(crate) struct Writes {
     queue: CommandQueue,
     open_batches: OpenBatches,
     /// Rotations that wait for a confirmed read.
-    settling: Mutex<Vec<PendingCommand>>,
-    to_settle: Notify,
+    pending_rotations: Mutex<Vec<PendingCommand>>,
+    rotation_notify: Notify,
     /// Whether the last proposed or forwarded batch was rejected because the leader is not ready,
     /// or has changed.
-    turned_away: AtomicBool,
+    last_batch_rejected: AtomicBool,
     /// Why this cluster accepts no logins; `None` if it does.
-    logins_refused: Mutex<Option<Arc<str>>>,
+    login_refusal_reason: Mutex<Option<Arc<str>>>,
     /// Cache of the tenants that rotations look up.
     tenants: Mutex<DecodedTenants>,
     /// Counters since startup: proposed batches, proposed commands, and collapsed rotations.
@@ -78,12 +78,12 @@ impl Writes {
             local_checks: LocalChecks::new(replica, reads),
             runtime: Handle::current(),
             space: Arc::clone(space),
-            queue: CommandQueue::beside_state(replica.config().state_memory_bytes),
+            queue: CommandQueue::with_memory_budget(replica.config().state_memory_bytes),
             open_batches: OpenBatches::default(),
-            settling: Mutex::default(),
-            to_settle: Notify::new(),
-            turned_away: AtomicBool::new(false),
-            logins_refused: Mutex::default(),
+            pending_rotations: Mutex::default(),
+            rotation_notify: Notify::new(),
+            last_batch_rejected: AtomicBool::new(false),
+            login_refusal_reason: Mutex::default(),
             tenants: Mutex::default(),
             batches: 0.into(),
             commands: 0.into(),
@@ -109,54 +109,55 @@ impl Writes {
         tag: u64,
         sink: Arc<dyn ReplySink>,
     ) {
-        if let Some(why) = self.replica.not_serving() {
+        if let Some(why) = self.replica.not_serving_reason() {
             sink.reply(tag, Err(ProposeError::NotServing { why }));
             return;
         }
-        let Some(sink) = self.admit_beside_older_cluster(&command, tag, sink) else { return };
-        let mut waiting = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
-        waiting.received = received;
-        waiting.since = received.map_or(waiting.since, |received| received.min(waiting.since));
-        let needed = waiting.level;
+        let Some(sink) = self.check_older_cluster(&command, tag, sink) else { return };
+        let mut pending = PendingCommand::new(Arc::new(command), deadline, tag, sink, None);
+        pending.received = received;
+        pending.age_updated_at = received
+            .map_or(pending.age_updated_at, |received| received.min(pending.age_updated_at));
+        let needed = pending.level;
         let in_force = self.replica.progress().levels.in_force();
         if needed > in_force {
-            waiting.answer(Err(ProposeError::BeyondLevel { needed, in_force }));
+            pending.reply(Err(ProposeError::BeyondLevel { needed, in_force }));
             return;
         }
         // This node's state may be old, so the check decides only the route. The rate limiter is
         // the exception: from an older state, a rate only ever looks slower.
         let now = self.replica.stamps().estimate().unwrap_or_default();
-        match self.check_rotation(&waiting.command, now) {
-            Ok(None) => self.enqueue(waiting),
+        match self.check_rotation(&pending.command, now) {
+            Ok(None) => self.enqueue(pending),
             Ok(Some(RotationRead::Settled(reply)))
                 if matches!(reply.outcome, Err(Refusal::RateLimited { .. })) =>
             {
-                self.answer(waiting, Ok(reply));
+                self.reply(pending, Ok(reply));
             }
             Ok(Some(read)) => {
-                waiting.uncounted = self.replica.standstills().look();
-                if matches!(read, RotationRead::Settled(_)) || waiting.uncounted.0 > 0 {
-                    self.settle([waiting])
+                pending.stall_delay = self.replica.stalls().poll();
+                if matches!(read, RotationRead::Settled(_)) || pending.stall_delay.0 > 0 {
+                    self.queue_for_read([pending])
                 } else {
-                    self.enqueue(waiting)
+                    self.enqueue(pending)
                 }
             }
-            Err(error) => self.fail_read(waiting, &error),
+            Err(error) => self.fail_read(pending, &error),
         }
     }
 
     /// Declines the commands of a batch whose callers may have given up. Such a command could undo
     /// what its caller has done since. Every batch passes here before it is proposed or forwarded.
     fn decline_late(&self, batch: &mut Vec<PendingCommand>) {
-        let Some(first) = batch.iter().filter_map(|waiting| waiting.received).min() else { return };
-        let standstills = self.replica.standstills().since(first);
+        let Some(first) = batch.iter().filter_map(|pending| pending.received).min() else { return };
+        let stalls = self.replica.stalls().since(first);
         let now = Instant::now();
         let mut errors = Vec::new();
-        let late = batch.extract_if(.., |waiting| {
-            let Some(received) = waiting.received else { return false };
-            match standstills.shorten(received, waiting.deadline, now) {
-                Ok(until) => {
-                    waiting.propose_by = until;
+        let late = batch.extract_if(.., |pending| {
+            let Some(received) = pending.received else { return false };
+            match stalls.shorten_deadline(received, pending.deadline, now) {
+                Ok(deadline) => {
+                    pending.propose_by = deadline;
                     false
                 }
                 Err(error) => {
@@ -166,87 +167,87 @@ impl Writes {
             }
         });
         let late: Vec<PendingCommand> = late.collect();
-        for (waiting, error) in late.into_iter().zip(errors) {
-            let ticket = WorkTicket::of(&waiting);
+        for (pending, error) in late.into_iter().zip(errors) {
+            let ticket = WorkTicket::new(&pending);
             if ticket.is_prepaid() {
                 self.queue.settle(&ticket, None);
             }
-            self.answer(waiting, Err(error));
+            self.reply(pending, Err(error));
         }
     }
 
     /// Replies with a local result. The reply to a revocation first waits for local checks.
-    fn answer(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
-        self.release_equals(&waiting, result.is_ok());
-        let awaited = |reply| self.local_checks.awaited_by(&waiting.command.operation, reply);
+    fn reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
+        self.release_duplicates(&pending, result.is_ok());
+        let awaited = |reply| self.local_checks.awaited_by(&pending.command.operation, reply);
         let Some(position) = result.as_ref().ok().and_then(awaited) else {
-            return waiting.answer(result);
+            return pending.reply(result);
         };
         let local_checks = Arc::clone(&self.local_checks);
         self.runtime.spawn(async move {
-            let waited = timeout_at(waiting.deadline, local_checks.wait(position)).await;
-            waiting
-                .answer(waited.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result));
+            let waited = timeout_at(pending.deadline, local_checks.wait(position)).await;
+            pending
+                .reply(waited.or(Err(ProposeError::DeadlineExceeded { sent: true })).and(result));
         });
     }
 
     /// Relays the leader's result. The leader has already waited for local checks.
-    fn pass_on(&self, waiting: PendingCommand, result: Result<Reply, ProposeError>) {
-        self.release_equals(&waiting, result.is_ok());
-        waiting.answer(result);
+    fn relay_reply(&self, pending: PendingCommand, result: Result<Reply, ProposeError>) {
+        self.release_duplicates(&pending, result.is_ok());
+        pending.reply(result);
     }
 
     /// Releases the duplicate rotations that waited for this command.
-    fn release_equals(&self, waiting: &PendingCommand, has_reply: bool) {
-        if let Some(key) = &waiting.group {
-            let group = self.queue.group(key);
+    fn release_duplicates(&self, pending: &PendingCommand, has_reply: bool) {
+        if let Some(key) = &pending.group {
+            let group = self.queue.take_group(key);
             if !group.is_empty() {
                 if has_reply {
                     self.collapsed.fetch_add(group.len() as u64, Ordering::Relaxed);
-                    self.settle(group);
+                    self.queue_for_read(group);
                 } else {
                     // None of the group was proposed, whatever the outcome of the first.
-                    for waiting in group {
-                        self.queue.push(waiting, true);
+                    for pending in group {
+                        self.queue.push(pending, true);
                     }
                 }
             }
         }
     }
 
-    fn answer_all(&self, commands: impl IntoIterator<Item = PendingCommand>, error: ProposeError) {
-        commands.into_iter().for_each(|waiting| self.answer(waiting, Err(error.clone())));
+    fn fail_all(&self, commands: impl IntoIterator<Item = PendingCommand>, error: ProposeError) {
+        commands.into_iter().for_each(|pending| self.reply(pending, Err(error.clone())));
     }
 
     /// Requeues commands that the leader or openraft has rejected without proposing them.
-    fn turn_back(&self, commands: Vec<PendingCommand>) {
-        self.turned_away.store(true, Ordering::Release);
-        self.queue.give_back(commands);
+    fn requeue_rejected(&self, commands: Vec<PendingCommand>) {
+        self.last_batch_rejected.store(true, Ordering::Release);
+        self.queue.requeue(commands);
     }
 
     /// Queues a command, or fails it if a disk is too full.
-    fn enqueue(&self, waiting: PendingCommand) {
-        match self.space.refused_for_space(&waiting) {
-            Some(error) => self.answer(waiting, Err(error)),
-            None => self.queue.push(waiting, true),
+    fn enqueue(&self, pending: PendingCommand) {
+        match self.space.disk_full_error(&pending) {
+            Some(error) => self.reply(pending, Err(error)),
+            None => self.queue.push(pending, true),
         }
     }
 
     /// Proposes again the commands that may have been lost with a leader. A command with a request
     /// id takes effect only once. For a command without one, or from another node, the answer is
     /// that its outcome is unknown.
-    fn repeat(&self, lost: Vec<PendingCommand>, why: &'static str) {
-        let stopping =
-            self.replica.health() == Health::Stopping || self.replica.not_serving().is_some();
-        let repeatable = |waiting: &PendingCommand| {
-            !stopping && waiting.origin.is_none() && waiting.command.request.is_some()
+    fn retry_in_doubt(&self, lost: Vec<PendingCommand>, reason: &'static str) {
+        let stopping = self.replica.health() == Health::Stopping
+            || self.replica.not_serving_reason().is_some();
+        let repeatable = |pending: &PendingCommand| {
+            !stopping && pending.origin.is_none() && pending.command.request.is_some()
         };
-        let (mut again, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);
-        self.answer_all(unknown, ProposeError::Unknown { why });
-        for waiting in &mut again {
-            waiting.in_doubt = true;
+        let (mut retries, unknown): (Vec<_>, Vec<_>) = lost.into_iter().partition(repeatable);
+        self.fail_all(unknown, ProposeError::Unknown { why: reason });
+        for pending in &mut retries {
+            pending.in_doubt = true;
         }
-        self.queue.give_back(again);
+        self.queue.requeue(retries);
     }
 
     /// Submits a command of the node itself, and waits for its reply.
@@ -261,27 +262,30 @@ impl Writes {
     }
 
     /// Proposes an operation of the node itself, which belongs to no tenant.
-    pub(crate) async fn propose_own(&self, operation: Operation) -> Result<Reply, ProposeError> {
+    pub(crate) async fn propose_internal(
+        &self,
+        operation: Operation,
+    ) -> Result<Reply, ProposeError> {
         let command = Command { tenant: None, request: None, operation };
-        self.propose(command, Instant::now() + OWN_DEADLINE).await
+        self.propose(command, Instant::now() + INTERNAL_PROPOSAL_TIMEOUT).await
     }
 
     /// Wakes the batcher, which may have been waiting for the clocks of a majority.
     pub(crate) fn wake_batcher(&self) {
-        self.queue.more.notify_one();
+        self.queue.wakeup.notify_one();
     }
 
     /// Whether client commands are queued or in flight.
-    fn clients_write(&self) -> bool {
-        self.queue.waiting().0 > 0 || !self.open_batches.is_empty()
+    fn has_client_writes(&self) -> bool {
+        self.queue.backlog().0 > 0 || !self.open_batches.is_empty()
     }
 
     /// Whether client commands keep the nodes busy. Waiting for a distant quorum doesn't count.
     pub(crate) fn is_busy(&self) -> bool {
-        if self.queue.is_far.load(Ordering::Relaxed) {
+        if self.queue.is_quorum_distant.load(Ordering::Relaxed) {
             self.queued() > 0
         } else {
-            self.clients_write()
+            self.has_client_writes()
         }
     }
 
@@ -292,19 +296,20 @@ impl Writes {
 
     /// Number of commands in the queue.
     pub(crate) fn queued(&self) -> usize {
-        self.queue.waiting().0
+        self.queue.backlog().0
     }
 
     /// Returns the numbers of proposed batches, proposed commands and collapsed rotations.
     pub(crate) fn counts(&self) -> [u64; 3] {
-        [&self.batches, &self.commands, &self.collapsed].map(|it| it.load(Ordering::Relaxed))
+        [&self.batches, &self.commands, &self.collapsed]
+            .map(|counter| counter.load(Ordering::Relaxed))
     }
 
     /// Refuses the queued and all later commands, and waits for those that were proposed.
     pub(crate) async fn drain(&self) {
-        self.answer_all(self.queue.close(), ProposeError::Shutdown);
-        let until = Instant::now() + DRAIN_WAIT;
-        while !self.open_batches.is_empty() && Instant::now() < until {
+        self.fail_all(self.queue.close(), ProposeError::Shutdown);
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        while !self.open_batches.is_empty() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -312,7 +317,7 @@ impl Writes {
     /// Fails the commands that remain after the tasks have ended: requeued commands, and rotations
     /// that wait for a read.
     pub(crate) fn close(&self) {
-        let left = std::mem::take(&mut *self.settling.lock());
-        self.answer_all(self.queue.close().into_iter().chain(left), ProposeError::Shutdown);
+        let remaining = std::mem::take(&mut *self.pending_rotations.lock());
+        self.fail_all(self.queue.close().into_iter().chain(remaining), ProposeError::Shutdown);
     }
 }

@@ -25,8 +25,8 @@
 //! ```
 //!
 //! If a node mints a family's first token for a caller, it derives the token from the request's id
-//! ([`derive_family`]), so that a retry gets the same token. The id stored for the request is derived too.
-//! Neither the token nor the original id can be computed from it.
+//! ([`derive_family`]), so that a retry gets the same token. The id stored for the request is
+//! derived too. Neither the token nor the original id can be computed from it.
 //!
 //! Numbers are big endian; lengths are in bytes. `docs/reference/seal.md` has a test vector.
 //!
@@ -42,7 +42,7 @@ use jeton_types::token::Secret;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-pub use sealer::{KEY_BYTES, NONCE_BYTES, OVERHEAD_BYTES, Sealer, TAG_BYTES, named};
+pub use sealer::{KEY_BYTES, NONCE_BYTES, OVERHEAD_BYTES, Sealer, TAG_BYTES, encode_names};
 
 /// First byte of every seal with this layout.
 const VERSION: u8 = 1;
@@ -71,10 +71,10 @@ pub struct SealContext<'a> {
 
 impl SealContext<'_> {
     fn sealer(&self, presented: &Secret) -> Sealer {
-        let mut place = named(&[self.tenant.as_str()]);
-        place.extend_from_slice(&self.family.0);
-        place.extend_from_slice(&self.generation.0.to_be_bytes());
-        Sealer::new(presented.expose(), INFO, place, &named(&[self.client.as_str()]))
+        let mut salt = encode_names(&[self.tenant.as_str()]);
+        salt.extend_from_slice(&self.family.0);
+        salt.extend_from_slice(&self.generation.0.to_be_bytes());
+        Sealer::new(presented.expose(), INFO, salt, &encode_names(&[self.client.as_str()]))
     }
 }
 
@@ -109,7 +109,7 @@ pub fn seal(
     successor: &Secret,
     nonce: &[u8; NONCE_BYTES],
 ) -> Bytes {
-    context.sealer(presented).seal_as(VERSION, nonce, successor.expose())
+    context.sealer(presented).seal_versioned(VERSION, nonce, successor.expose())
 }
 
 /// Opens a seal made by [`seal`].
@@ -122,7 +122,7 @@ pub fn open(
     seal: &[u8],
 ) -> Result<Secret, SealError> {
     let length = SECRET_BYTES..=SECRET_BYTES;
-    let opened = context.sealer(presented).open_as(VERSION, length, seal)?;
+    let opened = context.sealer(presented).open_versioned(VERSION, length, seal)?;
     let mut successor = Zeroizing::new([0; SECRET_BYTES]);
     successor.copy_from_slice(&opened);
     Ok(Secret::new(*successor))
@@ -143,15 +143,15 @@ pub struct TextSealContext<'a> {
 
 impl TextSealContext<'_> {
     fn sealer(&self) -> Sealer {
-        let mut place = named(&[self.tenant.as_str()]);
-        place.extend_from_slice(&self.digest.0);
-        Sealer::new(self.presented, TEXT_INFO, place, &named(&[self.client.as_str()]))
+        let mut salt = encode_names(&[self.tenant.as_str()]);
+        salt.extend_from_slice(&self.digest.0);
+        Sealer::new(self.presented, TEXT_INFO, salt, &encode_names(&[self.client.as_str()]))
     }
 }
 
 /// Seals the text of an opaque successor, so that only holders of the presented token can open it.
 pub fn seal_text(context: TextSealContext<'_>, text: &[u8], nonce: &[u8; NONCE_BYTES]) -> Bytes {
-    context.sealer().seal_as(TEXT_VERSION, nonce, text)
+    context.sealer().seal_versioned(TEXT_VERSION, nonce, text)
 }
 
 /// Opens a seal made by [`seal_text`].
@@ -162,17 +162,18 @@ pub fn open_text(
     context: TextSealContext<'_>,
     seal: &[u8],
 ) -> Result<Zeroizing<String>, SealError> {
-    let opened = context.sealer().open_as(TEXT_VERSION, .., seal).map_err(|error| match error {
-        // The text may have any length, so only authentication can detect a wrong one.
-        SealError::Length { .. } => SealError::Authentication,
-        error => error,
-    })?;
+    let opened =
+        context.sealer().open_versioned(TEXT_VERSION, .., seal).map_err(|error| match error {
+            // The text may have any length, so only authentication can detect a wrong one.
+            SealError::Length { .. } => SealError::Authentication,
+            error => error,
+        })?;
     let text = std::str::from_utf8(&opened).map_err(|_| SealError::Authentication)?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
 /// The parts of a family that a node mints for a caller.
-pub struct Drawn {
+pub struct DerivedFamily {
     /// The id under which the request is stored.
     pub request: RequestId,
     /// The family's id, unless the caller has chosen one.
@@ -184,19 +185,23 @@ pub struct Drawn {
 /// Derives a family from the id that the caller sent with its request. The same id gives the same
 /// family. The store keeps the derived request id, never the one that was sent.
 #[must_use]
-pub fn draw(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> Drawn {
-    let mut drawn = Zeroizing::new([0; 64]);
-    let from = Zeroizing::new([&sent.0[..], pepper].concat());
-    Hkdf::<Sha256>::new(Some(tenant.as_str().as_bytes()), &from)
-        .expand(b"jeton/mint/1", &mut drawn[..])
+pub fn derive_family(pepper: &[u8; 32], tenant: &TenantId, sent: RequestId) -> DerivedFamily {
+    let mut output = Zeroizing::new([0; 64]);
+    let key_material = Zeroizing::new([&sent.0[..], pepper].concat());
+    Hkdf::<Sha256>::new(Some(tenant.as_str().as_bytes()), &key_material)
+        .expand(b"jeton/mint/1", &mut output[..])
         .expect("64 bytes are below HKDF's limit of 8,160");
     let mut request = [0; 16];
     let mut family = [0; 16];
     let mut secret = Zeroizing::new([0; 32]);
-    request.copy_from_slice(&drawn[..16]);
-    family.copy_from_slice(&drawn[16..32]);
-    secret.copy_from_slice(&drawn[32..]);
-    Drawn { request: RequestId(request), family: FamilyId(family), secret: Secret::new(*secret) }
+    request.copy_from_slice(&output[..16]);
+    family.copy_from_slice(&output[16..32]);
+    secret.copy_from_slice(&output[32..]);
+    DerivedFamily {
+        request: RequestId(request),
+        family: FamilyId(family),
+        secret: Secret::new(*secret),
+    }
 }
 
 #[cfg(test)]
@@ -205,16 +210,16 @@ mod tests {
 
     use super::*;
 
-    struct Named {
+    struct TestIds {
         tenant: TenantId,
         client: ClientId,
     }
 
-    fn named(tenant: &str, client: &str) -> Named {
-        Named { tenant: TenantId::new(tenant).unwrap(), client: ClientId::new(client).unwrap() }
+    fn test_ids(tenant: &str, client: &str) -> TestIds {
+        TestIds { tenant: TenantId::new(tenant).unwrap(), client: ClientId::new(client).unwrap() }
     }
 
-    fn context(names: &Named) -> SealContext<'_> {
+    fn context(names: &TestIds) -> SealContext<'_> {
         SealContext {
             tenant: &names.tenant,
             family: FamilyId(core::array::from_fn(|i| i as u8)),
@@ -233,15 +238,15 @@ mod tests {
     const NONCE: [u8; 24] = [0x33; 24];
 
     #[test]
-    fn what_was_sealed_opens_with_the_presented_token() {
-        let names = named("acme", "web");
+    fn seal_opens_with_presented_token() {
+        let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
         assert_eq!(open(&presented(), context(&names), &sealed).unwrap(), successor());
     }
 
     #[test]
-    fn bytes_are_those_of_the_reference() {
-        let names = named("acme", "web");
+    fn seal_matches_documented_test_vector() {
+        let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
         let reference = include_str!("../../../docs/reference/seal.md");
         let vector: String = reference
@@ -257,16 +262,16 @@ mod tests {
     const OPAQUE: &str = "an opaque token of the reference";
     const NEXT: &str = "the opaque token that follows it";
 
-    fn text_place<'a>(names: &'a Named, presented: &'a str) -> TextSealContext<'a> {
+    fn text_context<'a>(names: &'a TestIds, presented: &'a str) -> TextSealContext<'a> {
         let digest = jeton_types::token::opaque_digest(presented).unwrap();
         let presented = presented.as_bytes();
         TextSealContext { tenant: &names.tenant, presented, digest, client: &names.client }
     }
 
     #[test]
-    fn bytes_of_a_text_are_those_of_the_reference() {
-        let names = named("acme", "web");
-        let sealed = seal_text(text_place(&names, OPAQUE), NEXT.as_bytes(), &NONCE);
+    fn text_seal_matches_documented_test_vector() {
+        let names = test_ids("acme", "web");
+        let sealed = seal_text(text_context(&names, OPAQUE), NEXT.as_bytes(), &NONCE);
         let reference = include_str!("../../../docs/reference/seal.md");
         let vector: String = reference
             .split("<!-- text vector -->")
@@ -279,48 +284,48 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_text_opens_with_the_presented_one_and_nowhere_else() {
-        let names = named("acme", "web");
-        let other_tenant = named("acmf", "web");
-        let other_client = named("acme", "app");
-        let here = text_place(&names, OPAQUE);
-        let sealed = seal_text(here, NEXT.as_bytes(), &NONCE);
-        assert_eq!(open_text(here, &sealed).unwrap().as_str(), NEXT);
-        let elsewhere = [
-            text_place(&other_tenant, OPAQUE),
-            text_place(&other_client, OPAQUE),
-            text_place(&names, NEXT),
+    fn text_seal_opens_only_unmodified_and_in_its_context() {
+        let names = test_ids("acme", "web");
+        let other_tenant = test_ids("acmf", "web");
+        let other_client = test_ids("acme", "app");
+        let own_context = text_context(&names, OPAQUE);
+        let sealed = seal_text(own_context, NEXT.as_bytes(), &NONCE);
+        assert_eq!(open_text(own_context, &sealed).unwrap().as_str(), NEXT);
+        let other_contexts = [
+            text_context(&other_tenant, OPAQUE),
+            text_context(&other_client, OPAQUE),
+            text_context(&names, NEXT),
         ];
-        for context in elsewhere {
+        for context in other_contexts {
             assert_eq!(open_text(context, &sealed), Err(SealError::Authentication));
         }
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(open_text(here, &bytes).is_err(), "bit {bit}");
+            assert!(open_text(own_context, &bytes).is_err(), "bit {bit}");
         }
         for len in 0..sealed.len() {
-            assert!(open_text(here, &sealed[..len]).is_err(), "{len} bytes");
+            assert!(open_text(own_context, &sealed[..len]).is_err(), "{len} bytes");
         }
         // Neither layout is accepted as the other.
         let native = seal(&presented(), context(&names), &successor(), &NONCE);
-        assert_eq!(open_text(here, &native), Err(SealError::Version { version: 1 }));
+        assert_eq!(open_text(own_context, &native), Err(SealError::Version { version: 1 }));
         let opened = open(&presented(), context(&names), &sealed);
         assert_eq!(opened, Err(SealError::Version { version: 2 }));
     }
 
     #[test]
-    fn the_same_name_draws_the_same_family_and_any_other_another() {
-        let acme = named("acme", "web").tenant;
-        let other = named("acmf", "web").tenant;
-        let same = draw(&[1; 32], &acme, RequestId([7; 16]));
-        let again = draw(&[1; 32], &acme, RequestId([7; 16]));
+    fn derived_family_depends_on_pepper_tenant_and_request_id() {
+        let acme = test_ids("acme", "web").tenant;
+        let other = test_ids("acmf", "web").tenant;
+        let same = derive_family(&[1; 32], &acme, RequestId([7; 16]));
+        let again = derive_family(&[1; 32], &acme, RequestId([7; 16]));
         assert_eq!((same.request, same.family), (again.request, again.family));
         assert_eq!(same.secret, again.secret);
         for another in [
-            draw(&[2; 32], &acme, RequestId([7; 16])),
-            draw(&[1; 32], &other, RequestId([7; 16])),
-            draw(&[1; 32], &acme, RequestId([8; 16])),
+            derive_family(&[2; 32], &acme, RequestId([7; 16])),
+            derive_family(&[1; 32], &other, RequestId([7; 16])),
+            derive_family(&[1; 32], &acme, RequestId([8; 16])),
         ] {
             assert_ne!(same.secret, another.secret);
             assert_ne!(same.request, another.request);
@@ -329,33 +334,33 @@ mod tests {
     }
 
     #[test]
-    fn a_seal_opens_nowhere_else() {
-        let names = named("acme", "web");
-        let here = context(&names);
-        let sealed = seal(&presented(), here, &successor(), &NONCE);
-        let other_tenant = named("acmf", "web");
-        let other_client = named("acme", "app");
+    fn seal_does_not_open_with_other_context_or_secret() {
+        let names = test_ids("acme", "web");
+        let own_context = context(&names);
+        let sealed = seal(&presented(), own_context, &successor(), &NONCE);
+        let other_tenant = test_ids("acmf", "web");
+        let other_client = test_ids("acme", "app");
         // The same bytes, but divided differently between tenant and client.
-        let moved = named("acm", "eweb");
-        let elsewhere = [
-            SealContext { tenant: &other_tenant.tenant, ..here },
-            SealContext { client: &other_client.client, ..here },
-            SealContext { family: FamilyId([9; 16]), ..here },
-            SealContext { generation: Generation(42), ..here },
+        let moved = test_ids("acm", "eweb");
+        let other_contexts = [
+            SealContext { tenant: &other_tenant.tenant, ..own_context },
+            SealContext { client: &other_client.client, ..own_context },
+            SealContext { family: FamilyId([9; 16]), ..own_context },
+            SealContext { generation: Generation(42), ..own_context },
             context(&moved),
         ];
-        for context in elsewhere {
+        for context in other_contexts {
             assert_eq!(open(&presented(), context, &sealed), Err(SealError::Authentication));
         }
         let mut other_secret = [0x11; 32];
         other_secret[31] ^= 1;
         let other_secret = Secret::new(other_secret);
-        assert_eq!(open(&other_secret, here, &sealed), Err(SealError::Authentication));
+        assert_eq!(open(&other_secret, own_context, &sealed), Err(SealError::Authentication));
     }
 
     #[test]
-    fn every_flipped_bit_is_found() {
-        let names = named("acme", "web");
+    fn every_flipped_bit_is_detected() {
+        let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
         for bit in 0..sealed.len() * 8 {
             let mut bytes = sealed.to_vec();
@@ -370,8 +375,8 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_found() {
-        let names = named("acme", "web");
+    fn every_truncation_is_detected() {
+        let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
         for len in 0..sealed.len() {
             let opened = open(&presented(), context(&names), &sealed[..len]);
@@ -383,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_successor_is_not_in_its_seal() {
-        let names = named("acme", "web");
+    fn seal_does_not_contain_plaintext() {
+        let names = test_ids("acme", "web");
         let sealed = seal(&presented(), context(&names), &successor(), &NONCE);
         assert!(!sealed.windows(4).any(|window| window == [0x22; 4]));
     }

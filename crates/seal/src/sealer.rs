@@ -24,7 +24,7 @@ pub const KEY_BYTES: usize = 32;
 /// Encodes names, each preceded by its length, so that different lists never have the same
 /// encoding.
 #[must_use]
-pub fn named(names: &[&str]) -> Vec<u8> {
+pub fn encode_names(names: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     for name in names {
         let len = u16::try_from(name.len()).expect("identifiers have at most 256 bytes");
@@ -45,18 +45,18 @@ impl Sealer {
     /// Derives the key from `secret` and `salt` with HKDF. `info` identifies purpose and layout.
     /// The tag also authenticates `salt` and `extra_aad`.
     #[must_use]
-    pub fn new(secret: &[u8], info: &[u8], mut place: Vec<u8>, bound: &[u8]) -> Self {
+    pub fn new(secret: &[u8], info: &[u8], mut salt: Vec<u8>, extra_aad: &[u8]) -> Self {
         let mut key = Zeroizing::new([0; KEY_BYTES]);
-        Hkdf::<Sha256>::new(Some(&place), secret)
+        Hkdf::<Sha256>::new(Some(&salt), secret)
             .expand(info, &mut key[..])
             .expect("32 bytes are below HKDF's limit of 8,160");
-        place.extend_from_slice(bound);
-        Self::under(&key, place)
+        salt.extend_from_slice(extra_aad);
+        Self::from_key(&key, salt)
     }
 
     /// Uses an existing random key instead of a derived one.
     #[must_use]
-    pub fn under(key: &[u8; KEY_BYTES], aad: Vec<u8>) -> Self {
+    pub fn from_key(key: &[u8; KEY_BYTES], aad: Vec<u8>) -> Self {
         Self { cipher: XChaCha20Poly1305::new(Key::from_slice(key)), aad }
     }
 
@@ -71,7 +71,7 @@ impl Sealer {
 
     /// Seals a message, and prefixes it with the layout's `version`.
     #[must_use]
-    pub fn seal_as(&self, version: u8, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Bytes {
+    pub fn seal_versioned(&self, version: u8, nonce: &[u8; NONCE_BYTES], message: &[u8]) -> Bytes {
         [&[version], &self.seal(nonce, message)[..]].concat().into()
     }
 
@@ -79,16 +79,16 @@ impl Sealer {
     ///
     /// # Errors
     /// [`SealError`] if it was altered, or has another secret, context or version.
-    pub fn open_as(
+    pub fn open_versioned(
         &self,
         version: u8,
         lengths: impl RangeBounds<usize>,
         seal: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let message = seal.len().checked_sub(OVERHEAD_BYTES);
+        let message_len = seal.len().checked_sub(OVERHEAD_BYTES);
         match seal.split_first() {
             Some((&other, _)) if other != version => Err(SealError::Version { version: other }),
-            Some((_, sealed)) if message.is_some_and(|len| lengths.contains(&len)) => {
+            Some((_, sealed)) if message_len.is_some_and(|len| lengths.contains(&len)) => {
                 self.open(sealed).ok_or(SealError::Authentication)
             }
             _ => Err(SealError::Length { len: seal.len() }),

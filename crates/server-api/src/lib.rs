@@ -9,7 +9,7 @@
 //! Both forms have the same checks, refusals and metrics, because JSON is converted to protobuf.
 
 // The memory limit for large gRPC and JSON requests.
-pub mod request_room;
+pub mod request_memory;
 
 // The services of the .proto files.
 pub mod grpc;

@@ -41,8 +41,8 @@ use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::http::{self, Extensions, HeaderMap, header};
 
-pub(crate) use directory::{CallerIdentity, Proof};
-use directory::{Directory, LeaderAnswer};
+pub(crate) use directory::{CallerIdentity, Credentials};
+use directory::{Directory, LeaderResponse};
 pub use oauth_client::{AuthenticatedClient, ClientRight};
 use permissions::Permission;
 pub use permissions::REVOKE_WITHOUT_SUBJECT;
@@ -56,7 +56,7 @@ use crate::connections::limit::Remote;
 use crate::traces::context::Trace;
 
 /// How long a node may take to catch up with the callers' permissions.
-pub const CATCH_UP: Duration = Duration::from_secs(5);
+pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Prefix of API keys.
 const KEY_PREFIX: &str = "jkey_";
 /// Longest API key that is accepted.
@@ -71,7 +71,7 @@ pub struct Caller {
     client: Option<AuthenticatedClient>,
     /// Whether the request revokes access. If so, the higher limits for revocations apply to all of
     /// its operations.
-    pub(crate) revokes: bool,
+    pub(crate) is_revocation: bool,
     pub remote: Arc<Remote>,
     pub(crate) trace: Option<Trace>,
     key: PresentedKey,
@@ -83,11 +83,11 @@ pub struct Caller {
 #[derive(Default)]
 struct CachedIdentity {
     /// The last identity that the leader returned, on a node that can't keep up.
-    from_leader: Option<LeaderAnswer>,
+    from_leader: Option<LeaderResponse>,
     /// The result of the last lookup, or `None` if the next use must look it up.
-    known: Option<Result<CallerIdentity, Failure>>,
+    resolved: Option<Result<CallerIdentity, Failure>>,
     /// Counts invalidations, so that a lookup that overlaps one doesn't cache a stale result.
-    forgotten: u64,
+    invalidations: u64,
 }
 
 /// The API key in a header.
@@ -99,7 +99,7 @@ enum PresentedKey {
     Key(KeyHash),
     /// A key that was sent over a network without TLS. It proves nothing, since others may have
     /// read it.
-    Open,
+    Unencrypted,
 }
 
 impl Caller {
@@ -109,11 +109,15 @@ impl Caller {
     }
 
     /// Copies the caller for an OAuth endpoint, adding the client that it authenticated, if any.
-    pub fn at_endpoint(&self, client: Option<AuthenticatedClient>, revokes: bool) -> Arc<Self> {
+    pub fn for_oauth_endpoint(
+        &self,
+        client: Option<AuthenticatedClient>,
+        is_revocation: bool,
+    ) -> Arc<Self> {
         let remote = Arc::clone(&self.remote);
         let trace = self.trace;
         let key = self.key;
-        Arc::new(Self { client, revokes, remote, trace, key, ..Self::default() })
+        Arc::new(Self { client, is_revocation, remote, trace, key, ..Self::default() })
     }
 
     /// Returns the OAuth client that an endpoint has authenticated.
@@ -123,35 +127,41 @@ impl Caller {
 
     /// Whether a relaying node or an OAuth endpoint has checked the caller, which then needs no
     /// identity.
-    fn is_checked(&self) -> bool {
+    fn is_preauthorized(&self) -> bool {
         self.is_relay || self.client.is_some()
     }
 
     /// Creates a caller from a request's headers and its connection.
-    pub fn of(headers: &HeaderMap, remote: &Arc<Remote>) -> Self {
+    pub fn from_headers(headers: &HeaderMap, remote: &Arc<Remote>) -> Self {
         let mut key = PresentedKey::None;
         // OAuth's endpoints also use this header, for other credentials.
         for value in headers.get_all(header::AUTHORIZATION) {
-            let Some(text) = bearer(value.as_bytes()) else { continue };
-            key = PresentedKey::on(remote, text);
+            let Some(text) = parse_bearer(value.as_bytes()) else { continue };
+            key = PresentedKey::new(remote, text);
         }
-        Self { remote: Arc::clone(remote), trace: Trace::of(headers), key, ..Self::default() }
+        Self {
+            remote: Arc::clone(remote),
+            trace: Trace::from_headers(headers),
+            key,
+            ..Self::default()
+        }
     }
 
     /// Creates a caller from an API key sent over a non-HTTP protocol. A malformed key is ignored.
     pub fn with_key(text: &[u8], remote: &Arc<Remote>) -> Self {
-        let key = key(text).map_or(PresentedKey::None, |text| PresentedKey::on(remote, text));
+        let key =
+            parse_key(text).map_or(PresentedKey::None, |text| PresentedKey::new(remote, text));
         Self { remote: Arc::clone(remote), key, ..Self::default() }
     }
 }
 
 impl PresentedKey {
     /// Hashes the key, unless it crossed a network without TLS.
-    fn on(remote: &Remote, text: &[u8]) -> Self {
-        if remote.shown.is_encrypted() || remote.is_near {
+    fn new(remote: &Remote, text: &[u8]) -> Self {
+        if remote.handshake.is_encrypted() || remote.is_loopback {
             Self::Key(KeyHash(Sha256::digest(text).into()))
         } else {
-            Self::Open
+            Self::Unencrypted
         }
     }
 }
@@ -163,17 +173,17 @@ pub fn caller(request: &Extensions) -> Arc<Caller> {
 
 /// Whether there is a method with this path.
 pub fn is_method(path: &str) -> bool {
-    permissions::of(path).is_some()
+    permissions::for_method(path).is_some()
 }
 
 /// Extracts the API key from an `Authorization: Bearer` header.
-fn bearer(value: &[u8]) -> Option<&[u8]> {
+fn parse_bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, text) = value.split_at_checked(7)?;
-    key(text).filter(|_| scheme.eq_ignore_ascii_case(b"bearer "))
+    parse_key(text).filter(|_| scheme.eq_ignore_ascii_case(b"bearer "))
 }
 
 /// Trims whitespace, and returns the text if it has the form of an API key.
-fn key(text: &[u8]) -> Option<&[u8]> {
+fn parse_key(text: &[u8]) -> Option<&[u8]> {
     let key = text.trim_ascii();
     let is_key = key.starts_with(KEY_PREFIX.as_bytes()) && key.len() <= KEY_BYTES_MAX;
     is_key.then_some(key)
@@ -182,7 +192,7 @@ fn key(text: &[u8]) -> Option<&[u8]> {
 /// Identifies callers, and checks their permissions.
 pub struct Access {
     directory: Directory,
-    is_on: bool,
+    is_enabled: bool,
     /// Where calls and refusals are logged.
     pub audit: Arc<Audit>,
     throttle: LoginThrottle,
@@ -197,28 +207,28 @@ impl Access {
         clock: Arc<dyn Clock>,
         audit: Arc<Audit>,
     ) -> Arc<Self> {
-        let is_on = operators.is_some();
+        let is_enabled = operators.is_some();
         let directory = Directory::new(operators.unwrap_or_default(), clock);
-        Arc::new(Self { directory, is_on, audit, throttle: LoginThrottle::default() })
+        Arc::new(Self { directory, is_enabled, audit, throttle: LoginThrottle::default() })
     }
 
     /// Uses the state of the started node from now on to identify callers.
-    pub fn open(&self, node: Node) {
-        self.directory.open(node);
+    pub fn attach_node(&self, node: Node) {
+        self.directory.attach_node(node);
     }
 
     /// Replaces the names in certificates that make their holders operators.
-    pub fn name_operators(&self, operators: &[String]) {
-        self.directory.name_operators(operators);
+    pub fn set_operators(&self, operators: &[String]) {
+        self.directory.set_operators(operators);
     }
 
-    pub fn is_on(&self) -> bool {
-        self.is_on
+    pub fn is_enabled(&self) -> bool {
+        self.is_enabled
     }
 
     /// Returns the directory of identities, if access control is enabled.
     fn directory(&self) -> Option<&Directory> {
-        self.is_on.then_some(&self.directory)
+        self.is_enabled.then_some(&self.directory)
     }
 
     /// Describes the caller for the audit log.
@@ -231,23 +241,23 @@ impl Access {
         match &caller.client {
             Some(client) => Some(Arc::clone(&client.name)),
             None if caller.is_relay => None,
-            None => Some(self.who(caller).ok()??.name),
+            None => Some(self.resolve_identity(caller).ok()??.name),
         }
     }
 
     /// Logs the failure if the caller was refused for lack of authentication or permission.
-    pub fn refused(
+    pub fn audit_refusal(
         &self,
         path: &str,
         caller: &Caller,
         tenant: Option<&TenantId>,
         failure: Failure,
     ) -> Failure {
-        self.refused_in(caller.trace, path, caller, tenant, failure)
+        self.audit_refusal_in_trace(caller.trace, path, caller, tenant, failure)
     }
 
     /// Logs an authentication or permission failure under the given trace, and returns it.
-    pub(crate) fn refused_in(
+    pub(crate) fn audit_refusal_in_trace(
         &self,
         trace: Option<Trace>,
         path: &str,
@@ -255,27 +265,27 @@ impl Access {
         tenant: Option<&TenantId>,
         failure: Failure,
     ) -> Failure {
-        if self.audit.is_on() && audit::is_refusal(&failure) {
+        if self.audit.is_enabled() && audit::is_refusal(&failure) {
             let action = path.rsplit('/').next().unwrap_or_default();
             let tenant = tenant.map(TenantId::as_str);
             let actor = Actor { trace, ..self.actor(caller) };
-            let event = AuditEvent::new(&actor, action, audit::outcome_of(&failure));
-            self.audit.note_refusal(&AuditEvent { tenant, ..event });
+            let event = AuditEvent::new(&actor, action, audit::failure_outcome(&failure));
+            self.audit.record_refusal(&AuditEvent { tenant, ..event });
         }
         failure
     }
 
     /// Runs a call's handler, and writes an audit line if the method is audited.
-    pub fn audited(
+    pub fn run_audited(
         &self,
         caller: &Caller,
         request: http::Request<Body>,
-        answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
+        handler: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
     ) -> ResponseFuture {
-        if self.audit.is_on() && audit::is_audited(request.uri().path()) {
-            self.audit.call(self.actor(caller), request, answer)
+        if self.audit.is_enabled() && audit::is_audited(request.uri().path()) {
+            self.audit.run_audited(self.actor(caller), request, handler)
         } else {
-            answer(request)
+            handler(request)
         }
     }
 
@@ -287,14 +297,14 @@ impl Access {
         caller: &Caller,
         tenant: Option<&TenantId>,
     ) -> Result<(), Failure> {
-        let needs = match permissions::of(path) {
-            _ if !self.is_on || caller.is_checked() => return Ok(()),
-            Some(Permission::Nobody) => return Ok(()),
-            Some(needs) => needs,
+        let permission = match permissions::for_method(path) {
+            _ if !self.is_enabled || caller.is_preauthorized() => return Ok(()),
+            Some(Permission::Public) => return Ok(()),
+            Some(permission) => permission,
             None => return Err(denied(&format!("{path} is not available to any client"))),
         };
-        let Some(known) = self.who(caller)? else { return Ok(()) };
-        check_grants(&known, needs, path, tenant)
+        let Some(identity) = self.resolve_identity(caller)? else { return Ok(()) };
+        check_grants(&identity, permission, path, tenant)
     }
 
     /// Checks an API key and its permission although access control is off, for the paths that
@@ -307,60 +317,61 @@ impl Access {
         tenant: &TenantId,
     ) -> Result<Arc<str>, Failure> {
         let key = Some(KeyHash(Sha256::digest(key).into()));
-        let proof = Proof { certificate: None, key, open_key: false };
-        let needs = permissions::of(path).unwrap_or(Permission::Everywhere(&[]));
-        let judge = || {
-            let known = self.directory.find(&proof, None)?;
-            check_grants(&known, needs, path, Some(tenant)).map(|()| known.name)
+        let credentials = Credentials { certificate: None, key, has_unencrypted_key: false };
+        let permission = permissions::for_method(path).unwrap_or(Permission::ClusterWide(&[]));
+        let authorize = || {
+            let identity = self.directory.find(&credentials, None)?;
+            check_grants(&identity, permission, path, Some(tenant)).map(|()| identity.name)
         };
         let caught_up = match self.directory.node() {
-            Some(node) => catch_up(node, Instant::now() + CATCH_UP).await.map(drop),
+            Some(node) => catch_up(node, Instant::now() + CATCH_UP_TIMEOUT).await.map(drop),
             None => Ok(()),
         };
-        let judged = judge().map_err(|failure| self.refused(path, caller, Some(tenant), failure));
-        if judged.as_ref().is_err_and(|failure| failure.code == Code::Unauthenticated) {
-            self.slow_down(caller).await;
+        let result =
+            authorize().map_err(|failure| self.audit_refusal(path, caller, Some(tenant), failure));
+        if result.as_ref().is_err_and(|failure| failure.code == Code::Unauthenticated) {
+            self.throttle_failed_login(caller).await;
         }
-        caught_up.and(judged)
+        caught_up.and(result)
     }
 
     /// Like [`Access::check`], but conclusive: waits for this node to catch up if necessary.
-    pub async fn allow(
+    pub async fn authorize(
         &self,
         path: &str,
         caller: &Caller,
         tenant: Option<&TenantId>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), Failure> {
         // The message may have arrived long after the call began.
-        caller.forget();
+        caller.invalidate_identity();
         // Otherwise a caller could abort the check with a short deadline, and guess keys unlogged.
-        let until = until.max(Instant::now() + CATCH_UP);
-        let judged = match self.check(path, caller, tenant) {
-            Ok(()) if self.knows(caller) => return Ok(()),
+        let deadline = deadline.max(Instant::now() + CATCH_UP_TIMEOUT);
+        let result = match self.check(path, caller, tenant) {
+            Ok(()) if self.can_identify_locally(caller) => return Ok(()),
             Err(failure) if caller.is_anonymous() => Err(failure),
-            known => match self.identify(caller, until).await {
+            local_result => match self.identify(caller, deadline).await {
                 Ok(()) => self.check(path, caller, tenant),
                 Err(failure) => {
-                    let Err(unknown) = known else { return Ok(()) };
+                    let Err(unknown) = local_result else { return Ok(()) };
                     if unknown.code == Code::Unauthenticated {
-                        self.slow_down(caller).await;
+                        self.throttle_failed_login(caller).await;
                     }
                     Err(failure)
                 }
             },
         };
-        let Err(failure) = judged else { return Ok(()) };
-        let failure = self.refused(path, caller, tenant, failure);
+        let Err(failure) = result else { return Ok(()) };
+        let failure = self.audit_refusal(path, caller, tenant, failure);
         if failure.code == Code::Unauthenticated && !caller.is_anonymous() {
-            self.slow_down(caller).await;
+            self.throttle_failed_login(caller).await;
         }
         Err(failure)
     }
 
     /// Delays the response to a caller that presented a wrong secret or key.
-    pub async fn slow_down(&self, caller: &Caller) {
-        self.throttle.wrong(caller.remote.from).await;
+    pub async fn throttle_failed_login(&self, caller: &Caller) {
+        self.throttle.delay_failure(caller.remote.from).await;
     }
 
     fn node(&self) -> Option<&Node> {
@@ -368,20 +379,23 @@ impl Access {
     }
 
     /// Whether this node can identify a caller without the leader.
-    pub fn knows(&self, caller: &Caller) -> bool {
-        !self.node().is_some_and(Node::lags) || caller.is_checked() || caller.is_anonymous()
+    pub fn can_identify_locally(&self, caller: &Caller) -> bool {
+        !self.node().is_some_and(Node::lags) || caller.is_preauthorized() || caller.is_anonymous()
     }
 
     /// Waits until this node can identify a caller from all acknowledged changes. A node that has
     /// not started only knows the operators in its settings.
-    pub(crate) async fn identify(&self, caller: &Caller, until: Instant) -> Result<(), Failure> {
+    pub(crate) async fn identify(&self, caller: &Caller, deadline: Instant) -> Result<(), Failure> {
         let Some(directory) = self.directory() else { return Ok(()) };
         let Some(node) = directory.node() else { return Ok(()) };
         let mut from_leader = None;
         if node.lags() {
-            let proof = caller.proof();
-            let proof = Proof { certificate: directory.valid(&proof), ..proof };
-            from_leader = leader::ask(node, &proof).await;
+            let credentials = caller.credentials();
+            let credentials = Credentials {
+                certificate: directory.valid_certificate(&credentials),
+                ..credentials
+            };
+            from_leader = leader::request_identity(node, &credentials).await;
         }
         let identified = match from_leader {
             Some(from_leader) => {
@@ -390,9 +404,9 @@ impl Access {
             }
             // The node won't catch up soon, so use its current state.
             None if node.lags() => catch_up(node, Instant::now()).await.map(drop),
-            None => catch_up(node, until).await.map(drop),
+            None => catch_up(node, deadline).await.map(drop),
         };
-        caller.forget();
+        caller.invalidate_identity();
         identified
     }
 
@@ -400,45 +414,45 @@ impl Access {
     /// `None` if access control is off.
     pub(crate) async fn find(
         &self,
-        proof: &Proof<'_>,
-        until: Instant,
+        credentials: &Credentials<'_>,
+        deadline: Instant,
     ) -> Result<Option<CallerIdentity>, Failure> {
         let Some(directory) = self.directory() else { return Ok(None) };
         if let Some(node) = directory.node() {
-            catch_up(node, until).await?;
+            catch_up(node, deadline).await?;
         }
-        directory.find(proof, None).map(Some)
+        directory.find(credentials, None).map(Some)
     }
 
     /// Returns the caller's identity, or `None` if access control is off. On success, ends the
     /// probation of the caller's connection.
-    pub fn who(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
+    pub fn resolve_identity(&self, caller: &Caller) -> Result<Option<CallerIdentity>, Failure> {
         let Some(directory) = self.directory() else { return Ok(None) };
-        let (from_leader, forgotten) = {
+        let (from_leader, invalidations) = {
             let identity = caller.identity.lock();
-            if let Some(known) = &identity.known {
-                return known.clone().map(Some);
+            if let Some(resolved) = &identity.resolved {
+                return resolved.clone().map(Some);
             }
-            (identity.from_leader.clone(), identity.forgotten)
+            (identity.from_leader.clone(), identity.invalidations)
         };
         let from_leader = from_leader.filter(|_| directory.node().is_some_and(Node::lags));
-        let known = directory.find(&caller.proof(), from_leader.as_ref());
+        let resolved = directory.find(&caller.credentials(), from_leader.as_ref());
         let mut identity = caller.identity.lock();
-        if identity.forgotten == forgotten {
-            identity.known = Some(known.clone());
+        if identity.invalidations == invalidations {
+            identity.resolved = Some(resolved.clone());
         }
         drop(identity);
-        if known.is_ok() {
-            caller.remote.identify();
+        if resolved.is_ok() {
+            caller.remote.mark_identified();
         }
-        known.map(Some)
+        resolved.map(Some)
     }
 
     /// Ends the probation of a caller's connection, if this node knows the caller.
     pub fn recognize(&self, caller: &Caller) {
         if !caller.is_anonymous() {
             // An unknown caller is refused when it needs a permission.
-            let _ = self.who(caller);
+            let _ = self.resolve_identity(caller);
         }
     }
 
@@ -453,55 +467,63 @@ impl Access {
 impl Caller {
     /// Clears the cached identity, which may have changed before the message arrived, or while this
     /// node caught up.
-    pub fn forget(&self) {
+    pub fn invalidate_identity(&self) {
         let mut identity = self.identity.lock();
-        identity.known = None;
-        identity.forgotten += 1;
+        identity.resolved = None;
+        identity.invalidations += 1;
     }
 
     /// Whether the caller has no credentials, so that no change in the cluster can authorize it.
     pub fn is_anonymous(&self) -> bool {
-        let Proof { certificate, key, .. } = self.proof();
-        !self.is_checked() && certificate.is_none() && key.is_none()
+        let Credentials { certificate, key, .. } = self.credentials();
+        !self.is_preauthorized() && certificate.is_none() && key.is_none()
     }
 
     /// Returns the names in the caller's certificate, unless the certificate has expired.
     pub fn names(&self, now: UnixMs) -> Option<&Names> {
-        let certificate = self.remote.shown.certificate();
-        certificate.filter(|it| it.ends_at > now.0 / 1_000).map(|it| &it.names)
+        let certificate = self.remote.handshake.certificate();
+        certificate
+            .filter(|certificate| certificate.not_after > now.0 / 1_000)
+            .map(|certificate| &certificate.names)
     }
 
-    fn proof(&self) -> Proof<'_> {
-        let certificate = self.remote.shown.certificate();
+    fn credentials(&self) -> Credentials<'_> {
+        let certificate = self.remote.handshake.certificate();
         match self.key {
-            PresentedKey::Key(hash) => Proof { certificate, key: Some(hash), open_key: false },
-            key => Proof { certificate, key: None, open_key: key == PresentedKey::Open },
+            PresentedKey::Key(hash) => {
+                Credentials { certificate, key: Some(hash), has_unencrypted_key: false }
+            }
+            key => Credentials {
+                certificate,
+                key: None,
+                has_unencrypted_key: key == PresentedKey::Unencrypted,
+            },
         }
     }
 }
 
 /// Fails unless the identity has the permission that a method needs.
 fn check_grants(
-    known: &CallerIdentity,
-    needs: Permission,
+    identity: &CallerIdentity,
+    permission: Permission,
     path: &str,
     tenant: Option<&TenantId>,
 ) -> Result<(), Failure> {
-    if needs.met_by(&known.grants, tenant) {
+    if permission.is_met_by(&identity.grants, tenant) {
         return Ok(());
     }
     let method = path.rsplit('/').next().unwrap_or_default();
-    let place = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
+    let scope = tenant.map_or_else(String::new, |tenant| format!(" in the tenant {tenant}"));
     Err(denied(&format!(
-        "{} may not call {method}{place}: that needs {}; an operator grants it with `jeton access \
+        "{} may not call {method}{scope}: that needs {}; an operator grants it with `jeton access \
          grant`",
-        known.name,
-        needs.in_words()
+        identity.name,
+        permission.describe()
     )))
 }
 
-fn denied(words: &str) -> Failure {
-    unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words.to_owned())
+fn denied(message: &str) -> Failure {
+    unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message.to_owned())
 }
 
 #[cfg(test)]
@@ -509,12 +531,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_found_in_its_header_and_nothing_else_is_one() {
-        assert_eq!(bearer(b"Bearer jkey_abc"), Some(&b"jkey_abc"[..]));
-        assert_eq!(bearer(b"bearer  jkey_abc \r"), Some(&b"jkey_abc"[..]));
-        for none in ["", "Bearer", "Bearer ", "Bearer jrt_abc", "Basic jkey_abc", "jkey_abc"] {
-            assert_eq!(bearer(none.as_bytes()), None, "{none}");
+    fn only_bearer_headers_with_api_keys_are_parsed() {
+        assert_eq!(parse_bearer(b"Bearer jkey_abc"), Some(&b"jkey_abc"[..]));
+        assert_eq!(parse_bearer(b"bearer  jkey_abc \r"), Some(&b"jkey_abc"[..]));
+        for invalid in ["", "Bearer", "Bearer ", "Bearer jrt_abc", "Basic jkey_abc", "jkey_abc"] {
+            assert_eq!(parse_bearer(invalid.as_bytes()), None, "{invalid}");
         }
-        assert_eq!(bearer(format!("Bearer jkey_{}", "a".repeat(300)).as_bytes()), None);
+        assert_eq!(parse_bearer(format!("Bearer jkey_{}", "a".repeat(300)).as_bytes()), None);
     }
 }

@@ -24,7 +24,7 @@ use jeton_wire::{Failure, check};
 use tokio::time::Instant;
 use tonic::Code;
 
-pub use self::action::{Action, Counting};
+pub use self::action::{Action, LimitPolicy};
 use self::permit::AuditEntry;
 pub use self::permit::{Permit, Submission};
 use crate::access::{Access, Caller};
@@ -40,8 +40,8 @@ pub struct Requester {
 
 impl Requester {
     /// Returns the caller's id for fair scheduling. All of its connections share the id.
-    pub fn number(&self) -> u64 {
-        self.share.number
+    pub fn caller_id(&self) -> u64 {
+        self.share.id
     }
 }
 
@@ -59,7 +59,9 @@ pub enum Denial {
 impl From<Box<Denial>> for Failure {
     fn from(denial: Box<Denial>) -> Self {
         match *denial {
-            Denial::Forbidden(failure) | Denial::Limited(failure, _) | Denial::Unavailable(failure) => failure,
+            Denial::Forbidden(failure)
+            | Denial::Limited(failure, _)
+            | Denial::Unavailable(failure) => failure,
         }
     }
 }
@@ -93,14 +95,14 @@ impl Admission {
     ) -> Result<Permit, Box<Denial>> {
         let caller = &*requester.caller;
         self.check_permission(caller, tenant, action).map_err(Denial::Forbidden)?;
-        let counted = match action.counting {
-            Counting::Never => None,
+        let limit_guard = match action.limit_policy {
+            LimitPolicy::Never => None,
             counting => {
-                let users = &caller.remote.users;
+                let users = &caller.remote.identity_guards;
                 let tenant = tenant.unwrap_or_default();
-                let revokes = caller.revokes || counting == Counting::AsRevocation;
-                let entered = self.limits.enter(&requester.share, users, tenant, revokes);
-                entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.until))?
+                let revokes = caller.is_revocation || counting == LimitPolicy::AsRevocation;
+                let entered = self.limits.try_acquire(&requester.share, users, tenant, revokes);
+                entered.map_err(|refusal| Denial::Limited(refusal.failure, refusal.respond_at))?
             }
         };
         if !action.is_served_while_draining {
@@ -110,7 +112,7 @@ impl Admission {
             self.check_cluster().map_err(Denial::Unavailable)?;
         }
         let audit = &self.access.audit;
-        let entry = match action.audited_as.filter(|_| audit.is_on()) {
+        let entry = match action.audited_as.filter(|_| audit.is_enabled()) {
             Some(name) => {
                 audit.check_writable().map_err(Denial::Unavailable)?;
                 let actor = self.access.actor(caller);
@@ -118,7 +120,7 @@ impl Admission {
             }
             None => None,
         };
-        Ok(Permit::new(requester.number(), counted, entry))
+        Ok(Permit::new(requester.caller_id(), limit_guard, entry))
     }
 
     /// Like [`Admission::admit`], but conclusive: it looks up the caller's identity again, lets
@@ -128,11 +130,13 @@ impl Admission {
         caller: &Arc<Caller>,
         tenant: Option<&TenantId>,
         action: Action,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Permit, Failure> {
-        self.access.allow(action.method, caller, tenant, until).await?;
+        self.access.authorize(action.method, caller, tenant, deadline).await?;
         let admitted = self.admit(&self.requester(caller), tenant.map(TenantId::as_str), action);
-        admitted.map_err(|denial| self.access.refused(action.method, caller, tenant, denial.into()))
+        admitted.map_err(|denial| {
+            self.access.audit_refusal(action.method, caller, tenant, denial.into())
+        })
     }
 
     fn check_permission(
@@ -142,9 +146,9 @@ impl Admission {
         action: Action,
     ) -> Result<(), Failure> {
         if let Some(client) = caller.oauth_client() {
-            return action.client_needs.map_or(Ok(()), |right| client.check(right));
+            return action.required_client_right.map_or(Ok(()), |right| client.check(right));
         }
-        if !self.access.is_on() {
+        if !self.access.is_enabled() {
             return Ok(());
         }
         let tenant = tenant.map(check::tenant).transpose()?;
@@ -154,15 +158,15 @@ impl Admission {
     /// Fails if this cluster formed beside an older one, because a logout here would have no
     /// effect.
     pub fn check_cluster(&self) -> Result<(), Failure> {
-        self.node.why_it_is_a_double().map_or(Ok(()), |why| {
-            Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, why))
+        self.node.duplicate_cluster_reason().map_or(Ok(()), |message| {
+            Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
         })
     }
 
     /// Fails once the node is draining. Used for commands without a caller, such as Redis' `INFO`.
     pub fn check_not_draining(&self) -> Result<(), Failure> {
         if self.is_draining() {
-            Err(failures::shutting_down().leader(failures::leader(&self.node)))
+            Err(failures::shutting_down().leader(failures::leader_address(&self.node)))
         } else {
             Ok(())
         }

@@ -38,35 +38,35 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tracing::{debug, error};
 
-use self::files::Log;
+use self::files::AuditFiles;
 pub use self::files::{FileLimits, files};
 pub use self::line::{AuditEvent, Outcome};
-pub(crate) use self::operator_calls::{is_audited, is_refusal, outcome_of};
+pub(crate) use self::operator_calls::{failure_outcome, is_audited, is_refusal};
 use self::quota::LineQuota;
-pub use self::request_json::{operation, shown};
+pub use self::request_json::{message_to_json, operation_to_json};
 use self::writer::{AuditWriter, Job, WriterEvent};
-use crate::metrics::AuditLines;
+use crate::metrics::AuditCounters;
 use crate::traces::context::Trace;
 
 /// How often the node sends the log's last line to the cluster.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The audit log of this node, which may be off.
 pub struct Audit {
     writer: Option<AuditWriter>,
     clock: Arc<dyn Clock>,
     /// Whether audited calls are refused while the log can't be written.
-    required: bool,
+    is_required: bool,
     node: OnceLock<u64>,
     refusals: Mutex<LineQuota>,
     logouts: Mutex<LineQuota>,
 }
 
 /// Returns the failure for audited calls while the log can't be written.
-fn unwritable() -> Failure {
-    let words = "the audit log can't be written, and audit_log_required is true: check the disk, \
+fn unwritable_failure() -> Failure {
+    let message = "the audit log can't be written, and audit_log_required is true: check the disk, \
                  and the node's own log";
-    Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words).not_executed()
+    Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message).not_executed()
 }
 
 /// A caller in the audit log.
@@ -82,8 +82,8 @@ pub struct Actor {
 
 impl Audit {
     /// Creates a disabled audit log.
-    pub fn off(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Self::with(None, clock, false)
+    pub fn disabled(clock: Arc<dyn Clock>) -> Arc<Self> {
+        Self::new(None, clock, false)
     }
 
     /// Opens the audit log at `file`. Its key is stored in the data directory.
@@ -92,42 +92,43 @@ impl Audit {
         data_disk: &dyn Disk,
         data_dir: &Path,
         limits: FileLimits,
-        required: bool,
-        counted: Arc<AuditLines>,
+        is_required: bool,
+        counters: Arc<AuditCounters>,
         clock: Arc<dyn Clock>,
     ) -> std::io::Result<Arc<Self>> {
         let key = data_dir.join("AUDIT");
-        let log = Log::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
-        let now = Arc::clone(&clock);
+        let log = AuditFiles::open(Arc::new(RealDisk), file, data_disk, &key, limits)?;
+        let writer_clock = Arc::clone(&clock);
         let format_event = move |writer_event| {
-            let nobody = Actor::default();
+            let no_actor = Actor::default();
             let event = match writer_event {
                 WriterEvent::Gap(count) => {
-                    let words = "this many lines before this one could not be written";
-                    let outcome = Outcome::Failure { reason: "LINES_LOST", words };
-                    AuditEvent { count, ..AuditEvent::new(&nobody, "AuditLogResumed", outcome) }
+                    let message = "this many lines before this one could not be written";
+                    let outcome = Outcome::Failure { reason: "LINES_LOST", message };
+                    AuditEvent { count, ..AuditEvent::new(&no_actor, "AuditLogResumed", outcome) }
                 }
                 WriterEvent::Removed(count) => AuditEvent {
                     count,
-                    ..AuditEvent::new(&nobody, "RemoveAuditLines", Outcome::Success)
+                    ..AuditEvent::new(&no_actor, "RemoveAuditLines", Outcome::Success)
                 },
             };
-            line::line(&event, now.wall(), None)
+            line::format_line(&event, writer_clock.wall(), None)
         };
-        let audit = Self::with(Some(AuditWriter::start(log, counted, format_event)?), clock, required);
+        let audit =
+            Self::new(Some(AuditWriter::start(log, counters, format_event)?), clock, is_required);
         // This also shows at once whether the log can be written.
-        audit.note(&AuditEvent::new(&Actor::default(), "StartNode", Outcome::Success));
+        audit.record(&AuditEvent::new(&Actor::default(), "StartNode", Outcome::Success));
         Ok(audit)
     }
 
-    fn with(writer: Option<AuditWriter>, clock: Arc<dyn Clock>, required: bool) -> Arc<Self> {
+    fn new(writer: Option<AuditWriter>, clock: Arc<dyn Clock>, is_required: bool) -> Arc<Self> {
         let node = OnceLock::new();
         let refusals = Mutex::default();
         let logouts = Mutex::default();
-        Arc::new(Self { writer, clock, required, node, refusals, logouts })
+        Arc::new(Self { writer, clock, is_required, node, refusals, logouts })
     }
 
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.writer.is_some()
     }
 
@@ -143,8 +144,9 @@ impl Audit {
 
     /// Fails if the log is required but currently can't be written.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
-        let is_failing = self.required && self.writer.as_ref().is_some_and(AuditWriter::is_failing);
-        if is_failing { Err(unwritable()) } else { Ok(()) }
+        let is_failing =
+            self.is_required && self.writer.as_ref().is_some_and(AuditWriter::is_failing);
+        if is_failing { Err(unwritable_failure()) } else { Ok(()) }
     }
 
     /// Writes a line, and returns whether it is on disk. Before the node belongs to a cluster,
@@ -152,63 +154,69 @@ impl Audit {
     /// for them.
     async fn write(&self, event: &AuditEvent<'_>) -> bool {
         match &self.writer {
-            Some(writer) if self.node.get().is_some() => writer.write(self.line(event)).await,
+            Some(writer) if self.node.get().is_some() => {
+                writer.write(self.format_line(event)).await
+            }
             _ => {
-                self.note(event);
+                self.record(event);
                 true
             }
         }
     }
 
     /// Queues a line without waiting for it.
-    pub fn note(&self, event: &AuditEvent<'_>) {
+    pub fn record(&self, event: &AuditEvent<'_>) {
         if let Some(writer) = &self.writer {
-            writer.send(Job::Line(self.line(event), None));
+            writer.send(Job::Line(self.format_line(event), None));
         }
     }
 
     /// Queues a line for a single logout. Beyond the quota, identical events are aggregated.
-    pub(crate) fn note_logout(&self, event: &AuditEvent<'_>) {
-        if self.logouts.lock().take(event) {
-            self.note(event);
+    pub(crate) fn record_logout(&self, event: &AuditEvent<'_>) {
+        if self.logouts.lock().try_acquire(event) {
+            self.record(event);
         }
     }
 
     /// Logs that a caller was refused for lack of authentication or permission.
-    pub(crate) fn note_refusal(&self, event: &AuditEvent<'_>) {
-        if self.refusals.lock().take(event) {
-            self.note(event);
+    pub(crate) fn record_refusal(&self, event: &AuditEvent<'_>) {
+        if self.refusals.lock().try_acquire(event) {
+            self.record(event);
         }
     }
 
-    fn line(&self, event: &AuditEvent<'_>) -> String {
-        line::line(event, self.clock.wall(), self.node.get().copied())
+    fn format_line(&self, event: &AuditEvent<'_>) -> String {
+        line::format_line(event, self.clock.wall(), self.node.get().copied())
     }
 
     /// Queues the aggregated lines for events beyond the quotas, and resets the quotas.
-    fn sum_up(&self) {
+    fn flush_aggregated(&self) {
         for quota in [&self.refusals, &self.logouts] {
-            let spent = std::mem::take(&mut *quota.lock());
-            spent.for_each_shared_line(|event| self.note(event));
+            let finished = std::mem::take(&mut *quota.lock());
+            finished.for_each_aggregate(|event| self.record(event));
         }
     }
 
     /// Sends the log's last line to the cluster once a second, for as long as the node runs.
-    pub async fn follow(self: Arc<Self>, node: Node) {
+    pub async fn run_reporter(self: Arc<Self>, node: Node) {
         // No other code sets the cell.
         let _ = self.node.set(node.id());
         if let Some(writer) = &self.writer {
-            let known = node.view(|rows, _| chain(rows, writer.chain()));
-            let known = known.inspect_err(|error| error!(%error, "the state can't be read"));
-            let known = known.ok().flatten().map(|known| (known.sequence, known.code));
-            writer.send(Job::Begin(known));
+            let cluster_head = node.view(|rows, _| chain(rows, writer.chain()));
+            let cluster_head =
+                cluster_head.inspect_err(|error| error!(%error, "the state can't be read"));
+            let cluster_head = cluster_head
+                .ok()
+                .flatten()
+                .map(|cluster_head| (cluster_head.sequence, cluster_head.code));
+            writer.send(Job::Begin(cluster_head));
         }
         let mut reported = 0;
         while let Some(writer) = &self.writer {
-            sleep(REPORT_EVERY).await;
+            sleep(REPORT_INTERVAL).await;
             // Retries a failing log, so that no caller is refused after the disk has been repaired.
             writer.is_failing();
-            self.sum_up();
+            self.flush_aggregated();
             reported = self.report_last_line(&node, reported).await;
         }
     }
@@ -216,7 +224,7 @@ impl Audit {
     /// Flushes pending lines at shutdown, and sends the last line to the cluster.
     pub async fn close(&self, node: &Node) {
         let Some(writer) = &self.writer else { return };
-        self.sum_up();
+        self.flush_aggregated();
         writer.flush().await;
         self.report_last_line(node, 0).await;
     }
@@ -230,10 +238,10 @@ impl Audit {
         }
         let sequence = head.sequence;
         let code = head.code;
-        let note = NoteAudit { node: node.id(), key: head.key, sequence, code };
-        let operation = Operation::NoteAudit(note);
+        let report = NoteAudit { node: node.id(), key: head.key, sequence, code };
+        let operation = Operation::NoteAudit(report);
         let command = Command { tenant: None, request: None, operation };
-        match node.propose(command, Instant::now() + REPORT_EVERY).await {
+        match node.propose(command, Instant::now() + REPORT_INTERVAL).await {
             Ok(reply) if reply.outcome.is_ok() => sequence,
             // Sent again a second later. The cluster may still have members of older releases.
             Ok(reply) => {

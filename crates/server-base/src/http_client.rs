@@ -21,11 +21,11 @@ use jeton_core::issuer::Hidden;
 use jeton_raft::{Clock as _, SystemClock};
 use tokio::time::timeout;
 
-pub use secrets::{origin, secrets_of, without_secrets, without_tokens};
+pub use secrets::{collect_secrets, origin, redact_text, redact_url};
 pub use transport::{Transport, read_excerpt};
 
 /// Timeout for a receiver's response.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for reading a body that is only discarded, so that its connection can be reused.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -46,7 +46,7 @@ struct AllowedHost {
 #[derive(Clone, Copy)]
 enum Ports {
     /// The default of the scheme: 443 or 80.
-    Usual,
+    SchemeDefault,
     One(u16),
     All,
 }
@@ -56,9 +56,9 @@ impl AllowedHost {
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
         // Colons within brackets belong to the address.
-        let place = text.rfind(':').filter(|at| !text[*at..].contains(']'));
-        let (host, ports) = match place.map(|at| (&text[..at], &text[at + 1..])) {
-            None => (&*text, Ports::Usual),
+        let colon = text.rfind(':').filter(|index| !text[*index..].contains(']'));
+        let (host, ports) = match colon.map(|index| (&text[..index], &text[index + 1..])) {
+            None => (&*text, Ports::SchemeDefault),
             Some((host, "*")) => (host, Ports::All),
             Some((host, port)) => (host, Ports::One(port.parse().ok()?)),
         };
@@ -69,23 +69,23 @@ impl AllowedHost {
     }
 
     fn allows(&self, uri: &Uri, host: &str) -> bool {
-        let usual = if uri.scheme_str() == Some("http") { 80 } else { 443 };
-        let port = uri.port_u16().unwrap_or(usual);
-        let is_port = match self.ports {
-            Ports::Usual => port == usual,
-            Ports::One(one) => port == one,
+        let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
+        let port = uri.port_u16().unwrap_or(default_port);
+        let is_port_allowed = match self.ports {
+            Ports::SchemeDefault => port == default_port,
+            Ports::One(allowed) => port == allowed,
             Ports::All => true,
         };
-        is_port
+        is_port_allowed
             && match self.host.strip_prefix('*') {
-                Some(below) => host.len() > below.len() && host.ends_with(below),
+                Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix),
                 None => self.host == host,
             }
     }
 }
 
 /// Returns an error message if an entry of `receiver_hosts` is invalid.
-pub fn problem(text: &str) -> Option<String> {
+pub fn host_pattern_error(text: &str) -> Option<String> {
     AllowedHost::parse(text).is_none().then(|| {
         format!(
             "names \"{text}\", which is not a host: write rp.example, *.inside.example, or \
@@ -98,9 +98,9 @@ pub fn problem(text: &str) -> Option<String> {
 pub struct HttpResponse {
     pub status: StatusCode,
     /// The beginning of an error response, as text on one line.
-    pub why: String,
+    pub body_excerpt: String,
     /// `Retry-After` of an error response.
-    pub after: Option<Duration>,
+    pub retry_delay: Option<Duration>,
 }
 
 impl HttpResponse {
@@ -109,26 +109,27 @@ impl HttpResponse {
     pub(crate) async fn fetch(
         transport: &Transport,
         request: Request<Body>,
-        within: Duration,
-        reads_success: bool,
+        request_timeout: Duration,
+        reads_success_body: bool,
     ) -> Result<Self, String> {
         let action = format!("{} to {}", request.method(), origin(request.uri()));
-        let secrets = secrets_of(&request);
-        let answered = timeout(within, async {
+        let secrets = collect_secrets(&request);
+        let response = timeout(request_timeout, async {
             let (head, body) = transport.send(request).await?.into_parts();
-            let is_read = reads_success || !head.status.is_success();
-            let text = if is_read {
+            let reads_body = reads_success_body || !head.status.is_success();
+            let text = if reads_body {
                 read_excerpt(body).await
             } else {
                 drop(timeout(DRAIN_TIMEOUT, read_excerpt(body)).await);
                 String::new()
             };
-            let why = without_tokens(&text, &secrets);
-            let after = retry_after(&head.headers);
-            io::Result::Ok(Self { status: head.status, why, after })
+            let body_excerpt = redact_text(&text, &secrets);
+            let retry_delay = retry_after(&head.headers);
+            io::Result::Ok(Self { status: head.status, body_excerpt, retry_delay })
         });
-        let late = |_| format!("{action} got no answer within {} s", within.as_secs_f32());
-        answered.await.map_err(late)?.map_err(|error| format!("{action} failed: {error}"))
+        let timeout_error =
+            |_| format!("{action} got no answer within {} s", request_timeout.as_secs_f32());
+        response.await.map_err(timeout_error)?.map_err(|error| format!("{action} failed: {error}"))
     }
 }
 
@@ -152,7 +153,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 
 /// The message for a receiver.
 pub struct Message {
-    pub kind: &'static str,
+    pub content_type: &'static str,
     pub body: String,
     pub authorization: Option<Hidden>,
 }
@@ -166,14 +167,14 @@ impl HttpClient {
     }
 
     /// Returns why a URL may not be called, or `None` if it is allowed.
-    pub fn refuses(&self, url: &str) -> Option<String> {
+    pub fn refusal_reason(&self, url: &str) -> Option<String> {
         let uri: Option<Uri> = url.parse().ok();
         let uri = uri.filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
         let Some((uri, host)) = uri.as_ref().and_then(|uri| Some((uri, uri.host()?))) else {
             return Some("is not the address of a host: write https://…".to_owned());
         };
-        let named = host.to_ascii_lowercase();
-        (!self.hosts.iter().any(|allowed| allowed.allows(uri, &named))).then(|| {
+        let lowercase_host = host.to_ascii_lowercase();
+        (!self.hosts.iter().any(|allowed| allowed.allows(uri, &lowercase_host))).then(|| {
             let port = uri.port_u16().map_or_else(String::new, |port| format!(":{port}"));
             format!(
                 "{host}{port} is not in receiver_hosts, so this node doesn't call it: an operator \
@@ -184,25 +185,26 @@ impl HttpClient {
 
     /// Posts a message, and returns the response.
     pub async fn post(&self, url: &str, message: &Message) -> Result<HttpResponse, String> {
-        if let Some(why) = self.refuses(url) {
-            return Err(why);
+        if let Some(reason) = self.refusal_reason(url) {
+            return Err(reason);
         }
         let mut request = Request::post(url)
-            .header(CONTENT_TYPE, message.kind)
+            .header(CONTENT_TYPE, message.content_type)
             .header(ACCEPT, "application/json");
-        if let Some(shown) = &message.authorization {
-            let mut value = HeaderValue::from_bytes(&shown.0).map_err(|error| error.to_string())?;
+        if let Some(authorization) = &message.authorization {
+            let mut value =
+                HeaderValue::from_bytes(&authorization.0).map_err(|error| error.to_string())?;
             value.set_sensitive(true);
             request = request.header(AUTHORIZATION, value);
         }
         let request =
             request.body(message.body.clone().into()).map_err(|error| error.to_string())?;
-        HttpResponse::fetch(&self.transport, request, ANSWERED_WITHIN, false).await
+        HttpResponse::fetch(&self.transport, request, RESPONSE_TIMEOUT, false).await
     }
 }
 
 /// Whether the URL uses plain HTTP beyond loopback, which exposes secrets in transit.
-pub fn is_open(url: &str) -> bool {
+pub fn is_insecure_url(url: &str) -> bool {
     url.parse()
         .is_ok_and(|uri: Uri| uri.scheme_str() == Some("http") && !proxies::is_loopback(&uri))
 }
@@ -215,31 +217,36 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_receiver_that_never_finishes_its_answer_is_given_up_and_disconnected() {
+    async fn unfinished_response_is_abandoned_and_its_connection_closed() {
         let refusal = "HTTP/1.1 500 No\r\nContent-Length: 999999\r\n\r\n";
         let endless = format!("{refusal}{}", "x".repeat(9_000));
-        let late = "within 10 s";
-        let answers =
-            [("", late), ("HTTP/1.1 200 OK\r\nA", late), (refusal, late), (&endless, "500")];
-        for (begin, outcome) in answers {
+        let timeout_error = "within 10 s";
+        let cases = [
+            ("", timeout_error),
+            ("HTTP/1.1 200 OK\r\nA", timeout_error),
+            (refusal, timeout_error),
+            (&endless, "500"),
+        ];
+        for (partial_response, outcome) in cases {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}/", listener.local_addr().unwrap());
             let call = tokio::spawn(async move {
                 let http_client = HttpClient::new(&["127.0.0.1:*".to_owned()], Path::new(""));
-                let message = Message { kind: "text/plain", body: "a".into(), authorization: None };
-                let answer = http_client.post(&url, &message).await;
-                answer.map_or_else(|why| why, |answer| answer.status.to_string())
+                let message =
+                    Message { content_type: "text/plain", body: "a".into(), authorization: None };
+                let response = http_client.post(&url, &message).await;
+                response.map_or_else(|reason| reason, |response| response.status.to_string())
             });
             let (mut receiver, _) = listener.accept().await.unwrap();
             receiver.read_u8().await.unwrap();
-            receiver.write_all(begin.as_bytes()).await.unwrap();
-            if outcome == late {
+            receiver.write_all(partial_response.as_bytes()).await.unwrap();
+            if outcome == timeout_error {
                 tokio::time::pause();
-                tokio::time::advance(ANSWERED_WITHIN).await;
+                tokio::time::advance(RESPONSE_TIMEOUT).await;
                 tokio::time::resume();
             }
-            let said = call.await.unwrap();
-            assert!(said.contains(outcome), "{said}");
+            let result = call.await.unwrap();
+            assert!(result.contains(outcome), "{result}");
             let mut rest = Vec::new();
             let closed = timeout(Duration::from_secs(30), receiver.read_to_end(&mut rest)).await;
             assert!(closed.is_ok(), "the connection is closed");
@@ -262,14 +269,14 @@ mod tests {
             }
         });
         let http_client = HttpClient::new(&["127.0.0.1:*".to_owned()], Path::new(""));
-        let message = Message { kind: "text/plain", body: "!".into(), authorization: None };
+        let message = Message { content_type: "text/plain", body: "!".into(), authorization: None };
         for _ in 0..30 {
             assert_eq!(http_client.post(&url, &message).await.unwrap().status, StatusCode::OK);
         }
     }
 
     #[test]
-    fn retry_after_has_seconds_or_a_date_by_the_receivers_clock() {
+    fn retry_after_accepts_seconds_or_a_date_relative_to_the_date_header() {
         let seconds = |value| {
             let headers = [(DATE, "Sun, 06 Nov 1994 08:49:00 GMT"), (RETRY_AFTER, value)];
             let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
@@ -283,16 +290,20 @@ mod tests {
     }
 
     #[test]
-    fn only_hosts_are_called_that_are_allowed() {
+    fn only_allowed_hosts_are_called() {
         let hosts = ["RP.example ", "*.inside.example", "x.example:8443", "127.0.0.2:*", "[::2]:*"];
         let http_client = HttpClient::new(&hosts.map(str::to_owned), Path::new(""));
-        let may = |url: &str| http_client.refuses(url).is_none();
-        assert!(may("https://rp.example/events?a=b") && may("https://RP.EXAMPLE:443/"));
-        assert!(may("http://rp.example/") && may("https://a.b.inside.example/"));
+        let is_allowed = |url: &str| http_client.refusal_reason(url).is_none();
         assert!(
-            may("https://x.example:8443/") && may("http://127.0.0.2:99/") && may("http://[::2]:9")
+            is_allowed("https://rp.example/events?a=b") && is_allowed("https://RP.EXAMPLE:443/")
         );
-        for none in [
+        assert!(is_allowed("http://rp.example/") && is_allowed("https://a.b.inside.example/"));
+        assert!(
+            is_allowed("https://x.example:8443/")
+                && is_allowed("http://127.0.0.2:99/")
+                && is_allowed("http://[::2]:9")
+        );
+        for invalid in [
             "https://evil.example/",
             "https://rp.example.evil.example/",
             "https://rp.example@evil.example/",
@@ -306,14 +317,20 @@ mod tests {
             "rp.example",
             "",
         ] {
-            assert!(!may(none), "{none}");
+            assert!(!is_allowed(invalid), "{invalid}");
         }
-        assert!(HttpClient::new(&[], Path::new("")).refuses("https://rp.example/").is_some());
-        assert!(hosts.iter().all(|host| problem(host).is_none()));
-        for none in
+        assert!(
+            HttpClient::new(&[], Path::new("")).refusal_reason("https://rp.example/").is_some()
+        );
+        assert!(hosts.iter().all(|host| host_pattern_error(host).is_none()));
+        for invalid in
             ["https://rp.example", "rp.example/events", "a b", "", "*", "rp.example:x", "::1"]
         {
-            assert!(problem(none).is_some_and(|why| why.contains("write rp.example")), "{none}");
+            assert!(
+                host_pattern_error(invalid)
+                    .is_some_and(|reason| reason.contains("write rp.example")),
+                "{invalid}"
+            );
         }
     }
 }

@@ -35,13 +35,13 @@ use crate::logins::counts::LoginCounts;
 use crate::resources::accounts::Resource;
 
 pub(crate) use latencies::Latencies;
-pub(crate) use operations::Operations;
-pub use over_limit::{OverLimit, REQUEST_SIZE};
+pub(crate) use operations::OperationCounters;
+pub use over_limit::{OverLimitCounters, REQUEST_SIZE};
 pub use page::CONTENT_TYPE;
 use page::Page;
 pub(crate) use redis::RedisCommands;
 pub(crate) use tally::Tally;
-pub(crate) use watching::Watching;
+pub(crate) use watching::WatchMetrics;
 
 const UNKNOWN_REDIS_USER: (&str, &str) = (
     "redis_user",
@@ -68,29 +68,29 @@ impl HttpResponses {
         self.0[class].fetch_add(1, Ordering::Relaxed);
     }
 
-    fn show(&self, page: &mut Page) {
+    fn render(&self, page: &mut Page) {
         let counts = self.0.iter().map(|count| count.load(Ordering::Relaxed));
-        page.by(&list::HTTP_RESPONSES, Self::CLASSES.into_iter().zip(counts));
+        page.labeled(&list::HTTP_RESPONSES, Self::CLASSES.into_iter().zip(counts));
     }
 }
 
 /// Counts of written and lost audit lines.
 #[derive(Debug, Default)]
-pub struct AuditLines {
+pub struct AuditCounters {
     pub(crate) written: AtomicU64,
     /// Lines that could not be written.
     pub(crate) lost: AtomicU64,
 }
 
 /// The certificate of a port, and whether its files contain a newer one that can't be used.
-pub type Served = (&'static str, Certificate, bool);
+pub type ServedCertificate = (&'static str, Certificate, bool);
 
 /// The node's missing protections and served certificates.
 pub struct Protection {
     /// Missing protections: a name for programs, and a description for people.
     pub missing: Vec<(&'static str, &'static str)>,
     /// Returns the certificates that are served now.
-    pub served: Box<dyn Fn() -> Vec<Served> + Send + Sync>,
+    pub served_certificates: Box<dyn Fn() -> Vec<ServedCertificate> + Send + Sync>,
 }
 
 /// All metrics of a server.
@@ -98,7 +98,7 @@ pub struct Protection {
 pub struct Metrics {
     /// When this process started.
     pub started: UnixMs,
-    pub operations: Operations,
+    pub operations: OperationCounters,
     pub latencies: Arc<Latencies>,
     /// The time of the newest state that a backup from this node contains, in Unix milliseconds; 0:
     /// there was no backup.
@@ -112,13 +112,13 @@ pub struct Metrics {
     /// The node's missing protections and certificates. Set at startup.
     pub protection: OnceLock<Protection>,
     pub http: HttpResponses,
-    pub audit: Arc<AuditLines>,
+    pub audit: Arc<AuditCounters>,
     pub events: Arc<Tally>,
     /// Operations that limits refused, and operations near a limit.
     pub limited: Arc<Tally>,
     pub near_limit: Arc<Tally>,
-    pub over_limit: Arc<OverLimit>,
-    pub watching: Arc<Watching>,
+    pub over_limit: Arc<OverLimitCounters>,
+    pub watching: Arc<WatchMetrics>,
     /// Results of calls to receivers.
     pub signals: Tally,
     /// Events that receivers refused, by reason.
@@ -142,10 +142,11 @@ pub struct Metrics {
 impl Metrics {
     /// Returns the label and description of each missing protection.
     pub fn missing_protections(&self) -> Vec<(&'static str, &'static str)> {
-        let of_settings = self.protection.get().into_iter().flat_map(|it| &it.missing).copied();
+        let from_settings =
+            self.protection.get().into_iter().flat_map(|protection| &protection.missing).copied();
         let is_unchecked = self.has_unchecked_password.load(Ordering::Relaxed);
         let is_unknown = self.has_unknown_redis_user.load(Ordering::Relaxed);
-        of_settings
+        from_settings
             .chain(is_unchecked.then_some(UNCHECKED_PASSWORD))
             .chain(is_unknown.then_some(UNKNOWN_REDIS_USER))
             .collect()
@@ -153,73 +154,76 @@ impl Metrics {
 
     /// Warns once that a Redis client's user name is not a tenant. The name isn't logged, because
     /// it is the password if the URL lacks its colon.
-    pub fn note_unknown_redis_user(&self, from: Option<std::net::SocketAddr>) {
+    pub fn report_unknown_redis_user(&self, from: Option<std::net::SocketAddr>) {
         if !self.has_unknown_redis_user.swap(true, Ordering::Relaxed) {
-            let (what, words) = UNKNOWN_REDIS_USER;
+            let (what, message) = UNKNOWN_REDIS_USER;
             let from = from.map(tracing::field::display);
-            tracing::warn!(what, from, "not protected: {words}");
+            tracing::warn!(what, from, "not protected: {message}");
         }
     }
 
     /// Reports that a Redis client relies on a password, although any password is accepted.
-    pub fn note_unchecked_password(&self) {
+    pub fn report_unchecked_password(&self) {
         if !self.has_unchecked_password.swap(true, Ordering::Relaxed) {
-            let (what, words) = UNCHECKED_PASSWORD;
-            tracing::warn!(what, "not protected: {words}");
+            let (what, message) = UNCHECKED_PASSWORD;
+            tracing::warn!(what, "not protected: {message}");
         }
     }
 
-    fn show_protection(&self, page: &mut Page) {
+    fn render_protection(&self, page: &mut Page) {
         let Some(protection) = self.protection.get() else { return };
-        page.by(&list::UNPROTECTED, self.missing_protections().iter().map(|(what, _)| (what, 1)));
-        let served = (protection.served)();
-        let ends = served.iter().map(|(port, certificate, _)| (port, certificate.ends_at));
-        page.by(&list::CERTIFICATE_END, ends);
+        page.labeled(
+            &list::UNPROTECTED,
+            self.missing_protections().iter().map(|(what, _)| (what, 1)),
+        );
+        let served = (protection.served_certificates)();
+        let expiries = served.iter().map(|(port, certificate, _)| (port, certificate.not_after));
+        page.labeled(&list::CERTIFICATE_END, expiries);
         let stale = served.iter().map(|(port, _, stale)| (port, u8::from(*stale)));
-        page.by(&list::CERTIFICATE_STALE, stale);
-        page.begin(&list::CERTIFICATE);
+        page.labeled(&list::CERTIFICATE_STALE, stale);
+        page.header(&list::CERTIFICATE);
         for (port, certificate, _) in &served {
             page.sample(&list::CERTIFICATE, &[port, &certificate.fingerprint], 1);
         }
     }
 
     /// Renders the metrics page. Tenant and client names appear only with `include_names`.
-    pub fn page(&self, status: &NodeStatus, names: bool) -> String {
+    pub fn page(&self, status: &NodeStatus, include_names: bool) -> String {
         let mut page = Page::default();
-        page.by(&list::BUILD_INFO, [(release::name(), 1)]);
-        page.one(&list::START_TIME, self.started.0 as f64 / 1_000.0);
-        page.one(&list::READY, u8::from(status.ready()));
+        page.labeled(&list::BUILD_INFO, [(release::name(), 1)]);
+        page.scalar(&list::START_TIME, self.started.0 as f64 / 1_000.0);
+        page.scalar(&list::READY, u8::from(status.ready()));
         status::problems(&mut page, &status.problems);
-        self.operations.show(&mut page);
-        self.latencies.show(&mut page);
+        self.operations.render(&mut page);
+        self.latencies.render(&mut page);
         let limit = self.limit.get();
-        let taken = |what| limit.map_or(0, |limit| limit.node.taken(what));
-        page.one(&list::OUTSTANDING, taken(Resource::Operations));
-        self.http.show(&mut page);
-        self.limited.show(&mut page, &list::LIMITED);
-        self.near_limit.show(&mut page, &list::NEAR_LIMIT);
-        self.over_limit.show(&mut page, names);
-        self.signals.show(&mut page, &list::SIGNALS);
-        self.signals_refused.show(&mut page, &list::SIGNALS_REFUSED);
-        self.redis.show(&mut page);
+        let usage = |resource| limit.map_or(0, |limit| limit.node.usage(resource));
+        page.scalar(&list::OUTSTANDING, usage(Resource::Operations));
+        self.http.render(&mut page);
+        self.limited.render(&mut page, &list::LIMITED);
+        self.near_limit.render(&mut page, &list::NEAR_LIMIT);
+        self.over_limit.render(&mut page, include_names);
+        self.signals.render(&mut page, &list::SIGNALS);
+        self.signals_refused.render(&mut page, &list::SIGNALS_REFUSED);
+        self.redis.render(&mut page);
         let lines = [("written", &self.audit.written), ("lost", &self.audit.lost)];
-        let lines = lines.map(|(what, count)| (what, count.load(Ordering::Relaxed)));
-        page.by(&list::AUDIT_LINES, lines);
+        let lines = lines.map(|(result, count)| (result, count.load(Ordering::Relaxed)));
+        page.labeled(&list::AUDIT_LINES, lines);
         let lost = self.login_events_lost.load(Ordering::Relaxed);
-        page.one(&list::LOGIN_EVENTS_LOST, lost);
-        page.one(&list::SPANS_LOST, self.spans_lost.load(Ordering::Relaxed));
-        page.one(&list::CONNECTIONS, taken(Resource::Connections));
-        page.one(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
-        page.one(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted()));
-        self.show_protection(&mut page);
-        self.watching.show(&mut page);
-        self.events.show(&mut page, &list::EVENTS);
-        logins::show(&mut page, self.logins.newest().as_deref(), names);
-        status::show(&mut page, status);
+        page.scalar(&list::LOGIN_EVENTS_LOST, lost);
+        page.scalar(&list::SPANS_LOST, self.spans_lost.load(Ordering::Relaxed));
+        page.scalar(&list::CONNECTIONS, usage(Resource::Connections));
+        page.scalar(&list::CONNECTIONS_OVER_LIMIT, limit.map_or(0, |limit| limit.excess()));
+        page.scalar(&list::CONNECTIONS_ACCEPTED, limit.map_or(0, |limit| limit.accepted()));
+        self.render_protection(&mut page);
+        self.watching.render(&mut page);
+        self.events.render(&mut page, &list::EVENTS);
+        logins::render(&mut page, self.logins.newest().as_deref(), include_names);
+        status::render(&mut page, status);
         let time = |ms: &AtomicU64| Some(ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0);
         let seconds = |ms: u64| ms as f64 / 1_000.0;
         page.optional(&list::BACKUP_TIME, time(&self.backup_ms).map(seconds));
         page.optional(&list::BACKUP_TRIAL_TIME, time(&self.backup_trial_ms).map(seconds));
-        page.text()
+        page.into_text()
     }
 }

@@ -11,10 +11,10 @@ use tokio::sync::watch;
 
 use crate::access::Access;
 use crate::admission::Admission;
-use crate::calls::failures::unreadable;
+use crate::calls::failures::state_unreadable;
 use crate::logins::history::History;
 use crate::metrics::Metrics;
-use crate::resources::accounts::{Account, Holding, Resource};
+use crate::resources::accounts::{Account, Resource, UsageGuard};
 use crate::resources::read_pacing::ReadPacer;
 use crate::resources::threads::Threads;
 use crate::services::feed::{Feed, Feeds};
@@ -41,24 +41,24 @@ pub struct Services {
 
 impl Services {
     /// Counts operations as outstanding until the guard is dropped. Shutdown waits for them.
-    pub fn begin(&self, operations: usize) -> Holding {
-        self.account.take(Resource::Operations, operations)
+    pub fn track_operations(&self, operations: usize) -> UsageGuard {
+        self.account.acquire(Resource::Operations, operations)
     }
 
     /// Number of operations of all connections that wait for a response.
     pub fn outstanding(&self) -> usize {
-        self.account.taken(Resource::Operations)
+        self.account.usage(Resource::Operations)
     }
 
     /// Number of open connections of all protocols.
     pub fn connections(&self) -> usize {
-        self.account.taken(Resource::Connections)
+        self.account.usage(Resource::Connections)
     }
 
     /// Returns the tenant's revocation feed.
     pub fn feed(&self, tenant: &TenantId) -> Result<Arc<Feed>, Failure> {
-        let feed = self.feeds.of(&self.node, tenant, &self.metrics.watching);
-        feed.map_err(|error| unreadable(&error))
+        let feed = self.feeds.get_or_create(&self.node, tenant, &self.metrics.watching);
+        feed.map_err(|error| state_unreadable(&error))
     }
 
     /// Returns the node's status, plus the problems that only the server knows.

@@ -41,15 +41,15 @@ use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
 use jeton_server_api::http::json;
 use jeton_server_api::http::problem::Problem;
-use jeton_server_base::access::{self, AuthenticatedClient, CATCH_UP, Caller, ClientRight};
+use jeton_server_base::access::{self, AuthenticatedClient, CATCH_UP_TIMEOUT, Caller, ClientRight};
 use jeton_server_base::admission::Action;
-use jeton_server_base::calls::deadline::of_write;
+use jeton_server_base::calls::deadline::for_write;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::unary;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 use jeton_wire::{Failure, check, encode};
 use tokio::time::Instant;
 use tonic::Code;
@@ -66,7 +66,7 @@ const FORM_TYPE: &str = "application/x-www-form-urlencoded";
 pub(crate) const FORM_BYTES_MAX: usize = 16 * 1024;
 
 /// The response to CORS preflight requests.
-const PREFLIGHT: (StatusCode, [(&str, &str); 4]) = (
+const PREFLIGHT_RESPONSE: (StatusCode, [(&str, &str); 4]) = (
     StatusCode::NO_CONTENT,
     [
         ("access-control-allow-origin", "*"),
@@ -88,17 +88,17 @@ pub struct Endpoints {
 
 /// A request whose client is not yet authenticated.
 #[derive(Clone, Copy)]
-struct Unproved<'a> {
+struct UnauthenticatedRequest<'a> {
     endpoints: &'a Endpoints,
     /// The tenant in the request path.
     tenant: Option<&'a str>,
     request: &'a Parts,
-    revokes: bool,
+    is_revocation: bool,
     deadline: Instant,
 }
 
 /// The authenticated client, or the reason for refusing it.
-type Authenticated = Result<Arc<GatewayClient>, OAuthError>;
+type AuthResult = Result<Arc<GatewayClient>, OAuthError>;
 
 /// A request whose client is authenticated and admitted.
 struct ClientRequest {
@@ -115,15 +115,19 @@ struct ClientRequest {
 
 /// Returns the router for the OAuth endpoints.
 pub fn routes(endpoints: Endpoints) -> Router {
-    let endpoint = |revokes| {
-        let answer =
-            move |State(endpoints), tenant, request| answer(endpoints, tenant, request, revokes);
+    let endpoint = |is_revocation| {
+        let handler = move |State(endpoints), tenant, request| {
+            handle_request(endpoints, tenant, request, is_revocation)
+        };
         // Browser apps revoke their own tokens. Each caller presents a token or a secret, so other
         // origins can't act in a user's name.
-        post(answer).options(async || PREFLIGHT)
+        post(handler).options(async || PREFLIGHT_RESPONSE)
     };
     Router::new()
-        .route("/t/{tenant}/oauth2/global-token-revocation", post(global_revocation::answer))
+        .route(
+            "/t/{tenant}/oauth2/global-token-revocation",
+            post(global_revocation::handle_request),
+        )
         .route("/oauth2/revoke", endpoint(true))
         .route("/oauth2/introspect", endpoint(false))
         .route("/t/{tenant}/oauth2/revoke", endpoint(true))
@@ -131,99 +135,115 @@ pub fn routes(endpoints: Endpoints) -> Router {
         .with_state(Arc::new(endpoints))
 }
 
-async fn answer(
+async fn handle_request(
     endpoints: Arc<Endpoints>,
     tenant: Result<Path<String>, PathRejection>,
     request: Request,
-    revokes: bool,
+    is_revocation: bool,
 ) -> Response {
     let tenant = match tenant {
         Ok(Path(tenant)) => Some(tenant),
         Err(_) if !request.uri().path().starts_with("/t/") => None,
         Err(_) => return Problem::unknown_path(request.uri().path()).into_response(),
     };
-    let answered = async {
-        let asked = ask(endpoints, tenant.as_deref(), request, revokes).await?;
-        if revokes { revoke::revoke(&asked).await } else { introspect::introspect(&asked).await }
+    let result = async {
+        let admitted = admit_request(endpoints, tenant.as_deref(), request, is_revocation).await?;
+        if is_revocation {
+            revoke::revoke(&admitted).await
+        } else {
+            introspect::introspect(&admitted).await
+        }
     };
-    let mut answer = answered.await.unwrap_or_else(|error: OAuthError| error.into_response());
-    answer.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-    answer
+    let mut response = result.await.unwrap_or_else(|error: OAuthError| error.into_response());
+    response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
+    response
 }
 
 /// Reads the form, then authenticates and admits the client.
-async fn ask(
+async fn admit_request(
     endpoints: Arc<Endpoints>,
     tenant: Option<&str>,
     request: Request,
-    revokes: bool,
+    is_revocation: bool,
 ) -> Result<ClientRequest, OAuthError> {
     let received = Instant::now();
     let (parts, body) = request.into_parts();
-    if !body::is_of_type(&parts.headers, FORM_TYPE) {
+    if !body::has_content_type(&parts.headers, FORM_TYPE) {
         return Err(OAuthError::unsupported_media_type(FORM_TYPE));
     }
-    let deadline = json::deadline(&parts.headers).map_err(|_| OAuthError::deadline())?;
+    let deadline = json::request_timeout(&parts.headers).map_err(|_| OAuthError::deadline())?;
     let deadline = received + deadline;
     let bytes = body::read(body, FORM_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => OAuthError::too_large(FORM_BYTES_MAX),
         BodyError::Incomplete => OAuthError::incomplete(),
     })?;
     let form = Form::parse(&bytes).map_err(OAuthError::form)?;
-    let sent = Unproved { endpoints: &endpoints, tenant, request: &parts, revokes, deadline };
-    let client = check_authentication(sent, authenticate(sent, &form).await).await?;
+    let incoming = UnauthenticatedRequest {
+        endpoints: &endpoints,
+        tenant,
+        request: &parts,
+        is_revocation,
+        deadline,
+    };
+    let client = check_authentication(incoming, authenticate(incoming, &form).await).await?;
     // The configuration was checked, so this can't fail.
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
-    let caller = client_caller(&client, &parts, revokes);
-    let action = if revokes {
-        Action::method("/oauth2/revoke").for_clients_with(ClientRight::Revoke)
+    let caller = client_caller(&client, &parts, is_revocation);
+    let action = if is_revocation {
+        Action::method("/oauth2/revoke").with_client_right(ClientRight::Revoke)
     } else {
-        Action::method("/oauth2/introspect").for_clients_with(ClientRight::Introspect)
+        Action::method("/oauth2/introspect").with_client_right(ClientRight::Introspect)
     };
     // The request's operations are admitted and counted individually later.
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
     let node = &endpoints.dispatcher.services().node;
-    let deadline = if revokes { of_write(node, received, deadline)? } else { deadline };
-    let mut accepted = parts.headers.get_all(ACCEPT).iter().filter_map(|it| it.to_str().ok());
+    let deadline = if is_revocation { for_write(node, received, deadline)? } else { deadline };
+    let mut accepted =
+        parts.headers.get_all(ACCEPT).iter().filter_map(|header| header.to_str().ok());
     let wants_signed = accepted.any(|kinds| kinds.contains(introspect::SIGNED_TYPE));
     Ok(ClientRequest { endpoints, caller, client, tenant, form, wants_signed, deadline })
 }
 
 /// Authenticates the client of a request. This node may lag, so it catches up before it refuses an
 /// unknown client.
-async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
-    let Unproved { endpoints, tenant, request, deadline, .. } = sent;
+async fn authenticate(incoming: UnauthenticatedRequest<'_>, form: &Form) -> AuthResult {
+    let UnauthenticatedRequest { endpoints, tenant, request, deadline, .. } = incoming;
     if let Some(signed) = form.get("client_assertion") {
-        let has_other = form.get("client_secret").is_some()
+        let has_other_method = form.get("client_secret").is_some()
             || request.headers.contains_key(AUTHORIZATION)
             || form.get("client_assertion_type") != Some(assertion::TYPE);
-        if has_other {
+        if has_other_method {
             return Err(OAuthError::two_methods());
         }
-        let client = assertion::verify(sent, signed, assertion::Use::InForm).await?.client;
+        let client =
+            assertion::verify(incoming, signed, assertion::AssertionSource::InForm).await?.client;
         // RFC 7521 §4.2.
-        let other = form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
-        return if other { Err(OAuthError::two_methods()) } else { Ok(client) };
+        let is_other_client =
+            form.get("client_id").is_some_and(|id| !id.is_empty() && *id != *client.id);
+        return if is_other_client { Err(OAuthError::two_methods()) } else { Ok(client) };
     }
     let node = &endpoints.dispatcher.services().node;
-    let named = tenant.and_then(|tenant| TenantId::new(tenant).ok());
-    let kept = |id: &ClientId| {
-        let Some(tenant) = &named else {
-            return Ok(admin::kept(node, Some(id))?);
+    let path_tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
+    let find_stored = |id: &ClientId| {
+        let Some(tenant) = &path_tenant else {
+            return Ok(admin::stored_clients(node, Some(id))?);
         };
-        let kept = read_state(node, |rows, _| oauth_client::of(rows, tenant, id))?;
-        Ok(kept.map(|kept| (tenant.clone(), id.clone(), kept)).into_iter().collect())
+        let stored = read_state(node, |rows, _| oauth_client::get(rows, tenant, id))?;
+        Ok(stored.map(|stored| (tenant.clone(), id.clone(), stored)).into_iter().collect())
     };
     let caller = access::caller(&request.extensions);
     let names = caller.names(endpoints.clients.now());
-    let find = || endpoints.clients.authenticate(tenant, &request.headers, form, names, kept);
+    let find =
+        || endpoints.clients.authenticate(tenant, &request.headers, form, names, find_stored);
     match find() {
-        Err(error) if error.is_wrong_client() => {
+        Err(error) if error.is_invalid_client() => {
             // Extend the caller's deadline: a short one would abort the check without an audit
             // record.
-            if let Err(failure) = catch_up(node, deadline.max(Instant::now() + CATCH_UP)).await {
-                refuse_wrong_client(sent).await;
+            if let Err(failure) =
+                catch_up(node, deadline.max(Instant::now() + CATCH_UP_TIMEOUT)).await
+            {
+                refuse_wrong_client(incoming).await;
                 return Err(failure.into());
             }
             find()
@@ -234,12 +254,15 @@ async fn authenticate(sent: Unproved<'_>, form: &Form) -> Authenticated {
 
 /// Audits and delays a failed authentication, or marks a non-public client's connection as
 /// identified. Returns the result unchanged.
-async fn check_authentication(sent: Unproved<'_>, authenticated: Authenticated) -> Authenticated {
+async fn check_authentication(
+    incoming: UnauthenticatedRequest<'_>,
+    authenticated: AuthResult,
+) -> AuthResult {
     match &authenticated {
-        Err(error) if error.is_wrong_client() => refuse_wrong_client(sent).await,
+        Err(error) if error.is_invalid_client() => refuse_wrong_client(incoming).await,
         // Anyone may know the id of a public client.
         Ok(client) if client.kind != oauth_client::OauthKind::Public => {
-            access::caller(&sent.request.extensions).remote.identify();
+            access::caller(&incoming.request.extensions).remote.mark_identified();
         }
         _ => {}
     }
@@ -247,20 +270,20 @@ async fn check_authentication(sent: Unproved<'_>, authenticated: Authenticated) 
 }
 
 /// Writes a failed authentication to the audit log, and delays its response.
-async fn refuse_wrong_client(sent: Unproved<'_>) {
-    let Unproved { endpoints, tenant, request, .. } = sent;
-    let words = "unknown client id, or wrong secret";
-    let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
+async fn refuse_wrong_client(incoming: UnauthenticatedRequest<'_>) {
+    let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
+    let message = "unknown client id, or wrong secret";
+    let failure = Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, message);
     let caller = access::caller(&request.extensions);
     let path = request.uri.path();
     let tenant = tenant.and_then(|tenant| TenantId::new(tenant).ok());
     let access = &endpoints.dispatcher.services().access;
-    access.refused(path, &caller, tenant.as_ref(), failure);
-    access.slow_down(&caller).await;
+    access.audit_refusal(path, &caller, tenant.as_ref(), failure);
+    access.throttle_failed_login(&caller).await;
 }
 
 /// Returns the request's caller with the rights of the authenticated client.
-fn client_caller(client: &GatewayClient, request: &Parts, revokes: bool) -> Arc<Caller> {
+fn client_caller(client: &GatewayClient, request: &Parts, is_revocation: bool) -> Arc<Caller> {
     let rights = [
         (client.revoke != Reach::None).then_some(ClientRight::Revoke),
         (client.revoke == Reach::Any).then_some(ClientRight::RevokeAny),
@@ -268,7 +291,7 @@ fn client_caller(client: &GatewayClient, request: &Parts, revokes: bool) -> Arc<
     ];
     let name = format!("{}/{}", client.tenant, client.id).into();
     let client = AuthenticatedClient { name, rights: rights.into_iter().flatten().collect() };
-    access::caller(&request.extensions).at_endpoint(Some(client), revokes)
+    access::caller(&request.extensions).for_oauth_endpoint(Some(client), is_revocation)
 }
 
 impl ClientRequest {
@@ -290,11 +313,11 @@ impl ClientRequest {
 
     /// Whether the token was sent with surrounding characters, such as quotes.
     fn is_pasted(&self) -> bool {
-        self.form.get("token").is_some_and(check::is_pasted)
+        self.form.get("token").is_some_and(check::has_paste_artifacts)
     }
 
     /// Returns the token if it looks like a JWT: three parts, of which the first is a JSON object.
-    fn signed(&self) -> Option<&str> {
+    fn jwt(&self) -> Option<&str> {
         let text = self.form.get("token")?;
         let mut parts = text.split('.');
         let header = URL_SAFE_NO_PAD.decode(parts.next()?).ok()?;
@@ -303,16 +326,17 @@ impl ClientRequest {
     }
 
     /// Executes an operation for the client within the request's deadline.
-    async fn ask<Q: Asks>(&self, message: Q) -> Result<Q::Response, Failure> {
-        unary::ask(&self.endpoints.dispatcher, &self.caller, self.deadline, message).await
+    async fn execute<Q: UnaryRequest>(&self, message: Q) -> Result<Q::Response, Failure> {
+        unary::execute_for_caller(&self.endpoints.dispatcher, &self.caller, self.deadline, message)
+            .await
     }
 
     /// Audits an attempt to revoke another client's token, and returns the error.
     fn refuse_foreign_token(&self) -> OAuthError {
-        let words = "the token was issued to another client";
-        let failure = Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, words);
+        let message = "the token was issued to another client";
+        let failure = Failure::new(Code::PermissionDenied, reason::PERMISSION_DENIED, message);
         let access = &self.endpoints.dispatcher.services().access;
-        access.refused("/oauth2/revoke", &self.caller, Some(&self.tenant), failure);
+        access.audit_refusal("/oauth2/revoke", &self.caller, Some(&self.tenant), failure);
         OAuthError::issued_to_another()
     }
 }

@@ -62,7 +62,7 @@ pub(crate) struct TenantChannels {
 /// The subscriptions of one connection. They end when this is dropped.
 pub(crate) struct Subscriber {
     channels: Arc<Channels>,
-    of_tenant: Arc<TenantChannels>,
+    tenant_channels: Arc<TenantChannels>,
     pub(crate) mailbox: Arc<Mailbox>,
     /// Subscribed topics, indexed by [`TopicKind`].
     topics: [BTreeSet<Bytes>; 3],
@@ -70,13 +70,14 @@ pub(crate) struct Subscriber {
 }
 
 impl Channels {
-    pub(crate) fn of(&self, tenant: &TenantId) -> Option<Arc<TenantChannels>> {
+    pub(crate) fn for_tenant(&self, tenant: &TenantId) -> Option<Arc<TenantChannels>> {
         self.tenants.lock().get(tenant)?.upgrade()
     }
 
     /// Returns how many subscribers of this node would receive a message.
     pub(crate) fn receivers(&self, tenant: &TenantId, message: &ChannelMessage) -> usize {
-        self.of(tenant).map_or(0, |channels| channels.subscriptions.lock().receivers(message))
+        self.for_tenant(tenant)
+            .map_or(0, |channels| channels.subscriptions.lock().receivers(message))
     }
 
     /// Creates a subscriber without subscriptions for a connection.
@@ -89,7 +90,7 @@ impl Channels {
         let mailbox = Arc::new(Mailbox::new(tenant.clone(), number));
         self.mailboxes.lock().insert(number, Arc::clone(&mailbox));
         let mut tenants = self.tenants.lock();
-        let of_tenant = tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+        let tenant_channels = tenants.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
             let (queue, messages) = unbounded_channel();
             let new = Arc::new(TenantChannels {
                 queue,
@@ -105,7 +106,7 @@ impl Channels {
         });
         Subscriber {
             channels: Arc::clone(self),
-            of_tenant,
+            tenant_channels,
             mailbox,
             topics: <_>::default(),
             memory,
@@ -114,16 +115,16 @@ impl Channels {
 
     async fn distribute(
         self: Arc<Self>,
-        of_tenant: Weak<TenantChannels>,
+        tenant_channels: Weak<TenantChannels>,
         mut messages: UnboundedReceiver<(QueuedMessage, [BacklogShare; 2])>,
     ) {
         let mut work = Work::NONE;
         while let Some((message, _)) = messages.recv().await
-            && let Some(of_tenant) = of_tenant.upgrade()
+            && let Some(tenant_channels) = tenant_channels.upgrade()
         {
             let number = message.number;
-            work += of_tenant.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
-            of_tenant.last_delivered.send_replace(number);
+            work += tenant_channels.subscriptions.lock().deliver(&Arc::new(message), &self.backlog);
+            tenant_channels.last_delivered.send_replace(number);
             while self.backlog.bytes() > self.queued.bytes() + NODE_BYTES_MAX
                 && self.close_slowest().is_some()
             {}
@@ -136,23 +137,30 @@ impl Channels {
 
     fn close_slowest(&self) -> Option<()> {
         let mailboxes = self.mailboxes.lock();
-        let slowest = mailboxes.values().max_by_key(|it| it.bytes()).filter(|it| it.bytes() > 0);
-        slowest
-            .map(|it| it.close("it is the slowest one, and the node has too many unread messages"))
+        let slowest = mailboxes
+            .values()
+            .max_by_key(|mailbox| mailbox.bytes())
+            .filter(|mailbox| mailbox.bytes() > 0);
+        slowest.map(|mailbox| {
+            mailbox.close("it is the slowest one, and the node has too many unread messages")
+        })
     }
 
     fn enqueue(&self, tenant: &TenantId, message: ChannelMessage, is_event: bool) {
-        let Some(of_tenant) = self.of(tenant) else { return };
+        let Some(tenant_channels) = self.for_tenant(tenant) else { return };
         let number = self.last_message.fetch_add(1, Ordering::SeqCst) + 1;
         let message = QueuedMessage::new(message, number, is_event, &self.backlog);
-        let share = [&of_tenant.queued, &self.queued].map(|it| it.add(message.bytes()));
-        of_tenant.last_queued.store(number, Ordering::SeqCst);
+        let share =
+            [&tenant_channels.queued, &self.queued].map(|backlog| backlog.add(message.bytes()));
+        tenant_channels.last_queued.store(number, Ordering::SeqCst);
         // While the node is over capacity, only tenants whose tasks keep up may queue messages.
-        let parts = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
-        let fits = of_tenant.queued.bytes() <= QUEUE_BYTES_MAX / parts;
-        if !fits || of_tenant.queue.send((message, share)).is_err() {
+        let divisor = if self.queued.bytes() > NODE_BYTES_MAX { 32 } else { 1 };
+        let fits = tenant_channels.queued.bytes() <= QUEUE_BYTES_MAX / divisor;
+        if !fits || tenant_channels.queue.send((message, share)).is_err() {
             self.tenants.lock().remove(tenant);
-            for mailbox in self.mailboxes.lock().values().filter(|it| it.tenant == *tenant) {
+            for mailbox in
+                self.mailboxes.lock().values().filter(|mailbox| mailbox.tenant == *tenant)
+            {
                 mailbox.close("its tenant publishes faster than the node can deliver");
             }
         }
@@ -164,20 +172,23 @@ impl EventSink for Channels {
 
     fn key_notice(&self, tenant: &TenantId, db: u8, notice: KeyNotice) {
         let (event, name) = match notice {
-            _ if db == RunKeys::SCRIPTS_DB || self.of(tenant).is_none() => return,
+            _ if db == RunKeys::SCRIPTS_DB || self.for_tenant(tenant).is_none() => return,
             KeyNotice::Published(message) => return self.enqueue(tenant, message, false),
             KeyNotice::Deleted(name) => (Bytes::from("del"), name),
             KeyNotice::Expired(name) => (Bytes::from("expired"), name),
         };
-        for (kind, about, text) in [("keyspace", &name, &event), ("keyevent", &event, &name)] {
-            let channel = [format!("__{kind}@{db}__:").as_bytes(), about].concat().into();
+        for (kind, suffix, text) in [("keyspace", &name, &event), ("keyevent", &event, &name)] {
+            let channel = [format!("__{kind}@{db}__:").as_bytes(), suffix].concat().into();
             let message = ChannelMessage { channel, text: text.clone(), is_sharded: false };
             self.enqueue(tenant, message, true);
         }
     }
 
-    fn jumped(&self) {
-        self.mailboxes.lock().values().for_each(|it| it.close("this node has skipped entries"));
+    fn snapshot_installed(&self) {
+        self.mailboxes
+            .lock()
+            .values()
+            .for_each(|mailbox| mailbox.close("this node has skipped entries"));
     }
 }
 
@@ -201,7 +212,7 @@ impl Subscriber {
         if self.topics(kind).contains(name) {
             return Ok(());
         }
-        let mut subscriptions = self.of_tenant.subscriptions.lock();
+        let mut subscriptions = self.tenant_channels.subscriptions.lock();
         subscriptions.check(kind, name)?;
         self.memory.add(SUBSCRIPTION_BYTES + name.len())?;
         let name = Bytes::copy_from_slice(name);
@@ -213,8 +224,8 @@ impl Subscriber {
 
     /// Waits until its mailbox has the messages of all entries that this node has applied.
     pub(crate) async fn flush(&self) {
-        let last = self.of_tenant.last_queued.load(Ordering::SeqCst);
-        let mut delivered = self.of_tenant.last_delivered.subscribe();
+        let last = self.tenant_channels.last_queued.load(Ordering::SeqCst);
+        let mut delivered = self.tenant_channels.last_delivered.subscribe();
         tokio::select! {
             biased;
             _ = self.mailbox.closed() => {}
@@ -224,7 +235,7 @@ impl Subscriber {
 
     pub(crate) fn unsubscribe(&mut self, kind: TopicKind, name: &[u8]) {
         if self.topics[kind as usize].remove(name) {
-            self.of_tenant.subscriptions.lock().remove(kind, name, &self.mailbox);
+            self.tenant_channels.subscriptions.lock().remove(kind, name, &self.mailbox);
             self.memory.release(SUBSCRIPTION_BYTES + name.len());
         }
     }
@@ -233,9 +244,11 @@ impl Subscriber {
 impl Drop for Subscriber {
     fn drop(&mut self) {
         self.channels.mailboxes.lock().remove(&self.mailbox.number);
-        let mut subscriptions = self.of_tenant.subscriptions.lock();
+        let mut subscriptions = self.tenant_channels.subscriptions.lock();
         for kind in TopicKind::ALL {
-            self.topics(kind).iter().for_each(|it| subscriptions.remove(kind, it, &self.mailbox));
+            self.topics(kind)
+                .iter()
+                .for_each(|topic| subscriptions.remove(kind, topic, &self.mailbox));
         }
     }
 }

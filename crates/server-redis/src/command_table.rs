@@ -8,7 +8,7 @@ pub(crate) const REDIS_VERSION_NUMBER: u32 = 0x07_02_00;
 
 /// The supported non-key commands: name, arity as in [`jeton_core::command::RedisCommandSpec`], and
 /// a `COMMAND` flag.
-pub(crate) const OWN: [(&str, i64, &str); 43] = [
+pub(crate) const SERVER_COMMANDS: [(&str, i64, &str); 43] = [
     ("asking", 1, "fast"),
     ("auth", -2, "noscript"),
     ("client", -2, "noscript"),
@@ -54,35 +54,35 @@ pub(crate) const OWN: [(&str, i64, &str); 43] = [
     ("watch", -2, "noscript"),
 ];
 
-const QUEUES: &str = "Jeton keeps sessions, tokens, locks and counters, no queues or streams: \
+const NO_QUEUES: &str = "Jeton keeps sessions, tokens, locks and counters, no queues or streams: \
                       leave these in Redis";
-const OTHERS: &str = "Jeton has no bit fields, HyperLogLogs, geodata or modules: leave these in \
-                      Redis";
-const SERVER: &str = "operators of Jeton use its own commands, see `jeton --help`";
-const ONE_BY_ONE: &str = "Jeton doesn't have this way to combine or sort values";
+const NO_EXTENDED_TYPES: &str = "Jeton has no bit fields, HyperLogLogs, geodata or modules: leave \
+                      these in Redis";
+const NO_ADMIN_COMMANDS: &str = "operators of Jeton use its own commands, see `jeton --help`";
+const NO_COMBINING: &str = "Jeton doesn't have this way to combine or sort values";
 
 const MODULES: [&str; 8] = ["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 
 /// Unsupported Redis commands, separated by spaces and grouped by reason.
-const REFUSED: [(&str, &str); 4] = [
+const UNSUPPORTED_COMMANDS: [(&str, &str); 4] = [
     (
-        QUEUES,
+        NO_QUEUES,
         "blpop brpop blmove blmpop brpoplpush bzpopmin bzpopmax bzmpop xadd xread xreadgroup \
          xgroup xack xlen xrange xrevrange xdel xtrim xinfo xpending xclaim xautoclaim xsetid",
     ),
     (
-        OTHERS,
+        NO_EXTENDED_TYPES,
         "setbit getbit bitcount bitpos bitop bitfield bitfield_ro pfadd pfcount pfmerge geoadd \
          geodist geohash geopos georadius geosearch geosearchstore georadiusbymember module \
          function fcall fcall_ro",
     ),
     (
-        SERVER,
+        NO_ADMIN_COMMANDS,
         "migrate dump restore object debug monitor replicaof slaveof shutdown save bgsave \
          bgrewriteaof failover acl slowlog latency memory psync sync replconf swapdb move \
          waitaof",
     ),
-    (ONE_BY_ONE, "sort sort_ro lcs lmpop zmpop zintercard zrangestore zrandmember"),
+    (NO_COMBINING, "sort sort_ro lcs lmpop zmpop zintercard zrangestore zrandmember"),
 ];
 
 /// Lowercases a command name or option for comparison.
@@ -91,29 +91,34 @@ pub(crate) fn lower(word: &[u8]) -> String {
 }
 
 /// Returns the metric label of a non-key command, or `"other"` if it is unsupported.
-pub(crate) fn known(name: &str) -> &'static str {
-    OWN.into_iter().find(|own| own.0 == name).map_or("other", |own| own.0)
+pub(crate) fn metric_label(name: &str) -> &'static str {
+    SERVER_COMMANDS
+        .into_iter()
+        .find(|command| command.0 == name)
+        .map_or("other", |command| command.0)
 }
 
 /// Returns whether `name` is in either table. Scripts can't call these commands.
-pub(crate) fn is_of_redis(name: &str) -> bool {
-    known(name) != "other" || reason(name).is_some()
+pub(crate) fn is_redis_command(name: &str) -> bool {
+    metric_label(name) != "other" || unsupported_reason(name).is_some()
 }
 
 /// Returns the error for a command that scripts can't call here.
-pub(crate) fn in_script(name: &str) -> RedisError {
-    let why = reason(name).map(|(_, why)| format!(": {why}")).unwrap_or_default();
+pub(crate) fn not_allowed_in_script(name: &str) -> RedisError {
+    let explanation = unsupported_reason(name)
+        .map(|(_, explanation)| format!(": {explanation}"))
+        .unwrap_or_default();
     RedisError::new(&format!(
-        "ERR This Redis command is not allowed from script here: '{name}'{why}"
+        "ERR This Redis command is not allowed from script here: '{name}'{explanation}"
     ))
 }
 
 /// Returns the name of an unsupported command, and the reason.
-pub(crate) fn reason(name: &str) -> Option<(&'static str, &'static str)> {
+pub(crate) fn unsupported_reason(name: &str) -> Option<(&'static str, &'static str)> {
     // The commands of modules have names like `json.set`.
     let module = name.split_once('.').filter(|(module, _)| MODULES.contains(module));
     let name = if module.is_some() { "module" } else { name };
-    REFUSED.iter().find_map(|(why, names)| {
-        names.split(' ').find(|known| *known == name).map(|known| (known, *why))
+    UNSUPPORTED_COMMANDS.iter().find_map(|(explanation, names)| {
+        names.split(' ').find(|known| *known == name).map(|known| (known, *explanation))
     })
 }

@@ -31,7 +31,7 @@ use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::connections::accept::Connection;
 use jeton_server_base::connections::limit::ConnectionSlot;
-use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, Requests, Version};
+use jeton_wire::resp::{REQUEST_BYTES_MAX, REQUEST_WORDS_MAX, Request, RequestParser, Version};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -44,16 +44,16 @@ use crate::connection::key_commands::CommandGroup;
 use crate::connection::many_keys::may_need_parts;
 use crate::connection::output::Output;
 use crate::connection::subscribe::subscription_command;
-use crate::connection::transaction::{Queue, Watched};
-use crate::errors::error_of;
-use crate::lua::Departure;
-use crate::proposal::{METHOD, PATIENCE};
+use crate::connection::transaction::{Transaction, WatchedKeys};
+use crate::errors::failure_to_error;
+use crate::lua::DisconnectFlag;
+use crate::proposal::{COMMAND_TIMEOUT, METHOD};
 use crate::server::RedisServer;
 
 /// The tenant of clients that name none.
-const TENANT: &str = "default";
+const DEFAULT_TENANT: &str = "default";
 /// How long a connection beyond the limit waits for another one to close.
-const CONNECTION_WAIT: Duration = Duration::from_millis(400);
+const CONNECTION_SLOT_TIMEOUT: Duration = Duration::from_millis(400);
 /// The error for a connection beyond the limit.
 const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached: use another node";
 /// The error for a client that must log in first.
@@ -77,16 +77,16 @@ pub(super) struct Session {
     tenant: Option<TenantId>,
     pub(super) db: u8,
     pub(super) version: Version,
-    pub(super) number: u64,
+    pub(super) connection_id: u64,
     /// The name from `CLIENT SETNAME`.
     pub(super) name: Bytes,
     pub(super) library: String,
     /// The open transaction, if any.
-    pub(super) queue: Option<Queue>,
-    pub(super) watched: Watched,
+    pub(super) queue: Option<Transaction>,
+    pub(super) watched: WatchedKeys,
     /// Whether the connection is closed after the current reply.
-    pub(super) ends: bool,
-    pub(super) departure: Departure,
+    pub(super) should_close: bool,
+    pub(super) disconnect: DisconnectFlag,
     /// When the current requests were read.
     received: Instant,
     /// The permits of the next scripts of a pipeline: each counts once towards the limits.
@@ -98,7 +98,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(server: Arc<RedisServer>, connection: &Connection) -> Self {
         let slot = connection.connect_info();
-        let number = server.number();
+        let connection_id = server.next_connection_id();
         Self {
             server,
             caller: Arc::new(Caller::with_key(b"", &slot.remote)),
@@ -106,13 +106,13 @@ impl Session {
             tenant: None,
             db: 0,
             version: Version::Two,
-            number,
+            connection_id,
             name: Bytes::new(),
             library: String::new(),
             queue: None,
-            watched: Watched::default(),
-            ends: false,
-            departure: Departure::default(),
+            watched: WatchedKeys::default(),
+            should_close: false,
+            disconnect: DisconnectFlag::default(),
             received: Instant::now(),
             admitted: Vec::new(),
             subscriber: None,
@@ -128,51 +128,54 @@ impl Session {
         self.version = Version::Two;
         self.name = Bytes::new();
         self.queue = None;
-        self.watched = Watched::default();
+        self.watched = WatchedKeys::default();
     }
 
     /// Serves the connection until it ends.
     pub(super) async fn run(mut self, connection: Connection, mut closing: watch::Receiver<bool>) {
         let slot = Arc::clone(&self.slot);
         let mut out = Output { connection, slot, bytes: Vec::new() };
-        if !self.slot.is_within_limit() && !self.slot.wait(Instant::now() + CONNECTION_WAIT).await {
+        if !self.slot.is_within_limit()
+            && !self.slot.wait_for_permit(Instant::now() + CONNECTION_SLOT_TIMEOUT).await
+        {
             self.version.write(&RedisError::new(TOO_MANY_CLIENTS).into(), &mut out.bytes);
             // The client may have gone.
             let _ = out.send().await;
             return;
         }
-        let mut requests = Requests::default();
-        let mut arrived = BytesMut::new();
+        let mut requests = RequestParser::default();
+        let mut buffer = BytesMut::new();
         // Accounts for the largest incomplete request in the current buffer.
-        let mut input = self.server.pinned.claim(None);
+        let mut input_memory = self.server.pinned.claim(None);
         let mut closed = pin!(closing.wait_for(|closing| *closing));
         while self.forward_messages(&mut out).await.is_ok() {
-            let mut taken = Vec::new();
-            let mut broken = None;
-            while taken.len() < REQUESTS_MAX {
-                match requests.next(&mut arrived) {
-                    Ok(Some(request)) => taken.push(request),
+            let mut batch = Vec::new();
+            let mut fatal_error = None;
+            while batch.len() < REQUESTS_MAX {
+                match requests.next(&mut buffer) {
+                    Ok(Some(request)) => batch.push(request),
                     Ok(None) => break,
                     Err(error) => {
-                        broken = Some(RedisError::new(&format!("ERR {error}")));
+                        fatal_error = Some(RedisError::new(&format!("ERR {error}")));
                         break;
                     }
                 }
             }
-            let incomplete = arrived.len() + requests.kept_bytes();
-            if taken.is_empty() && incomplete > input.bytes() {
-                broken = broken.or(input.set_for(self.tenant.as_ref(), incomplete).err());
+            let incomplete = buffer.len() + requests.buffered_bytes();
+            if batch.is_empty() && incomplete > input_memory.bytes() {
+                fatal_error =
+                    fatal_error.or(input_memory.resize(self.tenant.as_ref(), incomplete).err());
             }
-            if taken.is_empty() && broken.is_none() {
+            if batch.is_empty() && fatal_error.is_none() {
                 // Use spare capacity first: a retained argument pins its whole buffer.
-                if arrived.capacity() - arrived.len() < READ_BYTES / 4 {
-                    arrived.reserve(READ_BYTES);
+                if buffer.capacity() - buffer.len() < READ_BYTES / 4 {
+                    buffer.reserve(READ_BYTES);
                 }
                 let read = tokio::select! {
                     biased;
                     _ = &mut closed => return,
-                    read = out.connection.read_buf(&mut arrived) => read,
-                    () = self.news() => continue,
+                    read = out.connection.read_buf(&mut buffer) => read,
+                    () = self.wait_for_messages() => continue,
                 };
                 self.received = Instant::now();
                 match read {
@@ -180,26 +183,27 @@ impl Session {
                     _ => return,
                 }
             }
-            if !self.is_within_limit(&taken) {
-                taken.clear();
-                broken = Some(RedisError::new(TOO_MANY_CLIENTS));
+            if !self.is_within_limit(&batch) {
+                batch.clear();
+                fatal_error = Some(RedisError::new(TOO_MANY_CLIENTS));
             }
             // A stopping node waits until these replies are sent.
-            let _begun = self.server.services.get().map(|it| it.begin(taken.len()));
-            let mut answered = self.answer(taken, &mut arrived, &mut out).await;
-            if let Some(error) = broken {
-                answered = answered.and(self.reply(&mut out, error.into()).await);
-                self.ends = true;
+            let _in_flight =
+                self.server.services.get().map(|services| services.track_operations(batch.len()));
+            let mut result = self.handle_requests(batch, &mut buffer, &mut out).await;
+            if let Some(error) = fatal_error {
+                result = result.and(self.reply(&mut out, error.into()).await);
+                self.should_close = true;
             }
-            if answered.is_err() || out.send().await.is_err() || self.ends {
+            if result.is_err() || out.send().await.is_err() || self.should_close {
                 // The client may have gone.
                 let _ = out.connection.shutdown().await;
                 return;
             }
-            if input.bytes() > READ_BYTES && requests.kept_bytes() == 0 {
+            if input_memory.bytes() > READ_BYTES && requests.buffered_bytes() == 0 {
                 // The buffer would stay as large as the largest request.
-                arrived = BytesMut::from(&arrived[..]);
-                input = self.server.pinned.claim(None);
+                buffer = BytesMut::from(&buffer[..]);
+                input_memory = self.server.pinned.claim(None);
             }
         }
     }
@@ -207,69 +211,69 @@ impl Session {
     /// Whether the connection is within the limit, so that these complete requests may pass.
     /// Without access control, any of them identifies its caller.
     fn is_within_limit(&self, requests: &[Request]) -> bool {
-        if !self.server.access.is_on() && !requests.is_empty() {
-            self.slot.remote.identify();
+        if !self.server.access.is_enabled() && !requests.is_empty() {
+            self.slot.remote.mark_identified();
         }
         self.slot.is_within_limit()
     }
 
-    async fn answer(
+    async fn handle_requests(
         &mut self,
         requests: Vec<Request>,
-        arrived: &mut BytesMut,
+        buffer: &mut BytesMut,
         out: &mut Output,
     ) -> io::Result<()> {
         let mut group = CommandGroup::default();
         let mut requests = requests.into_iter().peekable();
         while let Some(request) = requests.next() {
             let (words, is_oversized) = match request {
-                Request::Words(words) => (words, false),
+                Request::Command(words) => (words, false),
                 Request::ManyKeys(words) => (words, true),
-                Request::TooLarge { words, bytes } => {
-                    group.answer(self.refuse_too_large(words, bytes));
+                Request::TooLarge { arg_count, bytes } => {
+                    group.push_reply(self.refuse_too_large(arg_count, bytes));
                     continue;
                 }
             };
             let name = lower(&words[0]);
             let args = &words[1..];
-            if let Some(answer) = self.answer_as_subscriber(&name, args) {
-                group.answer(answer);
+            if let Some(reply) = self.subscriber_reply(&name, args) {
+                group.push_reply(reply);
                 continue;
             }
-            if let Some(spoken) = RedisCommandSpec::find(&name) {
+            if let Some(spec) = RedisCommandSpec::find(&name) {
                 match &mut self.queue {
                     Some(_) if is_oversized => {
                         let bytes = words.iter().map(Bytes::len).sum();
-                        group.answer(self.refuse_too_large(words.len(), bytes));
+                        group.push_reply(self.refuse_too_large(words.len(), bytes));
                     }
-                    Some(queue) => group.answer(queue.push(spoken, &words)),
+                    Some(queue) => group.push_reply(queue.push(spec, &words)),
                     None if is_oversized || may_need_parts(&name, args) => {
                         self.run_group(&mut group, out).await?;
-                        self.many_keys(spoken, args, out).await?;
+                        self.run_multi_key(spec, args, out).await?;
                     }
-                    None => self.add(&mut group, spoken, &words, out).await?,
+                    None => self.add_to_group(&mut group, spec, &words, out).await?,
                 }
                 continue;
             }
             self.run_group(&mut group, out).await?;
             if name == "exec" || name.starts_with("eval") {
                 let mut commands = vec![words];
-                while self.may_run_together(&commands)
-                    && let Some(Request::Words(next)) = requests.next_if(is_script)
+                while self.can_extend_batch(&commands)
+                    && let Some(Request::Command(next)) = requests.next_if(is_script)
                 {
                     commands.push(next);
                 }
                 let mut commands = &commands[..];
-                while !commands.is_empty() && !self.ends {
-                    commands = &commands[self.script_commands(commands, arrived, out).await?..];
+                while !commands.is_empty() && !self.should_close {
+                    commands = &commands[self.run_script_commands(commands, buffer, out).await?..];
                 }
             } else if let (Some(change), None) = (subscription_command(&name), &self.queue) {
                 self.change_subscriptions(&name, change, args, out).await?;
             } else {
-                let answer = self.other_command(&name, args).await;
-                self.reply(out, answer).await?;
+                let reply = self.dispatch_command(&name, args).await;
+                self.reply(out, reply).await?;
             }
-            if self.ends {
+            if self.should_close {
                 return Ok(());
             }
         }
@@ -285,98 +289,98 @@ impl Session {
 
     /// Runs a prefix of `commands`, which may run scripts, and returns its length. Keeps reading
     /// meanwhile, since only EOF reveals that the client has disconnected.
-    async fn script_commands(
+    async fn run_script_commands(
         &mut self,
         commands: &[Vec<Bytes>],
-        arrived: &mut BytesMut,
+        buffer: &mut BytesMut,
         out: &mut Output,
     ) -> io::Result<usize> {
-        let departure = self.departure.clone();
+        let disconnect = self.disconnect.clone();
         let read_ahead = async {
-            while arrived.len() < READ_AHEAD_BYTES {
-                let mut room = (&mut *arrived).limit(READ_BYTES);
-                if !matches!(out.connection.read_buf(&mut room).await, Ok(1..)) {
-                    departure.note();
+            while buffer.len() < READ_AHEAD_BYTES {
+                let mut limited = (&mut *buffer).limit(READ_BYTES);
+                if !matches!(out.connection.read_buf(&mut limited).await, Ok(1..)) {
+                    disconnect.set();
                     break;
                 }
             }
             std::future::pending().await
         };
         let run = async {
-            if let Some(answers) = self.scripts_together(commands).await {
-                return answers;
+            if let Some(replies) = self.run_script_batch(commands).await {
+                return replies;
             }
             let name = lower(&commands[0][0]);
             let args = &commands[0][1..];
-            vec![self.other_command(&name, args).await]
+            vec![self.dispatch_command(&name, args).await]
         };
-        let answers: Vec<RedisAnswer> = tokio::select! {
+        let replies: Vec<RedisAnswer> = tokio::select! {
             biased;
-            answers = run => answers,
+            replies = run => replies,
             never = read_ahead => never,
         };
-        let count = answers.len();
-        for answer in answers {
-            self.reply(out, answer).await?;
+        let count = replies.len();
+        for reply in replies {
+            self.reply(out, reply).await?;
         }
-        self.ends |= departure.has_stopped_script();
+        self.should_close |= disconnect.has_stopped_script();
         // With a full read-ahead buffer, only a failed write reveals a disconnect.
-        if arrived.len() >= READ_AHEAD_BYTES {
+        if buffer.len() >= READ_AHEAD_BYTES {
             out.send().await?;
         }
         Ok(count)
     }
 
     /// Dispatches a non-key command.
-    async fn other_command(&mut self, name: &str, args: &[Bytes]) -> RedisAnswer {
-        let begun = Instant::now();
-        let answered = match self.connecting(name, args).await {
-            Some(answered) => answered,
+    async fn dispatch_command(&mut self, name: &str, args: &[Bytes]) -> RedisAnswer {
+        let started = Instant::now();
+        let result = match self.connection_command(name, args).await {
+            Some(result) => result,
             None => match self.authorize().await {
                 Err(error) => {
                     if name == "exec" {
                         // Otherwise all that follows would be queued, too.
                         self.queue = None;
-                        self.watched = Watched::default();
+                        self.watched = WatchedKeys::default();
                     }
                     Err(error)
                 }
                 Ok(tenant) => match name {
                     "exec" => self.exec(&tenant).await,
                     "watch" => self.watch(&tenant, args).await,
-                    _ if EVAL.contains(&name) => self.script(&tenant, name, args).await,
+                    _ if EVAL.contains(&name) => self.eval(&tenant, name, args).await,
                     "scan" | "keys" | "dbsize" | "randomkey" => {
                         self.scan(&tenant, name, args).await
                     }
-                    "script" => self.script_texts(&tenant, args).await,
+                    "script" => self.script_command(&tenant, args).await,
                     "info" => self.info(&tenant, args).await,
-                    "pubsub" => self.about_channels(&tenant, args).await,
+                    "pubsub" => self.pubsub(&tenant, args).await,
                     "jeton.owner" => self.key_owner(&tenant, args).await,
                     "jeton.subjects" if args.is_empty() => {
-                        Ok(self.server.subjects.entries_of(&tenant))
+                        Ok(self.server.subjects.subjects_reply(&tenant))
                     }
                     "time" if args.is_empty() => self.time().await,
-                    other => self.about_node(other, args),
+                    other => self.server_command(other, args),
                 },
             },
         };
-        if name == "watch" && self.queue.is_none() && answered.is_err() {
+        if name == "watch" && self.queue.is_none() && result.is_err() {
             // The client may have sent the transaction already.
             self.watched.is_changed = true;
         }
-        match answered {
-            Ok(answer) => {
-                self.count(command_table::known(name), begun);
-                answer
+        match result {
+            Ok(reply) => {
+                self.record_command(command_table::metric_label(name), started);
+                reply
             }
             Err(error) => error.into(),
         }
     }
 
     /// Records a completed command in the metrics.
-    pub(super) fn count(&self, name: &'static str, begun: Instant) {
+    pub(super) fn record_command(&self, name: &'static str, started: Instant) {
         if let Some(services) = self.server.services.get() {
-            services.metrics.redis.count(name, begun.elapsed());
+            services.metrics.redis.count(name, started.elapsed());
         }
     }
 
@@ -384,17 +388,18 @@ impl Session {
     /// uses. This looks up the client's identity again, and logs it in if it needs no password.
     pub(super) async fn authorize(&mut self) -> Result<TenantId, RedisError> {
         let server = Arc::clone(&self.server);
-        let until = Instant::now() + PATIENCE;
-        if self.tenant.is_none() && !(server.access.is_on() && self.caller.is_anonymous()) {
+        let deadline = Instant::now() + COMMAND_TIMEOUT;
+        if self.tenant.is_none() && !(server.access.is_enabled() && self.caller.is_anonymous()) {
             // No password is needed with a client certificate, or without access control.
             return self.log_in(b"", b"").await;
         }
         let admission = &server.services()?.admission;
         let action = Action::method(METHOD);
         let tenant = self.tenant.as_ref();
-        match (admission.admit_after_catch_up(&self.caller, tenant, action, until).await, tenant) {
+        match (admission.admit_after_catch_up(&self.caller, tenant, action, deadline).await, tenant)
+        {
             (Ok(_), Some(tenant)) => Ok(tenant.clone()),
-            (Err(failure), Some(_)) => Err(error_of(failure)),
+            (Err(failure), Some(_)) => Err(failure_to_error(failure)),
             (_, None) => Err(RedisError::new(NOT_LOGGED_IN)),
         }
     }
@@ -405,44 +410,45 @@ impl Session {
         user: &[u8],
         password: &[u8],
     ) -> Result<TenantId, RedisError> {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + COMMAND_TIMEOUT;
         let node = self.server.serving()?.node.clone();
         let access = &self.server.access;
-        let named = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
-        let named = named.filter(|named| named.as_str() != TENANT);
-        if !access.is_on() {
+        let requested = std::str::from_utf8(user).ok().and_then(|user| TenantId::new(user).ok());
+        let requested = requested.filter(|requested| requested.as_str() != DEFAULT_TENANT);
+        if !access.is_enabled() {
             if !password.is_empty() {
-                self.server.services()?.metrics.note_unchecked_password();
+                self.server.services()?.metrics.report_unchecked_password();
             }
-            if named.is_some() {
+            if requested.is_some() {
                 // A tenant that was just created must be found: the default one has other keys.
-                catch_up(&node, until).await.map_err(error_of)?;
+                catch_up(&node, deadline).await.map_err(failure_to_error)?;
             }
             // Old URLs have passwords, and perhaps users, that mean nothing here.
-            let known = read_state(&node, |rows, _| {
-                let Some(id) = named else { return Ok(None) };
+            let existing = read_state(&node, |rows, _| {
+                let Some(id) = requested else { return Ok(None) };
                 // The apps of a deleted tenant must not go on in the default one.
                 let was_deleted = jeton_core::read::was_deleted(rows, &id)?;
                 Ok((was_deleted || jeton_core::read::tenant(rows, &id)?.is_some()).then_some(id))
             });
-            let known = known.map_err(error_of)?;
-            if known.is_none() && !user.is_empty() && user != TENANT.as_bytes() {
-                self.server.services()?.metrics.note_unknown_redis_user(self.slot.remote.from);
+            let existing = existing.map_err(failure_to_error)?;
+            if existing.is_none() && !user.is_empty() && user != DEFAULT_TENANT.as_bytes() {
+                self.server.services()?.metrics.report_unknown_redis_user(self.slot.remote.from);
             }
-            let tenant = known.unwrap_or_else(default_tenant);
+            let tenant = existing.unwrap_or_else(default_tenant);
             self.tenant = Some(tenant.clone());
             return Ok(tenant);
         }
         let caller = Arc::new(Caller::with_key(password, &self.slot.remote));
         let admission = &self.server.services()?.admission;
         let action = Action::method(METHOD);
-        let admitted = admission.admit_after_catch_up(&caller, named.as_ref(), action, until).await;
-        admitted.map_err(error_of)?;
-        let tenant = match named {
-            Some(named) => named,
+        let admitted =
+            admission.admit_after_catch_up(&caller, requested.as_ref(), action, deadline).await;
+        admitted.map_err(failure_to_error)?;
+        let tenant = match requested {
+            Some(requested) => requested,
             None => {
-                let known = access.who(&caller).map_err(error_of)?;
-                only_tenant(known.as_ref().map_or(&[], |known| &known.grants[..]))?
+                let identity = access.resolve_identity(&caller).map_err(failure_to_error)?;
+                implicit_tenant(identity.as_ref().map_or(&[], |identity| &identity.grants[..]))?
             }
         };
         self.caller = caller;
@@ -454,28 +460,28 @@ impl Session {
 /// Returns the error for an oversized request.
 fn too_large(words: usize, bytes: usize) -> RedisError {
     let limit = if words > REQUEST_WORDS_MAX { "REQUEST_WORDS_MAX" } else { "REQUEST_BYTES_MAX" };
-    let words = format!(
+    let message = format!(
         "ERR a command has at most {REQUEST_WORDS_MAX} words and {REQUEST_BYTES_MAX} bytes, this \
          one {words} and {bytes}: name fewer keys at once, and keep pages and files elsewhere"
     );
-    RedisError::over_limit(limit, &words)
+    RedisError::over_limit(limit, &message)
 }
 
 fn default_tenant() -> TenantId {
-    TenantId::new(TENANT).expect("a good name")
+    TenantId::new(DEFAULT_TENANT).expect("a good name")
 }
 
 /// Chooses a tenant from an identity's grants when the client names none.
-fn only_tenant(grants: &[Grant]) -> Result<TenantId, RedisError> {
+fn implicit_tenant(grants: &[Grant]) -> Result<TenantId, RedisError> {
     let grants = grants.iter().filter(|grant| grant.role == Role::AuthServer);
     let tenants: Option<Vec<&TenantId>> = grants.map(|grant| grant.tenant.as_ref()).collect();
     match tenants.as_deref() {
-        Some([one]) => Ok((*one).clone()),
+        Some([only]) => Ok((*only).clone()),
         // The identity may use all tenants, including the default tenant.
         None => Ok(default_tenant()),
-        Some(some) => {
-            let names: Vec<_> = some.iter().map(|tenant| tenant.as_str()).collect();
-            if names.contains(&TENANT) {
+        Some(several) => {
+            let names: Vec<_> = several.iter().map(|tenant| tenant.as_str()).collect();
+            if names.contains(&DEFAULT_TENANT) {
                 return Ok(default_tenant());
             }
             let names = names.join(", ");

@@ -16,12 +16,12 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tonic::transport::server::Connected as _;
 
-use crate::command_table::{is_of_redis, lower};
+use crate::command_table::{is_redis_command, lower};
 use crate::connection::Session;
 use crate::server::RedisServer;
 
 /// Maximum connections queued for the gRPC and HTTP server.
-const WAITING_MAX: usize = 64;
+const HANDOFF_QUEUE_MAX: usize = 64;
 
 /// Upper bound for the length of a command name.
 const NAME_BYTES_MAX: usize = 32;
@@ -32,7 +32,7 @@ pub fn detect_protocol(
     incoming: impl Stream<Item = io::Result<Connection>> + Send + 'static,
     server: Arc<RedisServer>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
-    let (sender, others) = mpsc::channel(WAITING_MAX);
+    let (sender, others) = mpsc::channel(HANDOFF_QUEUE_MAX);
     let state = (Box::pin(incoming), others, sender, server);
     futures::stream::unfold(state, |(mut incoming, mut others, sender, server)| async move {
         loop {
@@ -41,7 +41,7 @@ pub fn detect_protocol(
                     return Some((Ok(other), (incoming, others, sender, server)));
                 }
                 Some(Ok(connection)) = incoming.next() => {
-                    spawn_open(connection, Arc::clone(&server), sender.clone());
+                    spawn_detection(connection, Arc::clone(&server), sender.clone());
                 }
                 else => return None,
             }
@@ -50,11 +50,15 @@ pub fn detect_protocol(
 }
 
 /// Not generic, so that the whole protocol is compiled here, and not in the calling crate.
-fn spawn_open(connection: Connection, server: Arc<RedisServer>, others: mpsc::Sender<Connection>) {
-    tokio::spawn(open(connection, server, others));
+fn spawn_detection(
+    connection: Connection,
+    server: Arc<RedisServer>,
+    others: mpsc::Sender<Connection>,
+) {
+    tokio::spawn(detect_and_serve(connection, server, others));
 }
 
-async fn open(
+async fn detect_and_serve(
     mut connection: Connection,
     server: Arc<RedisServer>,
     others: mpsc::Sender<Connection>,
@@ -62,11 +66,11 @@ async fn open(
     let mut closing = server.closing.clone();
     let slot = connection.connect_info();
     let first = async {
-        connection.opened().await?;
+        connection.wait_for_handshake().await?;
         // A certificate identifies a caller that has no request yet.
         server.access.recognize(&Caller::with_key(b"", &slot.remote));
         // Without access control, a pool has no reason to send anything before its first command.
-        slot.probation().set_idle(!server.access.is_on());
+        slot.probation().set_idle(!server.access.is_enabled());
         let first = connection.read_u8().await?;
         slot.probation().set_idle(false);
         let (start, is_redis) = read_start(&mut connection, first).await?;
@@ -109,13 +113,13 @@ async fn read_start(connection: &mut Connection, first: u8) -> io::Result<(Bytes
 /// Returns whether `start` begins a Redis request, or `None` if more bytes are needed.
 fn is_redis(start: &[u8]) -> Option<bool> {
     // People press Enter first, and files begin with empty lines.
-    let blanks = start.iter().take(NAME_BYTES_MAX).take_while(|it| it.is_ascii_whitespace());
+    let blanks = start.iter().take(NAME_BYTES_MAX).take_while(|byte| byte.is_ascii_whitespace());
     let start = &start[blanks.count()..];
     let is_in_name = |byte: &&u8| byte.is_ascii_alphabetic() || b"._".contains(byte);
     let name_bytes = start.iter().take(NAME_BYTES_MAX).take_while(is_in_name).count();
     let name = lower(&start[..name_bytes]);
     let rest = &start[name_bytes..];
-    let is_command = RedisCommandSpec::find(&name).is_some() || is_of_redis(&name);
+    let is_command = RedisCommandSpec::find(&name).is_some() || is_redis_command(&name);
     if !rest.first()?.is_ascii_whitespace() || !is_command || rest.starts_with(b" /") {
         return Some(start[0] == b'*');
     }
@@ -130,12 +134,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_request_of_http_is_a_command_in_whatever_pieces_it_arrives() {
+    fn protocol_is_detected_from_partial_input() {
         let long = format!("GET http://a/{} HTTP/1.1\r\n", "a".repeat(INLINE_BYTES_MAX));
         let http =
             ["GET / ", "SET http://a/ HTTP/1.1\n", "POST a\n", "PRI * ", "\r\nGET / ", &long];
         let redis = ["*1", "PING\r\n", "\r\nget a\n", "SET a \"b c\"\n", "XADD a\n"];
-        for (line, expected) in http.map(|it| (it, false)).iter().chain(&redis.map(|it| (it, true)))
+        for (line, expected) in
+            http.map(|line| (line, false)).iter().chain(&redis.map(|line| (line, true)))
         {
             let found = (1..=line.len()).find_map(|len| is_redis(&line.as_bytes()[..len]));
             assert_eq!(found, Some(*expected), "{line:.40}");

@@ -10,7 +10,7 @@ use tonic::Code;
 
 /// Converts a failure to a Redis error. Only a command that certainly did not execute gets a code
 /// that clients retry automatically.
-pub(crate) fn error_of(failure: Failure) -> RedisError {
+pub(crate) fn failure_to_error(failure: Failure) -> RedisError {
     let code = match (failure.code, &*failure.reason) {
         (_, reason::SHUTTING_DOWN) if failure.not_executed => "LOADING",
         (Code::Unauthenticated, _) => "WRONGPASS",
@@ -20,16 +20,16 @@ pub(crate) fn error_of(failure: Failure) -> RedisError {
         (Code::Unavailable | Code::DeadlineExceeded, _) => "ERR outcome unknown:",
         _ => "ERR",
     };
-    let words = format!("{code} {}", failure.message);
+    let message = format!("{code} {}", failure.message);
     match &*failure.reason {
-        reason::OVERLOADED => RedisError::over_limit(reason::OVERLOADED, &words),
-        reason::TOO_LARGE => RedisError::over_limit(REQUEST_SIZE, &words),
-        _ => RedisError::new(&words),
+        reason::OVERLOADED => RedisError::over_limit(reason::OVERLOADED, &message),
+        reason::TOO_LARGE => RedisError::over_limit(REQUEST_SIZE, &message),
+        _ => RedisError::new(&message),
     }
 }
 
 /// Converts a refusal by the state machine to a Redis error.
-pub(crate) fn by_state(tenant: &TenantId, refusal: &Refusal) -> RedisError {
+pub(crate) fn refusal_to_error(tenant: &TenantId, refusal: &Refusal) -> RedisError {
     RedisError::new(&match refusal {
         // Commands on keys have no other limit that refuses them all.
         Refusal::LimitReached { .. } => return RedisError::TooCostly,

@@ -32,20 +32,20 @@ use mlua::{
 
 use crate::command_table::{REDIS_VERSION, REDIS_VERSION_NUMBER};
 use budget::SCRIPT_MEMORY_BYTES_MAX;
-pub(crate) use budget::{Departure, SLOW, ScriptBudget, thread_time};
+pub(crate) use budget::{DisconnectFlag, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_time};
 
 /// Instructions between budget checks. The interval is short, because one instruction can compare
 /// megabytes, and a dozen can build strings of that size.
-const CHECK_EVERY: u32 = 8;
+const BUDGET_CHECK_INTERVAL: u32 = 8;
 /// The base cost of a command in steps, excluding its arguments and reply.
 const COMMAND_STEPS: usize = 200;
 /// With more bytes in use, garbage is collected before the next script of a transaction.
-const GARBAGE_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
+const GC_THRESHOLD_BYTES: usize = SCRIPT_MEMORY_BYTES_MAX / 4;
 /// The chunk name of scripts in error messages.
-const NAME: &str = "@user_script";
+const CHUNK_NAME: &str = "@user_script";
 
 /// The callback that runs a script's command. The argument list is never empty.
-pub(crate) type Commands = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
+pub(crate) type CommandCallback = Rc<dyn Fn(&[Bytes]) -> mlua::Result<RedisAnswer>>;
 
 /// One script with its arguments.
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -77,20 +77,20 @@ pub(crate) struct Interpreter {
 }
 
 impl Interpreter {
-    pub(crate) fn new(budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::Result<Self> {
+    pub(crate) fn new(budget: &Rc<ScriptBudget>, commands: &CommandCallback) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let globals = lua.globals();
         let pcall = globals.get("pcall")?;
         globals.set("redis", globals::read_only(&lua, &library(&lua, budget, commands)?)?)?;
-        let environment = globals::of_scripts(&lua, &globals, budget)?;
+        let environment = globals::create_environment(&lua, &globals, budget)?;
         let compiled = lua.create_table()?;
         lua.set_memory_limit(SCRIPT_MEMORY_BYTES_MAX)?;
-        let checked = Rc::clone(budget);
+        let hook_budget = Rc::clone(budget);
         let budget = Rc::clone(budget);
-        let when = HookTriggers::new().on_calls().every_nth_instruction(CHECK_EVERY);
-        lua.set_global_hook(when, move |_, _| {
-            checked.spend(CHECK_EVERY as usize).map(|()| VmState::Continue)
+        let triggers = HookTriggers::new().on_calls().every_nth_instruction(BUDGET_CHECK_INTERVAL);
+        lua.set_global_hook(triggers, move |_, _| {
+            hook_budget.spend(BUDGET_CHECK_INTERVAL as usize).map(|()| VmState::Continue)
         })?;
         Ok(Self { globals, environment, compiled, pcall, budget, lua })
     }
@@ -98,36 +98,36 @@ impl Interpreter {
     /// Runs a script. The reply must be discarded if the budget holds a refusal afterwards.
     pub(crate) fn run(&self, script: &Script) -> RedisAnswer {
         self.interpret(script).unwrap_or_else(|error| {
-            if errors::is_lack_of_memory(&error) {
+            if errors::is_out_of_memory(&error) {
                 self.budget.exceed_memory();
             }
             let text = error.to_string();
             // If this fails, the budget has the refusal.
-            let _ = self.budget.answer(text.len());
-            error_answer(text.trim_start_matches("runtime error: "))
+            let _ = self.budget.charge_reply(text.len());
+            error_reply(text.trim_start_matches("runtime error: "))
         })
     }
 
     fn interpret(&self, script: &Script) -> mlua::Result<RedisAnswer> {
         let lua = &self.lua;
         let budget = &*self.budget;
-        if lua.used_memory() > GARBAGE_BYTES {
+        if lua.used_memory() > GC_THRESHOLD_BYTES {
             lua.gc_collect()?;
         }
-        self.globals.raw_set("KEYS", values::table_of(lua, budget, &script.keys)?)?;
-        self.globals.raw_set("ARGV", values::table_of(lua, budget, &script.args)?)?;
+        self.globals.raw_set("KEYS", values::to_table(lua, budget, &script.keys)?)?;
+        self.globals.raw_set("ARGV", values::to_table(lua, budget, &script.args)?)?;
         let raised = match errors::catch(lua, budget, &self.pcall, self.compile(script)?)? {
-            Ok(value) => return values::answer_of(budget, &value, 0),
+            Ok(value) => return values::to_reply(budget, &value, 0),
             Err(raised) => raised,
         };
         if let Value::Table(table) = &raised
             && let Value::String(text) = table.raw_get("err")?
         {
-            return Ok(RedisError::new(&values::line_of(budget, &text)?).into());
+            return Ok(RedisError::new(&values::to_reply_line(budget, &text)?).into());
         }
         Ok(match lua.coerce_string(raised)? {
-            Some(text) => error_answer(&values::line_of(budget, &text)?),
-            None => error_answer("the script raised a non-string error without a field err"),
+            Some(text) => error_reply(&values::to_reply_line(budget, &text)?),
+            None => error_reply("the script raised a non-string error without a field err"),
         })
     }
 
@@ -137,8 +137,8 @@ impl Interpreter {
         }
         self.budget.spend(steps_to_compile(&script.text))?;
         // Keep the chunk name alive: Lua's parser doesn't protect it from garbage collection.
-        let name = self.lua.create_string(NAME)?;
-        let text = self.lua.load(&script.text[..]).set_name(NAME).set_mode(ChunkMode::Text);
+        let name = self.lua.create_string(CHUNK_NAME)?;
+        let text = self.lua.load(&script.text[..]).set_name(CHUNK_NAME).set_mode(ChunkMode::Text);
         let function = text.set_environment(self.environment.clone()).into_function()?;
         drop(name);
         self.compiled.raw_set(&*script.digest, &function)?;
@@ -150,46 +150,50 @@ impl Interpreter {
 /// jump, the compiler scans the earlier jumps of the same expression or statement.
 fn steps_to_compile(text: &[u8]) -> usize {
     let words = text.split(|byte| !byte.is_ascii_alphanumeric());
-    let jumps = words.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count();
+    let jumps = words.filter(|word| matches!(*word, b"and" | b"or" | b"elseif" | b"break")).count();
     text.len().saturating_add(jumps.saturating_mul(jumps) / 8)
 }
 
-fn error_answer(text: &str) -> RedisAnswer {
+fn error_reply(text: &str) -> RedisAnswer {
     let line = text.trim_start_matches("ERR ").lines().next().unwrap_or_default();
     RedisError::new(&format!("ERR {line}")).into()
 }
 
 /// Builds the `redis` table that scripts call.
-fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::Result<Table> {
+fn library(
+    lua: &Lua,
+    budget: &Rc<ScriptBudget>,
+    commands: &CommandCallback,
+) -> mlua::Result<Table> {
     let redis = lua.create_table()?;
     for (name, raises) in [("call", true), ("pcall", false)] {
         let budget = Rc::clone(budget);
         let commands = Rc::clone(commands);
         let call = move |lua: &Lua, parts: MultiValue| {
             budget.spend(COMMAND_STEPS)?;
-            let words = values::words_of(&budget, &parts)?;
+            let words = values::to_arguments(&budget, &parts)?;
             drop(parts);
-            let wrong = |why: &str| RedisError::new(&format!("ERR {why}")).into();
-            let answer = match words.as_deref() {
-                None => wrong("Lua redis lib command arguments must be strings or integers"),
+            let invalid = |reason: &str| RedisError::new(&format!("ERR {reason}")).into();
+            let reply = match words.as_deref() {
+                None => invalid("Lua redis lib command arguments must be strings or integers"),
                 Some([]) => {
-                    wrong("Please specify at least one argument for this redis.call() call")
+                    invalid("Please specify at least one argument for this redis.call() call")
                 }
                 Some(words) => commands(words)?,
             };
-            match answer {
+            match reply {
                 RedisAnswer::Error(error) if raises => Err(mlua::Error::external(error)),
-                answer => values::value_of(lua, &budget, &answer),
+                reply => values::to_lua(lua, &budget, &reply),
             }
         };
         redis.set(name, lua.create_function(call)?)?;
     }
     let status = |lua: &Lua, text: LuaString| lua.create_table_from([("ok", text)]);
     redis.set("status_reply", lua.create_function(status)?)?;
-    let replying = Rc::clone(budget);
-    let hashing = Rc::clone(budget);
+    let reply_budget = Rc::clone(budget);
+    let hash_budget = Rc::clone(budget);
     let error = move |lua: &Lua, text: LuaString| {
-        replying.copy(3 * text.as_bytes().len())?;
+        reply_budget.charge_copy(3 * text.as_bytes().len())?;
         let text = text.to_string_lossy();
         let text = text.trim_start_matches('-');
         // The first of several words is the code.
@@ -200,7 +204,7 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, commands: &Commands) -> mlua::R
     redis.set("error_reply", lua.create_function(error)?)?;
     let digest = move |_: &Lua, text: Option<LuaString>| {
         let text = text.ok_or_else(|| mlua::Error::runtime("wrong number of arguments"))?;
-        hashing.copy(text.as_bytes().len())?;
+        hash_budget.charge_copy(text.as_bytes().len())?;
         Ok(sha1(&text.as_bytes()))
     };
     redis.set("sha1hex", lua.create_function(digest)?)?;

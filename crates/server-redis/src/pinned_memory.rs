@@ -16,16 +16,16 @@ use parking_lot::Mutex;
 /// Maximum pinned bytes per node. A node with little memory allows as little as a quarter.
 const PINNED_BYTES_MAX: usize = 256 << 20;
 /// Claims up to this size are not counted.
-const SMALL_BYTES: usize = 16 * 1024;
+const SMALL_CLAIM_BYTES: usize = 16 * 1024;
 
 /// The memory that all connections keep in use, by tenant.
 pub(crate) struct PinnedMemory {
     bytes_max: usize,
-    held: Mutex<Held>,
+    usage: Mutex<MemoryUsage>,
 }
 
 #[derive(Default)]
-struct Held {
+struct MemoryUsage {
     /// Pinned bytes by tenant. `None` stands for clients that have not logged in.
     by_tenant: HashMap<Option<TenantId>, usize>,
     bytes: usize,
@@ -40,9 +40,9 @@ pub(crate) struct Claim {
 
 impl PinnedMemory {
     /// Creates the tracker for a node whose state may use `memory_bytes`.
-    pub(crate) fn beside_state(memory_bytes: usize) -> Arc<Self> {
+    pub(crate) fn new(memory_bytes: usize) -> Arc<Self> {
         let bytes_max = (memory_bytes / 2).clamp(PINNED_BYTES_MAX / 4, PINNED_BYTES_MAX);
-        Arc::new(Self { bytes_max, held: Mutex::default() })
+        Arc::new(Self { bytes_max, usage: Mutex::default() })
     }
 
     /// Creates an empty claim.
@@ -51,19 +51,21 @@ impl PinnedMemory {
     }
 }
 
-impl Held {
-    fn take(&mut self, tenant: &Option<TenantId>, bytes: usize) {
-        if bytes > SMALL_BYTES {
+impl MemoryUsage {
+    fn charge(&mut self, tenant: &Option<TenantId>, bytes: usize) {
+        if bytes > SMALL_CLAIM_BYTES {
             *self.by_tenant.entry(tenant.clone()).or_default() += bytes;
             self.bytes += bytes;
         }
     }
 
-    fn give_back(&mut self, tenant: &Option<TenantId>, bytes: usize) {
-        if let Some(own) = self.by_tenant.get_mut(tenant).filter(|_| bytes > SMALL_BYTES) {
-            *own -= bytes;
+    fn release(&mut self, tenant: &Option<TenantId>, bytes: usize) {
+        if let Some(tenant_bytes) =
+            self.by_tenant.get_mut(tenant).filter(|_| bytes > SMALL_CLAIM_BYTES)
+        {
+            *tenant_bytes -= bytes;
             self.bytes -= bytes;
-            if *own == 0 {
+            if *tenant_bytes == 0 {
                 self.by_tenant.remove(tenant);
             }
         }
@@ -76,38 +78,40 @@ impl Claim {
     }
 
     pub(crate) fn add(&mut self, more: usize) -> Result<(), RedisError> {
-        self.set_for(self.tenant.clone().as_ref(), self.bytes + more)
+        self.resize(self.tenant.clone().as_ref(), self.bytes + more)
     }
 
     pub(crate) fn release(&mut self, less: usize) {
-        let mut held = self.pinned.held.lock();
-        held.give_back(&self.tenant, self.bytes);
+        let mut usage = self.pinned.usage.lock();
+        usage.release(&self.tenant, self.bytes);
         self.bytes -= less;
-        held.take(&self.tenant, self.bytes);
+        usage.charge(&self.tenant, self.bytes);
     }
 
     /// Changes the claim and its tenant. If that is refused, the claim stays as it is.
-    pub(crate) fn set_for(
+    pub(crate) fn resize(
         &mut self,
         tenant: Option<&TenantId>,
         bytes: usize,
     ) -> Result<(), RedisError> {
         let tenant = tenant.cloned();
-        if bytes.max(self.bytes) > SMALL_BYTES {
-            let mut held = self.pinned.held.lock();
-            held.give_back(&self.tenant, self.bytes);
-            let own = held.by_tenant.get(&tenant).copied().unwrap_or_default();
-            if bytes > SMALL_BYTES && own + held.bytes + 2 * bytes > self.pinned.bytes_max {
-                held.take(&self.tenant, self.bytes);
-                let words = format!(
+        if bytes.max(self.bytes) > SMALL_CLAIM_BYTES {
+            let mut usage = self.pinned.usage.lock();
+            usage.release(&self.tenant, self.bytes);
+            let tenant_bytes = usage.by_tenant.get(&tenant).copied().unwrap_or_default();
+            if bytes > SMALL_CLAIM_BYTES
+                && tenant_bytes + usage.bytes + 2 * bytes > self.pinned.bytes_max
+            {
+                usage.charge(&self.tenant, self.bytes);
+                let message = format!(
                     "ERR this node has no room for {bytes} more bytes, because large requests, \
-                     open transactions and waiting scripts of this tenant hold {own} \
+                     open transactions and waiting scripts of this tenant hold {tenant_bytes} \
                      (PINNED_BYTES_MAX). Nothing was changed: send fewer of them at once, or use \
                      another node"
                 );
-                return Err(RedisError::over_limit("PINNED_BYTES_MAX", &words));
+                return Err(RedisError::over_limit("PINNED_BYTES_MAX", &message));
             }
-            held.take(&tenant, bytes);
+            usage.charge(&tenant, bytes);
         }
         self.tenant = tenant;
         self.bytes = bytes;
@@ -117,19 +121,19 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if self.bytes > SMALL_BYTES {
-            self.pinned.held.lock().give_back(&self.tenant, self.bytes);
+        if self.bytes > SMALL_CLAIM_BYTES {
+            self.pinned.usage.lock().release(&self.tenant, self.bytes);
         }
     }
 }
 
 /// Copies arguments, so that they don't pin their read buffer.
-pub(crate) fn copies(words: &[Bytes]) -> Vec<Bytes> {
+pub(crate) fn copy_arguments(words: &[Bytes]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
 }
 
 /// Returns the memory that copies of these arguments take.
-pub(crate) fn bytes_of(words: &[Bytes]) -> usize {
+pub(crate) fn argument_bytes(words: &[Bytes]) -> usize {
     words.iter().map(|word| word.len() + size_of::<Bytes>()).sum()
 }
 
@@ -138,8 +142,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tenant_gets_half_of_what_others_leave_and_small_claims_always_fit() {
-        let pinned = PinnedMemory::beside_state(1 << 30);
+    fn tenant_gets_half_of_free_memory_and_small_claims_always_fit() {
+        let pinned = PinnedMemory::new(1 << 30);
         let claim = |name: &str, bytes: usize| {
             let mut claim = pinned.claim(TenantId::new(name).ok().as_ref());
             claim.add(bytes).map(|()| claim)
@@ -150,9 +154,9 @@ mod tests {
         assert_eq!((first.len(), second.len()), (128, 64));
         let refusal = second[0].add(1).unwrap_err();
         assert_eq!((refusal.limit(), second[0].bytes()), (Some("PINNED_BYTES_MAX"), 1 << 20));
-        assert!(claim("first", SMALL_BYTES).is_ok());
+        assert!(claim("first", SMALL_CLAIM_BYTES).is_ok());
         drop((first, second));
-        let held = pinned.held.lock();
-        assert_eq!((held.bytes, held.by_tenant.len()), (0, 0));
+        let usage = pinned.usage.lock();
+        assert_eq!((usage.bytes, usage.by_tenant.len()), (0, 0));
     }
 }

@@ -14,15 +14,15 @@ use jeton_server_base::resources::random;
 use jeton_server_base::services::Services;
 use tokio::time::{Instant, sleep};
 
-use crate::errors::{by_state, error_of};
+use crate::errors::{failure_to_error, refusal_to_error};
 use crate::session_subjects::SessionSubjects;
 
 /// The method whose permission all commands need.
 pub(crate) const METHOD: &str = "/redis";
 /// Timeout for one command.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before retrying a command that was not proposed.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The replies of commands that ran together, or `None` if a guard failed.
 pub(crate) type GuardedResult = Result<Option<Vec<RedisAnswer>>, RedisError>;
@@ -40,42 +40,47 @@ pub(crate) async fn propose(
     if run.db != RunKeys::SCRIPTS_DB {
         subjects.add_to(&mut run, node, tenant);
     }
-    let begun = Instant::now();
-    let id = random::random().map_err(error_of)?;
-    let until = begun + PATIENCE;
+    let started = Instant::now();
+    let id = random::random().map_err(failure_to_error)?;
+    let deadline = started + COMMAND_TIMEOUT;
     let operation = Operation::RunKeys(Box::new(run));
     loop {
         let request = Some(RequestName { id: RequestId(id), age: DurationMs(0) });
         let tenant_id = Some(tenant.clone());
         let operation = operation.clone();
         let command = Command { tenant: tenant_id, request, operation };
-        let error = match permit.propose_since(node, command, begun, until).await {
-            Ok(reply) => return answers(services, tenant, reply),
+        let error = match permit.propose_since(node, command, started, deadline).await {
+            Ok(reply) => return into_replies(services, tenant, reply),
             Err(error) => error,
         };
         // A new cluster has not agreed on its level yet.
-        let soon = matches!(error, ProposeError::BeyondLevel { .. });
-        if !soon || Instant::now() + PAUSE >= until {
-            return Err(error_of(failures::of_proposal(&error, failures::leader(node))));
+        let is_retryable = matches!(error, ProposeError::BeyondLevel { .. });
+        if !is_retryable || Instant::now() + RETRY_DELAY >= deadline {
+            return Err(failure_to_error(failures::from_propose_error(
+                &error,
+                failures::leader_address(node),
+            )));
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Fails if this node may have stalled for the whole [`COMMAND_TIMEOUT`] since `received`. Time
 /// spent on earlier commands of the pipeline doesn't count.
-pub(crate) fn check_in_time(node: &Node, received: Instant) -> Result<(), RedisError> {
-    deadline::of_write(node, received, Instant::now() + PATIENCE).map(drop).map_err(error_of)
+pub(crate) fn check_not_stalled(node: &Node, received: Instant) -> Result<(), RedisError> {
+    deadline::for_write(node, received, Instant::now() + COMMAND_TIMEOUT)
+        .map(drop)
+        .map_err(failure_to_error)
 }
 
-fn answers(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResult {
+fn into_replies(services: &Services, tenant: &TenantId, reply: Reply) -> GuardedResult {
     match reply.outcome {
-        Ok(Done::KeysRan(ran)) => {
-            services.metrics.redis.count_sessions(tenant, &ran);
-            ran.refused.map_or(Ok(ran.answers), Err)
+        Ok(Done::KeysRan(result)) => {
+            services.metrics.redis.count_sessions(tenant, &result);
+            result.refused.map_or(Ok(result.answers), Err)
         }
         Ok(other) => Err(RedisError::new(&format!("ERR the node answered {other:?}"))),
-        Err(refusal) => Err(by_state(tenant, &refusal)),
+        Err(refusal) => Err(refusal_to_error(tenant, &refusal)),
     }
 }
 

@@ -39,9 +39,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::channels::Channels;
-use crate::lua::{Departure, Script};
+use crate::lua::{DisconnectFlag, Script};
 use crate::pinned_memory::PinnedMemory;
-use crate::proposal::{GuardedResult, PATIENCE};
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult};
 use crate::session_subjects::SessionSubjects;
 use cache::ScriptCache;
 use contended::ContendedKeys;
@@ -49,7 +49,7 @@ use key_worker::KeyWorker;
 use threads::ScriptThreads;
 
 /// How long a script waits for its first key and for a thread.
-const SCRIPT_WAIT_MAX: Duration = PATIENCE;
+const SCRIPT_WAIT_MAX: Duration = COMMAND_TIMEOUT;
 
 /// A command of a transaction.
 #[derive(Clone, Serialize, Deserialize)]
@@ -73,29 +73,29 @@ impl Item {
 pub(crate) struct Job {
     items: Vec<Item>,
     guards: Vec<RedisKeyGuard>,
-    departure: Departure,
+    disconnect: DisconnectFlag,
     permit: Permit,
     /// The job is refused if it has not started by this time.
-    until: Instant,
+    deadline: Instant,
     /// For a relayed job, the term in which this node received it as the leader.
-    relayed_in: Option<u64>,
+    relay_term: Option<u64>,
 }
 
 impl Job {
     pub(crate) fn new(
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
-        departure: Departure,
+        disconnect: DisconnectFlag,
         permit: Permit,
     ) -> Self {
-        let until = Instant::now() + SCRIPT_WAIT_MAX;
-        Self { items, guards, departure, permit, until, relayed_in: None }
+        let deadline = Instant::now() + SCRIPT_WAIT_MAX;
+        Self { items, guards, disconnect, permit, deadline, relay_term: None }
     }
 
     /// Returns whether this node has lost the leadership under which the job was relayed. The
     /// caller may have moved on.
     fn is_outdated(&self, node: &Node) -> bool {
-        self.relayed_in.is_some_and(|term| node.leads_in() != Some(term))
+        self.relay_term.is_some_and(|term| node.leader_term() != Some(term))
     }
 
     /// Returns the first key that the job's scripts declare.
@@ -109,18 +109,18 @@ impl Job {
 }
 
 /// The queued jobs of one connection, which has at most one such entry.
-struct Waiting {
+struct QueuedJobs {
     /// The jobs in order; never empty.
     jobs: Vec<Arc<Job>>,
     /// Whether the jobs may still be relayed to the leader.
-    may_move: bool,
+    may_relay: bool,
     /// Receives the results of the first jobs. An empty list means that the jobs must be
     /// rescheduled.
     results: oneshot::Sender<Vec<GuardedResult>>,
 }
 
 /// Identifies a job queue by tenant, database and first key.
-type Turn = (TenantId, u8, Bytes);
+type QueueKey = (TenantId, u8, Bytes);
 
 /// The scripts of all connections: their texts, and the jobs that wait for a key.
 pub(crate) struct Scripts {
@@ -129,7 +129,7 @@ pub(crate) struct Scripts {
     channels: Arc<Channels>,
     pub(crate) cache: Mutex<ScriptCache>,
     /// The job queue of each key. An entry exists as long as its worker runs.
-    waiting: Mutex<HashMap<Turn, VecDeque<Waiting>>>,
+    waiting: Mutex<HashMap<QueueKey, VecDeque<QueuedJobs>>>,
     contended: ContendedKeys,
     threads: ScriptThreads,
 }
@@ -160,39 +160,46 @@ impl Scripts {
         db: u8,
         jobs: Vec<Job>,
     ) -> Vec<GuardedResult> {
-        let may_move = services.node.is_far() && !jobs.iter().any(|job| job.permit.is_audited());
-        self.run_unless_moved(services, (tenant, db), jobs, may_move).await
+        let may_relay = services.node.is_far() && !jobs.iter().any(|job| job.permit.is_audited());
+        self.run_or_relay(services, (tenant, db), jobs, may_relay).await
     }
 
-    async fn run_unless_moved(
+    async fn run_or_relay(
         self: &Arc<Self>,
         services: &Arc<Services>,
         (tenant, db): (&TenantId, u8),
         jobs: Vec<Job>,
-        mut may_move: bool,
+        mut may_relay: bool,
     ) -> Vec<GuardedResult> {
-        let Some(turn) = jobs.first().map(|job| (tenant.clone(), db, job.key())) else {
+        let Some(queue_key) = jobs.first().map(|job| (tenant.clone(), db, job.key())) else {
             return Vec::new();
         };
         // A job on another busy key would conflict with the jobs queued for that key.
         let may_join = |job: &Job| {
-            let own = (tenant.clone(), db, job.key());
-            own == turn || !self.contended.has(&own) && !self.waiting.lock().contains_key(&own)
+            let job_key = (tenant.clone(), db, job.key());
+            job_key == queue_key
+                || !self.contended.has(&job_key) && !self.waiting.lock().contains_key(&job_key)
         };
         let mut jobs: Vec<Arc<Job>> = jobs.into_iter().take_while(may_join).map(Arc::new).collect();
-        let with_own_key = jobs.iter().take_while(|job| job.key() == turn.2).count();
+        let same_key_count = jobs.iter().take_while(|job| job.key() == queue_key.2).count();
         loop {
-            if may_move && self.contended.has(&turn) {
-                match relay::ask(self, services, &turn, &jobs[..with_own_key]).await {
+            if may_relay && self.contended.has(&queue_key) {
+                match relay::send_to_leader(self, services, &queue_key, &jobs[..same_key_count])
+                    .await
+                {
                     Some(results) => return results,
-                    None => may_move = false,
+                    None => may_relay = false,
                 }
             }
-            let (results, ran) = oneshot::channel();
-            self.enqueue(services, &turn, Waiting { jobs: jobs.clone(), may_move, results });
-            match ran.await {
+            let (results, receiver) = oneshot::channel();
+            self.enqueue(
+                services,
+                &queue_key,
+                QueuedJobs { jobs: jobs.clone(), may_relay, results },
+            );
+            match receiver.await {
                 Ok(results) if results.is_empty() && !jobs[0].is_outdated(&services.node) => {
-                    jobs.truncate(with_own_key)
+                    jobs.truncate(same_key_count)
                 }
                 Ok(results) => return results,
                 Err(_) => {
@@ -202,19 +209,21 @@ impl Scripts {
         }
     }
 
-    fn enqueue(self: &Arc<Self>, services: &Arc<Services>, turn: &Turn, jobs: Waiting) {
+    fn enqueue(self: &Arc<Self>, services: &Arc<Services>, queue_key: &QueueKey, jobs: QueuedJobs) {
         let mut waiting = self.waiting.lock();
-        let is_first = !waiting.contains_key(turn);
-        waiting.entry(turn.clone()).or_default().push_back(jobs);
+        let is_first = !waiting.contains_key(queue_key);
+        waiting.entry(queue_key.clone()).or_default().push_back(jobs);
         if is_first {
             // The worker also runs other clients' scripts, so it must outlive this request.
             let scripts = Arc::clone(self);
             let services = Arc::clone(services);
-            tokio::spawn(KeyWorker { scripts, services, turn: turn.clone() }.work_off());
+            tokio::spawn(
+                KeyWorker { scripts, services, queue_key: queue_key.clone() }.drain_queue(),
+            );
         }
     }
 }
 
-fn not_run() -> RedisError {
+fn not_run_error() -> RedisError {
     RedisError::new("ERR the script could not be run")
 }

@@ -19,14 +19,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::channels::Channels;
-use crate::errors::error_of;
+use crate::errors::failure_to_error;
 use crate::pinned_memory::PinnedMemory;
 use crate::scripts::{Scripts, relay};
 use crate::session_subjects::SessionSubjects;
 
 /// Maximum concurrent `KEYS` and `DBSIZE` commands per tenant and node. They share the tenant's
 /// read pacing, so more would only delay each other.
-pub(crate) const WALKS_MAX: u32 = 2;
+pub(crate) const FULL_SCANS_MAX: u32 = 2;
 
 /// The Redis server of one node.
 pub struct RedisServer {
@@ -41,7 +41,7 @@ pub struct RedisServer {
     pub(crate) channels: Arc<Channels>,
     pub(crate) pinned: Arc<PinnedMemory>,
     /// Permits for commands that scan a whole database.
-    pub(crate) walks: Shares<TenantId>,
+    pub(crate) full_scans: Shares<TenantId>,
     /// The cached `INFO keyspace` section of each large tenant, with its time.
     pub(crate) keyspaces: Mutex<BTreeMap<TenantId, (Instant, String)>>,
     connections: AtomicU64,
@@ -55,7 +55,7 @@ impl RedisServer {
         closing: watch::Receiver<bool>,
         subjects: &[String],
     ) -> Arc<Self> {
-        let pinned = PinnedMemory::beside_state(memory::for_state());
+        let pinned = PinnedMemory::new(memory::state_budget());
         let subjects = Arc::new(SessionSubjects::new(subjects));
         let channels = Arc::default();
         Arc::new(Self {
@@ -71,7 +71,7 @@ impl RedisServer {
             channels,
             subjects,
             pinned,
-            walks: Shares::new(WALKS_MAX),
+            full_scans: Shares::new(FULL_SCANS_MAX),
             keyspaces: Mutex::default(),
             connections: AtomicU64::new(0),
         })
@@ -95,13 +95,16 @@ impl RedisServer {
 
     /// Runs the scripts that another node has relayed. `None`: none of them has run.
     pub fn run_relayed<'a>(&'a self, call: &'a [u8]) -> BoxFuture<'a, Option<Bytes>> {
-        Box::pin(async move { relay::answer(&self.scripts, self.services.get()?, call).await })
+        Box::pin(async move { relay::handle_call(&self.scripts, self.services.get()?, call).await })
     }
 
     /// Returns the node's services, or a `LOADING` error until the node has started.
     pub(crate) fn services(&self) -> Result<&Arc<Services>, RedisError> {
         self.services.get().ok_or_else(|| {
-            RedisError::new(&format!("LOADING this node has not started: {}", self.progress.why()))
+            RedisError::new(&format!(
+                "LOADING this node has not started: {}",
+                self.progress.not_ready_reason()
+            ))
         })
     }
 
@@ -109,12 +112,12 @@ impl RedisServer {
     /// admission.
     pub(crate) fn serving(&self) -> Result<&Arc<Services>, RedisError> {
         let services = self.services()?;
-        services.admission.check_not_draining().map_err(error_of)?;
+        services.admission.check_not_draining().map_err(failure_to_error)?;
         Ok(services)
     }
 
     /// Allocates an id for a new connection.
-    pub(crate) fn number(&self) -> u64 {
+    pub(crate) fn next_connection_id(&self) -> u64 {
         self.connections.fetch_add(1, Ordering::Relaxed) + 1
     }
 }

@@ -6,7 +6,7 @@ use jeton_core::command::{HashCommand, OwnerRule, RedisCommand, RunKeys, TextCom
 use jeton_core::ids::TenantId;
 use jeton_core::level::{self, Level};
 use jeton_core::redis::KeyValue;
-use jeton_core::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
+use jeton_core::redis::owner::{KeyRules, OwnerFinding, PathContent};
 use jeton_core::reply::RedisAnswer;
 use jeton_raft::Node;
 
@@ -19,15 +19,15 @@ impl SessionSubjects {
         Self(entries.iter().filter_map(|entry| OwnerRule::parse(entry).ok()).collect())
     }
 
-    pub(crate) fn rules_of(&self, tenant: &TenantId) -> Vec<OwnerRule> {
-        let rules = self.0.iter().filter(|(named, _)| named.as_ref().is_none_or(|it| it == tenant));
+    pub(crate) fn rules_for(&self, tenant: &TenantId) -> Vec<OwnerRule> {
+        let rules = self.0.iter().filter(|(scope, _)| scope.as_ref().is_none_or(|id| id == tenant));
         rules.map(|(_, rule)| rule.clone()).collect()
     }
 
     /// Returns the reply to `JETON.SUBJECTS`: the tenant's rules in the syntax of the setting.
-    pub(crate) fn entries_of(&self, tenant: &TenantId) -> RedisAnswer {
+    pub(crate) fn subjects_reply(&self, tenant: &TenantId) -> RedisAnswer {
         let entry = |rule: &OwnerRule| RedisAnswer::Text(rule.to_string().into());
-        RedisAnswer::List(self.rules_of(tenant).iter().map(entry).collect())
+        RedisAnswer::List(self.rules_for(tenant).iter().map(entry).collect())
     }
 
     /// Returns whether a rule with `names=unique` matches this key name in any tenant.
@@ -37,7 +37,7 @@ impl SessionSubjects {
 
     /// Attaches the tenant's rules to a command, in the form that the cluster level supports.
     pub(crate) fn add_to(&self, run: &mut RunKeys, node: &Node, tenant: &TenantId) {
-        let mut rules = self.rules_of(tenant);
+        let mut rules = self.rules_for(tenant);
         if rules.is_empty() {
             return;
         }
@@ -47,7 +47,7 @@ impl SessionSubjects {
             rule.closes_names &= level >= Level::OF_CLOSED_NAMES;
         }
         if level < Level::OF_OWNER_RULES {
-            name_owners(run, &rules);
+            resolve_owners(run, &rules);
         } else {
             run.owner_rules = rules;
         }
@@ -56,18 +56,18 @@ impl SessionSubjects {
 
 /// Extracts the owners from the values in the commands. This is needed during an upgrade, because
 /// older members can't parse values.
-fn name_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
+fn resolve_owners(run: &mut RunKeys, rules: &[OwnerRule]) {
     let budget = Budget::new(Work::UNLIMITED);
-    for (name, value) in run.steps.iter().flat_map(values) {
-        if let OwnerFinding::Read(PlaceContent::Subject(subject)) =
-            KeyRules::of(rules, name).find(&value, &budget)
+    for (name, value) in run.steps.iter().flat_map(written_values) {
+        if let OwnerFinding::Read(PathContent::Subject(subject)) =
+            KeyRules::new(rules, name).find(&value, &budget)
         {
             run.owners.push((name.clone(), subject));
         }
     }
 }
 
-fn values(step: &RedisCommand) -> Vec<(&Bytes, KeyValue)> {
+fn written_values(step: &RedisCommand) -> Vec<(&Bytes, KeyValue)> {
     match step {
         RedisCommand::Text(TextCommand::Set(set)) => vec![(&set.name, set.value.clone().into())],
         RedisCommand::Hash(HashCommand::Set { name, pairs, .. }) => {
@@ -85,15 +85,15 @@ mod tests {
 
     fn subjects(line: &[&str]) -> Vec<String> {
         let setting = SessionSubjects::new(&["passport.user".to_owned(), "userId".to_owned()]);
-        let words: Vec<_> = line.iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
-        let step = RedisCommandSpec::find(line[0]).expect("a command").parse(&words[1..], 0);
+        let args: Vec<_> = line.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
+        let step = RedisCommandSpec::find(line[0]).expect("a command").parse(&args[1..], 0);
         let mut run = RunKeys { steps: vec![step.expect("it is right")], ..RunKeys::default() };
-        name_owners(&mut run, &setting.rules_of(&TenantId::new("acme").expect("a good name")));
+        resolve_owners(&mut run, &setting.rules_for(&TenantId::new("acme").expect("a good name")));
         run.owners.into_iter().map(|(_, subject)| subject.to_string()).collect()
     }
 
     #[test]
-    fn during_an_upgrade_the_node_names_the_owners() {
+    fn node_resolves_owners_during_an_upgrade() {
         let session = r#"{"cookie":{"maxAge":null},"passport":{"user":"alice"}}"#;
         assert_eq!(subjects(&["set", "s", session]), ["alice"]);
         assert_eq!(subjects(&["set", "s", r#"{"userId":7}"#]), ["7"]);

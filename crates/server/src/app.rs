@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use jeton_raft::{Clock, Incoming, Seams, Starting};
+use jeton_raft::{Clock, Incoming, Seams, StartingNode};
 use jeton_server_base::access::Access;
 use jeton_server_base::connections::accept;
 use jeton_server_base::limits::Limits;
@@ -37,20 +37,20 @@ use crate::process::clock;
 use crate::start_error::StartError;
 
 /// Settings that a running node reloads. The process that sets up logging reloads `log_filter`.
-pub const TAKEN_ANEW: [&str; 2] = ["limits", "access_operators"];
+pub const RELOADABLE_SETTINGS: [&str; 2] = ["limits", "access_operators"];
 
 /// A server that is ready to run.
 pub struct App {
-    parts: Parts,
-    starting: Starting,
+    parts: Components,
+    starting: StartingNode,
     incoming: accept::Incoming,
     client_addr: SocketAddr,
     /// The reason why the node is not ready, or `None` while it serves.
-    why_not: watch::Sender<Option<String>>,
+    not_ready_reason: watch::Sender<Option<String>>,
 }
 
 /// The server components that are built before the node starts.
-struct Parts {
+struct Components {
     config: Config,
     clock: Arc<dyn Clock>,
     backups: Option<Backups>,
@@ -80,7 +80,7 @@ pub enum RunError {
     )]
     Node {
         /// The cause of the failure.
-        why: Arc<str>,
+        reason: Arc<str>,
     },
 }
 
@@ -101,8 +101,11 @@ impl App {
         disk: Arc<dyn Disk>,
         config: Config,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        let seams =
-            Seams { clock: clock::of(&config.chaos_clock_offset_file), disk, ..Seams::default() };
+        let seams = Seams {
+            clock: clock::from_offset_file(&config.chaos_clock_offset_file),
+            disk,
+            ..Seams::default()
+        };
         Self::build_with(seams, config)
     }
 
@@ -132,7 +135,7 @@ impl App {
 
     /// Returns a function that reloads certificates and keys. Given a configuration, it also
     /// applies the [`RELOADABLE_SETTINGS`].
-    pub fn rereading(&self) -> impl Fn(Option<&Config>) + Send + Sync + 'static {
+    pub fn reloader(&self) -> impl Fn(Option<&Config>) + Send + Sync + 'static {
         let certificates = self.parts.certificates.clone();
         let token_keys = self.parts.token_keys.clone();
         let client_keys = self.parts.client_keys.clone();
@@ -144,7 +147,7 @@ impl App {
             client_keys.reload();
             if let Some(config) = config {
                 limits.set(&config.limits);
-                access.name_operators(&config.access_operators);
+                access.set_operators(&config.access_operators);
             }
         }
     }
@@ -157,8 +160,8 @@ impl App {
 
     /// Subscribes to the reason why the node is not ready. The value is `None` while it serves.
     #[must_use]
-    pub fn why_not(&self) -> watch::Receiver<Option<String>> {
-        self.why_not.subscribe()
+    pub fn not_ready_reason(&self) -> watch::Receiver<Option<String>> {
+        self.not_ready_reason.subscribe()
     }
 
     /// Starts the node, serves until `stop` completes, then drains. A node that still waits for its

@@ -11,12 +11,12 @@
 
 mod archive;
 mod bucket;
+mod destination;
 mod inventory;
 mod keys;
 mod name;
 pub mod offline;
 pub mod passphrase;
-mod place;
 mod settings;
 mod steps;
 
@@ -37,24 +37,24 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use archive::Archive;
+use destination::Destination;
 use inventory::{Finding, Inventory};
 use keys::BackupKeys;
-use name::Name;
+use name::BackupName;
 use offline::OperatorKeys;
 use passphrase::TypedPassphrase;
-use place::Place;
-use steps::Steps;
+use steps::StepRunner;
 
 pub(crate) use settings::BackupSettings;
 
 /// How often a node checks whether it leads, and whether a round is due.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The default interval between rounds.
-const ROUND_EVERY: Duration = Duration::from_secs(60);
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a backup is restored as a trial.
-const TRIAL_EVERY: Duration = Duration::from_secs(24 * 3600);
+const TRIAL_RESTORE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The delay after a failed trial restore, and the maximum backoff after damaged uploads.
-const FAILURE_PAUSE: Duration = Duration::from_secs(3600);
+const FAILURE_BACKOFF_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of backups on which a step may fail before it gives up.
 const FAILURES_MAX: usize = 3;
 /// Maximum key checks per round. Each check costs as much as one passphrase guess.
@@ -63,16 +63,16 @@ const KEY_CHECKS_MAX: usize = 8;
 /// The error message of a failed step.
 type BackupError = String;
 
-fn explain(error: impl std::error::Error) -> BackupError {
+fn to_backup_error(error: impl std::error::Error) -> BackupError {
     error_chain(&error)
 }
 
 /// Schedules and runs this node's automatic backups.
 pub(crate) struct Backups {
     archive: Archive,
-    steps: Steps,
+    steps: StepRunner,
     metrics: Arc<Metrics>,
-    every: DurationMs,
+    interval: DurationMs,
     /// Number of backups to retain. 0 retains all.
     keep: usize,
     passphrase_file: PathBuf,
@@ -82,7 +82,7 @@ pub(crate) struct Backups {
     trial: (Instant, Result<(), BackupError>),
     /// The delay between rounds. It backs off while uploads are damaged, since a bucket may retain
     /// every upload.
-    pause: Duration,
+    round_delay: Duration,
 }
 
 impl Backups {
@@ -93,23 +93,23 @@ impl Backups {
         keys: OperatorKeys,
         metrics: &Arc<Metrics>,
     ) -> Result<Option<Self>, (&'static str, String)> {
-        let steps = Steps::new(Arc::clone(metrics));
-        Ok(Place::of(settings)?.map(|place| Self {
-            archive: Archive::new(place, data_dir, steps.clone()),
+        let steps = StepRunner::new(Arc::clone(metrics));
+        Ok(Destination::from_settings(settings)?.map(|destination| Self {
+            archive: Archive::new(destination, data_dir, steps.clone()),
             steps,
             metrics: Arc::clone(metrics),
-            every: DurationMs::from_secs(settings.every_s),
+            interval: DurationMs::from_secs(settings.every_s),
             keep: settings.keep,
             passphrase_file: settings.passphrase_file.clone(),
-            keys: BackupKeys { passphrase: TypedPassphrase::default(), of_node: keys },
+            keys: BackupKeys { passphrase: TypedPassphrase::default(), node_keys: keys },
             inventory: Inventory::default(),
             trial: (Instant::now(), Ok(())),
-            pause: ROUND_EVERY,
+            round_delay: ROUND_INTERVAL,
         }))
     }
 
     /// Removes the temporary files that a crash left in the data directory.
-    pub(crate) fn tidy_up(data_dir: &Path) {
+    pub(crate) fn remove_temporary_files(data_dir: &Path) {
         if let Err(error) = archive::remove_scratch(data_dir) {
             warn!(%error, "old temporary files can't be removed: remove them yourself");
         }
@@ -125,19 +125,21 @@ impl Backups {
                 next = Instant::now();
             } else if Instant::now() >= next {
                 // `object_store` panics on some malformed addresses and credentials.
-                let done = AssertUnwindSafe(self.round(&services.node)).catch_unwind().await;
-                let done = done.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
-                let age = done.as_ref().map_or(0, |name| SystemClock.wall().since(name.at).0);
-                let due_in = Duration::from_millis(self.every.0.saturating_sub(age));
-                next = Instant::now() + due_in.min(self.pause);
-                self.report(done.err());
+                let result = AssertUnwindSafe(self.run_round(&services.node)).catch_unwind().await;
+                let result =
+                    result.unwrap_or_else(|_| Err("a step panicked: see its log".to_owned()));
+                let age =
+                    result.as_ref().map_or(0, |name| SystemClock.wall().since(name.started_at).0);
+                let due_in = Duration::from_millis(self.interval.0.saturating_sub(age));
+                next = Instant::now() + due_in.min(self.round_delay);
+                self.report(result.err());
             }
-            sleep(LOOK_EVERY).await;
+            sleep(SCHEDULE_POLL_INTERVAL).await;
         }
     }
 
     /// Runs one round, and returns the name of the newest backup.
-    async fn round(&mut self, node: &Node) -> Result<Name, BackupError> {
+    async fn run_round(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         let listed = self.archive.list(node.cluster()).await;
         if listed.as_ref().is_err_and(|error| bucket::is_missing(error)) {
             self.inventory = Inventory::default();
@@ -147,11 +149,11 @@ impl Backups {
         let recent = self.recent_backup(node).await;
         match &recent {
             Ok(name) => {
-                self.pause = ROUND_EVERY;
+                self.round_delay = ROUND_INTERVAL;
                 self.delete_old(*name).await;
                 self.try_to_restore(node, *name).await;
             }
-            Err(_) => self.find_one_that_opens(node).await,
+            Err(_) => self.find_readable_backup(node).await,
         }
         self.check_keys().await;
         recent
@@ -161,11 +163,13 @@ impl Backups {
         if self.passphrase_file.as_os_str().is_empty() {
             return Ok(());
         }
-        let named = |why: BackupError| format!("{}: {why}", self.passphrase_file.display());
+        let with_path =
+            |reason: BackupError| format!("{}: {reason}", self.passphrase_file.display());
         let file = self.passphrase_file.clone();
-        let read = self.steps.in_file(&self.passphrase_file, 0, move || text::bytes_of(&file));
-        let bytes = read.await?.map_err(explain).map_err(named)?;
-        let passphrase = TypedPassphrase::parse(&bytes).map_err(named)?;
+        let read =
+            self.steps.run_file_io(&self.passphrase_file, 0, move || text::read_bytes(&file));
+        let bytes = read.await?.map_err(to_backup_error).map_err(with_path)?;
+        let passphrase = TypedPassphrase::parse(&bytes).map_err(with_path)?;
         if passphrase != self.keys.passphrase {
             self.keys.passphrase = passphrase;
             self.inventory.forget_findings();
@@ -174,11 +178,11 @@ impl Backups {
     }
 
     /// Finds or makes a backup of the last `backup_every_s` that opens with the current key.
-    async fn recent_backup(&mut self, node: &Node) -> Result<Name, BackupError> {
+    async fn recent_backup(&mut self, node: &Node) -> Result<BackupName, BackupError> {
         let now = SystemClock.wall();
         for name in self.inventory.newest_first() {
             // Ignore backups dated in the future: they come from a clock that was ahead.
-            let is_recent = name.at <= now && now.since(name.at) < self.every;
+            let is_recent = name.started_at <= now && now.since(name.started_at) < self.interval;
             if !is_recent {
                 continue;
             }
@@ -190,21 +194,21 @@ impl Backups {
                 _ => {}
             }
         }
-        let mut name = Name::new(node.cluster(), SystemClock.wall());
+        let mut name = BackupName::new(node.cluster(), SystemClock.wall());
         while self.inventory.finding(name).is_some() {
-            sleep(LOOK_EVERY).await;
-            name = Name::new(node.cluster(), SystemClock.wall());
+            sleep(SCHEDULE_POLL_INTERVAL).await;
+            name = BackupName::new(node.cluster(), SystemClock.wall());
         }
         let finding = self.archive.add(node, name, &self.keys).await?;
         // Without this listing, the next round reads the backup again.
         if let Ok(listed) = self.archive.list(name.cluster).await {
             self.inventory.update(listed);
         }
-        self.inventory.note(name, finding.clone());
+        self.inventory.record(name, finding.clone());
         if finding.opens_with_current_key() {
             return Ok(name);
         }
-        self.pause = (2 * self.pause).min(FAILURE_PAUSE);
+        self.round_delay = (2 * self.round_delay).min(FAILURE_BACKOFF_MAX);
         // Delete the damaged backup, or the next leader would count it towards `backup_keep`.
         if self.keep > 0
             && let Err(why) = self.archive.remove(name).await
@@ -215,40 +219,41 @@ impl Backups {
     }
 
     /// Verifies a whole backup, unless a cached result is still valid.
-    async fn read_back(&mut self, node: &Node, name: Name) -> Result<Finding, BackupError> {
-        let every = Duration::from_millis(self.every.0);
-        if let Some(known) = self.inventory.finding(name).filter(|it| it.holds_for(every)) {
-            return Ok(known.clone());
+    async fn read_back(&mut self, node: &Node, name: BackupName) -> Result<Finding, BackupError> {
+        let interval = Duration::from_millis(self.interval.0);
+        if let Some(cached) = self.inventory.finding(name).filter(|entry| entry.is_fresh(interval))
+        {
+            return Ok(cached.clone());
         }
         let finding = self.archive.read_back(node, name, &self.keys).await?;
-        if !matches!(finding, Finding::Opens { .. }) {
+        if !matches!(finding, Finding::Intact { .. }) {
             warn!("the backup {name} {finding}");
         }
-        self.inventory.note(name, finding.clone());
+        self.inventory.record(name, finding.clone());
         Ok(finding)
     }
 
     /// Looks for a readable backup after a new one has failed, so that the operator learns whether
     /// the older backups are lost, too.
-    async fn find_one_that_opens(&mut self, node: &Node) {
+    async fn find_readable_backup(&mut self, node: &Node) {
         let mut names = self.inventory.newest_first();
         names.retain(|name| self.inventory.finding(*name).is_some_and(Finding::may_open));
         for name in names.into_iter().take(FAILURES_MAX) {
             match self.read_back(node, name).await {
                 // Deleting old backups may free the space that a new one needs.
-                Ok(Finding::Opens { .. }) => return self.delete_old(name).await,
+                Ok(Finding::Intact { .. }) => return self.delete_old(name).await,
                 Ok(_) => {}
                 Err(why) => debug!(why, "an older backup can't be read back"),
             }
         }
     }
 
-    async fn delete_old(&mut self, opened: Name) {
+    async fn delete_old(&mut self, opened: BackupName) {
         let mut failures = Vec::new();
         for name in self.inventory.superseded(opened, self.keep) {
             match self.archive.remove(name).await {
                 Ok(()) => self.inventory.remove(name),
-                Err(why) => failures.push(why),
+                Err(reason) => failures.push(reason),
             }
             if failures.len() == FAILURES_MAX {
                 break;
@@ -256,20 +261,21 @@ impl Backups {
         }
         let advice = "let the node delete there, or set backup_keep = 0 and let the storage's own \
                       rules delete: old backups contain the data of erased users";
-        let what = failures.first().map(|why| format!("old backups pile up: {why}"));
-        self.steps.report(TroubleKind::BackupNotDeleted, what, advice);
+        let problem = failures.first().map(|reason| format!("old backups pile up: {reason}"));
+        self.steps.report(TroubleKind::BackupNotDeleted, problem, advice);
     }
 
-    async fn try_to_restore(&mut self, node: &Node, name: Name) {
+    async fn try_to_restore(&mut self, node: &Node, name: BackupName) {
         if Instant::now() < self.trial.0 {
             return;
         }
-        let tried = self.archive.try_to_restore(node, name, &self.keys).await;
-        if tried.is_ok() {
+        let result = self.archive.try_to_restore(node, name, &self.keys).await;
+        if result.is_ok() {
             self.metrics.backup_trial_ms.store(SystemClock.wall().0, Ordering::Relaxed);
         }
-        let next = Instant::now() + if tried.is_ok() { TRIAL_EVERY } else { FAILURE_PAUSE };
-        self.trial = (next, tried.map_err(|why| format!("{name} can't be restored: {why}")));
+        let next = Instant::now()
+            + if result.is_ok() { TRIAL_RESTORE_INTERVAL } else { FAILURE_BACKOFF_MAX };
+        self.trial = (next, result.map_err(|reason| format!("{name} can't be restored: {reason}")));
     }
 
     async fn check_keys(&mut self) {
@@ -281,7 +287,7 @@ impl Backups {
             }
             let is_unreadable = finding.is_err();
             // A lifecycle rule may have moved this backup to cold storage. Check the others first.
-            self.inventory.note(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));
+            self.inventory.record(name, finding.unwrap_or(Finding::Unread(Some(Instant::now()))));
             if is_unreadable {
                 return;
             }
@@ -289,16 +295,20 @@ impl Backups {
     }
 
     fn report(&self, failure: Option<BackupError>) {
-        let trusted_for = match failure {
-            Some(_) => 2 * Duration::from_millis(self.every.0).max(ROUND_EVERY),
+        let max_age = match failure {
+            Some(_) => 2 * Duration::from_millis(self.interval.0).max(ROUND_INTERVAL),
             None => Duration::MAX,
         };
         self.steps.report_failure(failure.or(self.trial.1.clone().err()));
-        let opens = self.inventory.newest_that_opened(trusted_for);
-        self.metrics.backup_ms.fetch_max(opens.map_or(UnixMs(0), |it| it.at).0, Ordering::Relaxed);
-        let what = opens.is_none().then(|| "it knows of no backup that opens".to_owned());
+        let newest_verified = self.inventory.newest_verified(max_age);
+        self.metrics.backup_ms.fetch_max(
+            newest_verified.map_or(UnixMs(0), |name| name.started_at).0,
+            Ordering::Relaxed,
+        );
+        let problem =
+            newest_verified.is_none().then(|| "it knows of no backup that opens".to_owned());
         let advice = "make one by hand (jeton backup create), and mend the automatic ones";
-        self.steps.report(TroubleKind::BackupMissing, what, advice);
+        self.steps.report(TroubleKind::BackupMissing, problem, advice);
         let advice = "add their keys to the end of encryption_keys on all nodes, or move these \
                       backups elsewhere together with their keys";
         self.steps.report(TroubleKind::BackupKeyMissing, self.inventory.missing_keys(), advice);

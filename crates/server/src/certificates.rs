@@ -13,7 +13,7 @@ use tracing::{error, info};
 
 /// The settings of TLS for both ports.
 pub(crate) struct TlsSettings {
-    pub(crate) oldest: Oldest,
+    pub(crate) min_version: Oldest,
     pub(crate) client_mode: Mode,
     pub(crate) client_files: Files,
     pub(crate) peer_mode: Mode,
@@ -22,11 +22,11 @@ pub(crate) struct TlsSettings {
 
 /// The certificates of both ports, if they use TLS. Clones share them.
 #[derive(Clone, Default)]
-pub struct Certificates(Arc<[Served; 2]>);
+pub struct Certificates(Arc<[PortTls; 2]>);
 
 /// The TLS state of one port.
 #[derive(Default)]
-struct Served {
+struct PortTls {
     /// The setting: `client_tls` or `peer_tls`.
     key: &'static str,
     port: Option<Arc<Port>>,
@@ -37,14 +37,14 @@ struct Served {
 impl Certificates {
     /// Reads the files of both ports. An error names the port's setting.
     pub(crate) fn open(settings: TlsSettings) -> Result<Self, (&'static str, TlsError)> {
-        let served = |key, callers, mode, files| {
-            let open = || Port::open(mode, settings.oldest, callers, files);
+        let open_port = |key, callers, mode, files| {
+            let open = || Port::open(mode, settings.min_version, callers, files);
             let port = (mode != Mode::Off).then(open).transpose().map_err(|error| (key, error))?;
-            Ok(Served { key, port, stale: AtomicBool::new(false) })
+            Ok(PortTls { key, port, stale: AtomicBool::new(false) })
         };
         Ok(Self(Arc::new([
-            served("client_tls", Callers::Clients, settings.client_mode, settings.client_files)?,
-            served("peer_tls", Callers::Members, settings.peer_mode, settings.peer_files)?,
+            open_port("client_tls", Callers::Clients, settings.client_mode, settings.client_files)?,
+            open_port("peer_tls", Callers::Members, settings.peer_mode, settings.peer_files)?,
         ])))
     }
 
@@ -58,21 +58,21 @@ impl Certificates {
 
     /// Reloads the certificate files. Changes apply to new connections.
     pub fn reload(&self) {
-        for served in self.0.iter() {
-            let Some(port) = &served.port else { continue };
+        for tls in self.0.iter() {
+            let Some(port) = &tls.port else { continue };
             match port.reload() {
                 Ok(changed) => {
-                    served.stale.store(false, Ordering::Release);
+                    tls.stale.store(false, Ordering::Release);
                     if changed {
-                        let names = port.certificate().names.listed();
-                        info!(port = served.key, names, "the new certificate is in use");
+                        let names = port.certificate().names.to_list_text();
+                        info!(port = tls.key, names, "the new certificate is in use");
                     }
                 }
                 Err(error) => {
                     let error = error_chain(&error);
-                    if !served.stale.swap(true, Ordering::AcqRel) {
+                    if !tls.stale.swap(true, Ordering::AcqRel) {
                         error!(
-                            port = served.key,
+                            port = tls.key,
                             error, "the new certificate can't be used, so the old one stays in use"
                         );
                     }
@@ -82,17 +82,17 @@ impl Certificates {
     }
 
     /// Reloads the certificates periodically until the last clone is dropped.
-    pub(crate) fn follow(&self) {
-        if self.0.iter().any(|served| served.port.is_some()) {
-            reread::regularly(&self.0, |served| Self(served).reload());
+    pub(crate) fn start_reloading(&self) {
+        if self.0.iter().any(|tls| tls.port.is_some()) {
+            reread::spawn_periodic(&self.0, |tls| Self(tls).reload());
         }
     }
 
     /// Returns each TLS port's setting name, its certificate, and whether its last reload failed.
-    pub(crate) fn served(&self) -> impl Iterator<Item = (&'static str, Certificate, bool)> {
-        self.0.iter().filter_map(|served| {
-            let certificate = served.port.as_ref()?.certificate();
-            Some((served.key, certificate, served.stale.load(Ordering::Acquire)))
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = (&'static str, Certificate, bool)> {
+        self.0.iter().filter_map(|tls| {
+            let certificate = tls.port.as_ref()?.certificate();
+            Some((tls.key, certificate, tls.stale.load(Ordering::Acquire)))
         })
     }
 }

@@ -11,7 +11,6 @@
 #![allow(rustdoc::bare_urls, reason = "the texts of settings are also those of jeton.toml")]
 
 mod check;
-mod disclosed;
 pub mod encryption_keys;
 pub mod environment;
 mod explain;
@@ -20,6 +19,7 @@ mod gateway;
 mod layers;
 mod limits;
 pub(crate) mod missing_protections;
+mod redact;
 mod setting;
 mod subject_issuers;
 mod timing;
@@ -31,7 +31,7 @@ use std::path::PathBuf;
 pub use crate::process::logging::LogFormat;
 pub use check::Fault;
 pub(crate) use check::cluster_id;
-pub use explain::{Explained, Source};
+pub use explain::{ConfigReport, Source};
 pub use jeton_core::oauth_client::{OauthKind as ClientKind, Reach};
 pub use jeton_server_api::grpc::admin::address::address_problem;
 pub use jeton_server_oauth::endpoints::settings::{GatewayClient, SecretHash, SubjectIssuer};
@@ -42,7 +42,7 @@ pub use layers::{ConfigError, Layers};
 pub use setting::{Setting, SettingError};
 pub use timing::Timing;
 
-pub use jeton_server_base::limits::{Limit, Limited};
+pub use jeton_server_base::limits::{Limit, LimitTarget};
 
 /// The name and documentation of a setting, for the reference and `--help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -450,21 +450,21 @@ settings! {
 }
 
 /// The first of the advanced settings, which rarely need changing.
-const FIRST_FOR_EXPERTS: &str = "checkpoint_bytes";
+const FIRST_ADVANCED_KEY: &str = "checkpoint_bytes";
 
 impl Config {
     /// Renders the documented default configuration for `jeton config default`.
     #[must_use]
     pub fn default_file() -> String {
         let defaults = Self::default();
-        let all_set = Self::default().with_timers_set();
+        let resolved = Self::default().with_timers_set();
         let mut file = String::from(
             "# Settings of a Jeton server. Every key is optional; these are the defaults.\n\
              # JETON_<KEY> in the environment wins over this file, and a flag over both.\n",
         );
         for key in KEYS {
             file.push('\n');
-            if key.name == FIRST_FOR_EXPERTS {
+            if key.name == FIRST_ADVANCED_KEY {
                 file.push_str(
                     "# The settings from here on suit nearly every cluster: change one only after \
                      you have\n# measured what that does.\n\n",
@@ -475,7 +475,7 @@ impl Config {
             }
             // Comment out derived values: setting them would override the setting they derive from.
             let unset = defaults.shown(key.name).is_none_or(|value| value.is_empty());
-            let value = all_set.shown(key.name).unwrap_or_default();
+            let value = resolved.shown(key.name).unwrap_or_default();
             file.push_str(&format!("{}{} = {value}\n", if unset { "# " } else { "" }, key.name));
         }
         file

@@ -24,9 +24,9 @@ use tracing::{info, warn};
 use crate::certificates::checks;
 
 /// How often the node's status is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long an outage must last before a warning is logged. Startups and elections are shorter.
-const WARN_AFTER: Duration = Duration::from_secs(5);
+const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The service names that health checks accept. The empty name means the whole server.
 static SERVICES: LazyLock<Vec<String>> = LazyLock::new(|| {
@@ -72,22 +72,22 @@ pub(crate) async fn report(reporter: &HealthReporter, serving: bool) {
 }
 
 /// Logs each of this node's own problems once when it begins, and once when it ends.
-fn complain(status: &Status, complained: &mut BTreeSet<&'static str>) {
-    let own = status.troubles.iter().filter(|(node, _)| *node == status.node);
-    let own: Vec<&Trouble> = own.map(|(_, trouble)| trouble).collect();
-    for trouble in &own {
-        if complained.insert(trouble.kind.name()) {
+fn log_problem_changes(status: &Status, logged: &mut BTreeSet<&'static str>) {
+    let local = status.troubles.iter().filter(|(node, _)| *node == status.node);
+    let local: Vec<&Trouble> = local.map(|(_, trouble)| trouble).collect();
+    for trouble in &local {
+        if logged.insert(trouble.kind.name()) {
             let problem = trouble.kind.name();
             let todo = trouble.advice.as_str();
             warn!(problem, todo, "{trouble}");
         }
     }
-    complained.retain(|problem| {
-        let lasts = own.iter().any(|trouble| trouble.kind.name() == *problem);
-        if !lasts {
+    logged.retain(|problem| {
+        let persists = local.iter().any(|trouble| trouble.kind.name() == *problem);
+        if !persists {
             info!(problem, "the problem is resolved");
         }
-        lasts
+        persists
     });
 }
 
@@ -101,56 +101,58 @@ struct Outage {
 
 impl Outage {
     /// Returns whether to log a warning now. A lasting outage logs once per problem kind.
-    fn warns_of(&mut self, why_not: Option<&Problem>) -> bool {
-        let Some(why) = why_not else {
+    fn should_warn(&mut self, blocker: Option<&Problem>) -> bool {
+        let Some(problem) = blocker else {
             *self = Self::default();
             return false;
         };
-        let lasts = self.since.get_or_insert_with(Instant::now).elapsed() >= WARN_AFTER;
-        lasts && self.warned.replace(why.kind()) != Some(why.kind())
+        let persists =
+            self.since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_WARNING_DELAY;
+        persists && self.warned.replace(problem.kind()) != Some(problem.kind())
     }
 }
 
 /// Polls the node's status and publishes its readiness. Never returns.
-pub(crate) async fn follow(
+pub(crate) async fn monitor(
     services: Arc<Services>,
     transmitter: Arc<Transmitter>,
     reporter: HealthReporter,
     reasons: watch::Sender<Option<String>>,
 ) {
-    let mut last = None;
+    let mut last_kind = None;
     let mut outage = Outage::default();
-    let mut complained: BTreeSet<&str> = BTreeSet::new();
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
+    let mut logged: BTreeSet<&str> = BTreeSet::new();
+    let mut ticks = tokio::time::interval(HEALTH_POLL_INTERVAL);
     loop {
         ticks.tick().await;
         let status = services.status();
         if let Some(protection) = services.metrics.protection.get() {
             let now = SystemClock.wall();
-            let mut troubles = checks::of(&(protection.served)(), &status, now);
+            let mut troubles =
+                checks::find_problems(&(protection.served_certificates)(), &status, now);
             troubles.extend(services.metrics.backup_troubles.lock().clone());
             troubles.extend(transmitter.trouble());
             services.node.set_troubles(troubles);
         }
-        complain(&status, &mut complained);
-        let why_not = status.why_not_ready();
-        if outage.warns_of(why_not)
-            && let Some(why) = why_not
+        log_problem_changes(&status, &mut logged);
+        let blocker = status.why_not_ready();
+        if outage.should_warn(blocker)
+            && let Some(why) = blocker
         {
             warn!(%why, todo = why.advice(), "this node still does not serve");
         }
         // Compare the kind, since the text may change all the time.
-        let kind = why_not.map(Problem::kind);
-        if last == Some(kind) {
+        let kind = blocker.map(Problem::kind);
+        if last_kind == Some(kind) {
             continue;
         }
-        match why_not {
+        match blocker {
             None => info!("this node serves"),
             Some(why) => info!(%why, "this node does not serve"),
         }
-        report(&reporter, why_not.is_none()).await;
-        reasons.send_replace(why_not.map(Problem::to_string));
-        last = Some(kind);
+        report(&reporter, blocker.is_none()).await;
+        reasons.send_replace(blocker.map(Problem::to_string));
+        last_kind = Some(kind);
     }
 }
 
@@ -159,15 +161,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_lasting_outage_is_a_warning() {
+    async fn only_a_lasting_outage_logs_a_warning() {
         let mut outage = Outage::default();
-        assert!(!outage.warns_of(Some(&Problem::NoLeader)));
-        tokio::time::advance(WARN_AFTER / 2).await;
-        assert!(!outage.warns_of(None));
-        assert!(!outage.warns_of(Some(&Problem::CatchingUp)), "it served in between");
-        tokio::time::advance(WARN_AFTER).await;
-        assert!(outage.warns_of(Some(&Problem::NoLeader)), "another reason, but the same outage");
-        assert!(!outage.warns_of(Some(&Problem::NoLeader)), "once is enough");
-        assert!(outage.warns_of(Some(&Problem::NoMajority)));
+        assert!(!outage.should_warn(Some(&Problem::NoLeader)));
+        tokio::time::advance(OUTAGE_WARNING_DELAY / 2).await;
+        assert!(!outage.should_warn(None));
+        assert!(!outage.should_warn(Some(&Problem::CatchingUp)), "it served in between");
+        tokio::time::advance(OUTAGE_WARNING_DELAY).await;
+        assert!(
+            outage.should_warn(Some(&Problem::NoLeader)),
+            "another reason, but the same outage"
+        );
+        assert!(!outage.should_warn(Some(&Problem::NoLeader)), "once is enough");
+        assert!(outage.should_warn(Some(&Problem::NoMajority)));
     }
 }

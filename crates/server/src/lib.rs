@@ -25,7 +25,7 @@ mod start_error;
 // Build, run and drain.
 mod app;
 
-pub use app::{App, RunError, TAKEN_ANEW};
+pub use app::{App, RELOADABLE_SETTINGS, RunError};
 pub use backups::{offline, passphrase};
 pub use config::Config;
 #[doc(hidden)]

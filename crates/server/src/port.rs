@@ -32,7 +32,7 @@ use tonic::codegen::http::{self, Request, Response};
 use tonic::{Code, Status};
 
 /// The content type prefix of gRPC requests.
-const GRPC: &[u8] = b"application/grpc";
+const GRPC_CONTENT_TYPE: &[u8] = b"application/grpc";
 
 /// Routes requests on the client port to gRPC or HTTP handlers.
 #[derive(Clone)]
@@ -46,42 +46,47 @@ pub(crate) struct Port {
 impl Port {
     /// Fails if a request is meant for another cluster, whose member once had this address.
     pub(crate) fn check_cluster(&self, request: &Request<Body>) -> Result<(), Failure> {
-        let is_own = |named: &[u8]| named.eq_ignore_ascii_case(self.cluster.as_bytes());
-        if request.headers().get_all(CLUSTER_HEADER).iter().all(|it| is_own(it.as_bytes())) {
+        let is_this_cluster = |id: &[u8]| id.eq_ignore_ascii_case(self.cluster.as_bytes());
+        if request
+            .headers()
+            .get_all(CLUSTER_HEADER)
+            .iter()
+            .all(|value| is_this_cluster(value.as_bytes()))
+        {
             return Ok(());
         }
-        let words = "this node belongs to another cluster than the header Jeton-Cluster names: use \
-                     another node";
-        Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, words))
+        let message = "this node belongs to another cluster than the header Jeton-Cluster names: \
+                     use another node";
+        Err(failures::unexecuted(Code::Unavailable, reason::OTHER_CLUSTER, message))
     }
 
     /// Builds a failure response, and counts it in the metrics if it is plain HTTP.
     pub(crate) fn refuse(&self, request: &Request<Body>, failure: Failure) -> Response<Body> {
-        let answer = refuse(request, failure);
+        let response = refuse(request, failure);
         if !is_grpc(request) {
-            self.web.count(&answer);
+            self.web.record_response(&response);
         }
-        answer
+        response
     }
 
     /// Routes a request that has passed the access checks.
-    pub(crate) fn answer(&self, request: Request<Body>) -> ResponseFuture {
-        if is_grpc(&request) { self.grpc.answer(request) } else { self.web.answer(request) }
+    pub(crate) fn handle(&self, request: Request<Body>) -> ResponseFuture {
+        if is_grpc(&request) { self.grpc.handle(request) } else { self.web.handle(request) }
     }
 }
 
 /// Whether this is a gRPC call.
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(http::header::CONTENT_TYPE);
-    content_type.is_some_and(|text| text.as_bytes().starts_with(GRPC))
+    content_type.is_some_and(|text| text.as_bytes().starts_with(GRPC_CONTENT_TYPE))
 }
 
 /// Returns the HTTP response of a node that is still starting.
 pub(crate) fn before_start<B>(progress: &StartProgress, request: &Request<B>) -> Response<Body> {
     let response = match request.uri().path() {
         "/livez" => "ok\n".into_response(),
-        "/readyz" => probes::not_ready(&progress.why()),
-        _ => server_sent_events::trouble(request, failures::not_started(progress)),
+        "/readyz" => probes::not_ready(&progress.not_ready_reason()),
+        _ => server_sent_events::failure_response(request, failures::not_started(progress)),
     };
     response.map(Body::new)
 }
@@ -91,7 +96,7 @@ pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body
     if is_grpc(request) {
         Status::from(failure).into_http()
     } else {
-        server_sent_events::trouble(request, failure).map(Body::new)
+        server_sent_events::failure_response(request, failure).map(Body::new)
     }
 }
 
@@ -99,11 +104,11 @@ pub(crate) fn refuse(request: &Request<Body>, failure: Failure) -> Response<Body
 pub(crate) fn deadline(request: &Request<Body>) -> Instant {
     let headers = request.headers();
     if is_grpc(request) {
-        deadline::within(headers, Duration::from_millis(DEADLINE_MS_MAX))
+        deadline::from_headers_capped(headers, Duration::from_millis(DEADLINE_MS_MAX))
     } else {
         // A malformed deadline is refused later.
-        let usual = Duration::from_millis(json::DEADLINE_MS_DEFAULT);
-        Instant::now() + json::deadline(headers).unwrap_or(usual)
+        let default_timeout = Duration::from_millis(json::DEADLINE_MS_DEFAULT);
+        Instant::now() + json::request_timeout(headers).unwrap_or(default_timeout)
     }
 }
 

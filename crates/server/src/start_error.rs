@@ -101,7 +101,7 @@ impl StartError {
             Self::Config(_) | Self::Logging(_) => (78, "CONFIGURATION_INVALID"),
             Self::Tls { source: TlsError::Read { .. }, .. } => (74, "CERTIFICATE_UNUSABLE"),
             Self::Tls { .. } => (78, "CERTIFICATE_UNUSABLE"),
-            Self::EncryptionKey(error) if error.is_unread => (74, "ENCRYPTION_KEY_UNUSABLE"),
+            Self::EncryptionKey(error) if error.is_read_error => (74, "ENCRYPTION_KEY_UNUSABLE"),
             Self::EncryptionKey(_) => (78, "ENCRYPTION_KEY_UNUSABLE"),
             Self::Node(jeton_raft::StartError::Key(_)) => (78, "ENCRYPTION_KEY_UNUSABLE"),
             Self::TokenKeys(KeysError::Read { .. }) => (74, "KEYS_UNUSABLE"),

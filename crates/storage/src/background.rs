@@ -16,25 +16,25 @@ use std::time::Duration;
 const NICE: i32 = 5;
 
 /// A low-priority thread sleeps for [`YIELD_DELAY`] after this many steps.
-const STEPS_AT_ONCE: u32 = 4;
-const PAUSE: Duration = Duration::from_micros(200);
+const STEPS_PER_YIELD: u32 = 4;
+const YIELD_DELAY: Duration = Duration::from_micros(200);
 
 /// A background task.
 pub type Work = Box<dyn FnOnce() + Send>;
 
 /// The simulation's callback, which receives each task and its name.
-type Later = Rc<dyn Fn(&str, Work)>;
+type Scheduler = Rc<dyn Fn(&str, Work)>;
 
 thread_local! {
-    static SIMULATION: RefCell<Option<Later>> = const { RefCell::new(None) };
+    static SIMULATION: RefCell<Option<Scheduler>> = const { RefCell::new(None) };
     /// Steps since this thread last yielded; `None` unless the thread has low priority.
     static STEPS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
 /// Passes every task that this thread starts from now on to `schedule` instead of spawning a
 /// thread. `schedule` must defer the task, not run it inline.
-pub fn simulate(later: impl Fn(&str, Work) + 'static) {
-    SIMULATION.set(Some(Rc::new(later)));
+pub fn simulate(schedule: impl Fn(&str, Work) + 'static) {
+    SIMULATION.set(Some(Rc::new(schedule)));
 }
 
 /// Returns whether the current thread runs a simulation.
@@ -55,7 +55,7 @@ pub fn start(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()>
 ///
 /// # Errors
 /// If the system can't start a thread.
-pub fn start_deep(
+pub fn start_with_stack(
     name: &str,
     stack_bytes: usize,
     work: impl FnOnce() + Send + 'static,
@@ -65,7 +65,7 @@ pub fn start_deep(
 
 fn start_on(thread: Builder, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     match SIMULATION.with_borrow(Clone::clone) {
-        Some(later) => later(name, Box::new(work)),
+        Some(schedule) => schedule(name, Box::new(work)),
         None => drop(thread.name(name.to_owned()).spawn(work)?),
     }
     Ok(())
@@ -82,7 +82,7 @@ pub fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Jo
 
 /// Lowers the current thread's priority, if the system supports per-thread priorities. Long tasks
 /// call this so that they don't delay revocations.
-pub fn let_others_first() {
+pub fn lower_priority() {
     if is_simulated() {
         return;
     }
@@ -95,9 +95,9 @@ pub fn let_others_first() {
 
 /// Marks the end of a step of about 0.1 ms. A [low-priority](lower_priority) thread sleeps every
 /// few steps, because the scheduler could otherwise leave it on its core for milliseconds.
-pub(crate) fn give_way() {
-    STEPS.set(STEPS.get().map(|steps| (steps + 1) % STEPS_AT_ONCE));
+pub(crate) fn maybe_yield() {
+    STEPS.set(STEPS.get().map(|steps| (steps + 1) % STEPS_PER_YIELD));
     if STEPS.get() == Some(0) {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(YIELD_DELAY);
     }
 }

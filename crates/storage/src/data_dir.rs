@@ -71,7 +71,7 @@ pub const LOGINS_KEY: &str = "KEY";
 /// Exists in [`LOGINS`] while parts of the history may be encrypted with an earlier key.
 pub const LOGINS_REKEYING: &str = "REKEYING";
 /// Names that may exist in a directory that no node has used yet.
-const NOT_COUNTED: [&str; 16] = [
+const ALLOWED_WITHOUT_STAMP: [&str; 16] = [
     AUDIT,
     "AUDIT.tmp",
     KEYS,
@@ -125,7 +125,7 @@ pub struct Stamp {
 
 /// The owner that the caller expects; `None` accepts any.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Expect {
+pub struct ExpectedOwner {
     /// The cluster that a stamped directory must belong to.
     pub cluster: Option<ClusterId>,
     /// The node that a stamped directory must belong to.
@@ -236,7 +236,7 @@ pub enum DataDirError {
         /// The path of the stamp file.
         file: PathBuf,
         /// A description of the corruption.
-        why: &'static str,
+        reason: &'static str,
     },
     /// A node can take part in consensus only if its directory is stamped.
     #[error("{} has no stamp: its node has no place in a cluster yet", dir.display())]
@@ -254,7 +254,7 @@ pub enum DataDirError {
     #[error("can't {operation} {}", path.display())]
     Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
@@ -286,16 +286,20 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError`] describes the problem and what to do. Nothing is written to a directory
     /// with foreign files.
-    pub fn open(disk: Arc<dyn Disk>, path: &Path, expect: Expect) -> Result<Self, DataDirError> {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        expect: ExpectedOwner,
+    ) -> Result<Self, DataDirError> {
         disk.create_dir_all(path).map_err(io_error("create", path))?;
-        refuse_foreign(disk.as_ref(), path)?;
+        reject_foreign_files(disk.as_ref(), path)?;
         disk.make_private(path).map_err(io_error("change the permissions of", path))?;
         let lock_path = path.join(LOCK);
         let lock = disk.lock(&lock_path).map_err(io_error("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| DataDirError::InUse { dir: path.to_owned() })?;
         let (stamp, format) = read_stamp(disk.as_ref(), path)?.unzip();
         if let Some(stamp) = stamp {
-            check(path, stamp, expect)?;
+            check_owner(path, stamp, expect)?;
             // The process that wrote the stamp may have ended between the rename and this sync.
             disk.sync_dir(path).map_err(io_error("sync", path))?;
         }
@@ -322,7 +326,11 @@ impl DataDir {
     pub fn stamp(&self, cluster: ClusterId, node: u64) -> Result<(), DataDirError> {
         let mut stamp = self.stamp.lock();
         if let Some(stamp) = *stamp {
-            return check(&self.path, stamp, Expect { cluster: Some(cluster), node: Some(node) });
+            return check_owner(
+                &self.path,
+                stamp,
+                ExpectedOwner { cluster: Some(cluster), node: Some(node) },
+            );
         }
         let new = Stamp { cluster, node, incarnation: None };
         self.write(new)?;
@@ -336,7 +344,7 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError::Unstamped`], [`DataDirError::OtherIncarnation`] and [`DataDirError::Io`].
-    pub fn begin(&self, incarnation: Incarnation) -> Result<(), DataDirError> {
+    pub fn set_incarnation(&self, incarnation: Incarnation) -> Result<(), DataDirError> {
         let mut stamp = self.stamp.lock();
         let dir = || self.path.clone();
         let found = (*stamp).ok_or_else(|| DataDirError::Unstamped { dir: dir() })?;
@@ -366,11 +374,11 @@ impl DataDir {
     /// Records, durably, whether files of the directory may be encrypted.
     pub(crate) fn set_encrypted(&self, is_encrypted: bool) -> Result<(), DataDirError> {
         let stamp = self.stamp.lock();
-        let before = self.is_encrypted.swap(is_encrypted, Ordering::AcqRel);
+        let was_encrypted = self.is_encrypted.swap(is_encrypted, Ordering::AcqRel);
         match *stamp {
-            Some(stamp) if before != is_encrypted => self
+            Some(stamp) if was_encrypted != is_encrypted => self
                 .write(stamp)
-                .inspect_err(|_| self.is_encrypted.store(before, Ordering::Release)),
+                .inspect_err(|_| self.is_encrypted.store(was_encrypted, Ordering::Release)),
             _ => Ok(()),
         }
     }
@@ -412,8 +420,8 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError::Io`].
-    pub fn want_vote(&self, wanted: bool) -> Result<(), DataDirError> {
-        self.mark(PROMOTE, b"when it has caught up", wanted)
+    pub fn set_wants_vote(&self, wanted: bool) -> Result<(), DataDirError> {
+        self.set_marker(PROMOTE, b"when it has caught up", wanted)
     }
 
     /// Whether the node was set to refuse peers without TLS at its last start.
@@ -430,7 +438,7 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::Io`].
     pub fn require_tls(&self, required: bool) -> Result<(), DataDirError> {
-        self.mark(TLS, b"of all peers", required)
+        self.set_marker(TLS, b"of all peers", required)
     }
 
     /// Durably records that the node refuses all calls in favour of the `older` cluster. `None`
@@ -439,21 +447,21 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::Io`].
     pub fn yield_to(&self, older: Option<ClusterId>) -> Result<(), DataDirError> {
-        let Some(older) = older else { return self.mark(YIELDED, b"", false) };
+        let Some(older) = older else { return self.set_marker(YIELDED, b"", false) };
         let file = self.path.join(YIELDED);
-        let _held = self.hold().map_err(io_error("write", &file))?;
+        let _guard = self.write_guard().map_err(io_error("write", &file))?;
         let written = disk::replace(self.disk.as_ref(), &file, format!("{older}\n").as_bytes());
         written.map_err(io_error("write", &file))
     }
 
     /// Creates or removes a marker file. A crash leaves the old or the new state.
-    fn mark(&self, name: &str, text: &[u8], there: bool) -> Result<(), DataDirError> {
+    fn set_marker(&self, name: &str, text: &[u8], should_exist: bool) -> Result<(), DataDirError> {
         let file = self.path.join(name);
-        if self.disk.exists(&file).map_err(io_error("look for", &file))? == there {
+        if self.disk.exists(&file).map_err(io_error("look for", &file))? == should_exist {
             return Ok(());
         }
-        let _held = self.hold().map_err(io_error("write", &file))?;
-        if there {
+        let _guard = self.write_guard().map_err(io_error("write", &file))?;
+        if should_exist {
             let written = disk::replace(self.disk.as_ref(), &file, text);
             return written.map_err(io_error("write", &file));
         }
@@ -463,7 +471,7 @@ impl DataDir {
 
     fn write(&self, stamp: Stamp) -> Result<(), DataDirError> {
         let file = self.path.join(STAMP);
-        let _held = self.hold().map_err(io_error("write", &file))?;
+        let _guard = self.write_guard().map_err(io_error("write", &file))?;
         let bytes = encode(stamp, self.format());
         disk::replace(self.disk.as_ref(), &file, &bytes).map_err(io_error("write", &file))
     }
@@ -480,7 +488,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory was [released](Self::release): another node may use it now.
-    pub(crate) fn hold(&self) -> io::Result<MutexGuard<'_, Option<Lock>>> {
+    pub(crate) fn write_guard(&self) -> io::Result<MutexGuard<'_, Option<Lock>>> {
         let lock = self.lock.lock();
         match &*lock {
             Some(_) => Ok(lock),
@@ -501,20 +509,20 @@ impl DataDir {
     }
 }
 
-fn check(dir: &Path, stamp: Stamp, expect: Expect) -> Result<(), DataDirError> {
+fn check_owner(dir: &Path, stamp: Stamp, expect: ExpectedOwner) -> Result<(), DataDirError> {
     let dir = dir.to_owned();
     match expect {
-        Expect { cluster: Some(expected), .. } if expected != stamp.cluster => {
+        ExpectedOwner { cluster: Some(expected), .. } if expected != stamp.cluster => {
             Err(DataDirError::OtherCluster { dir, found: stamp.cluster, expected })
         }
-        Expect { node: Some(expected), .. } if expected != stamp.node => {
+        ExpectedOwner { node: Some(expected), .. } if expected != stamp.node => {
             Err(DataDirError::OtherNode { dir, found: stamp.node, expected })
         }
         _ => Ok(()),
     }
 }
 
-fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
+fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     let names = disk.list(dir).map_err(io_error("list", dir))?;
     if names.iter().any(|name| name == RESTORE) {
         return Err(DataDirError::HalfRestored { dir: dir.to_owned() });
@@ -522,7 +530,7 @@ fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> Result<(), DataDirError> {
     if names.iter().any(|name| name == STAMP) {
         return Ok(());
     }
-    match names.into_iter().find(|name| !NOT_COUNTED.contains(&name.as_str())) {
+    match names.into_iter().find(|name| !ALLOWED_WITHOUT_STAMP.contains(&name.as_str())) {
         Some(example) => Err(DataDirError::NotJeton { dir: dir.to_owned(), example }),
         None => Ok(()),
     }
@@ -553,7 +561,7 @@ fn encode(stamp: Stamp, format: u32) -> Vec<u8> {
 /// version, and ends with the checksum of everything before it. So a newer format can be
 /// distinguished from damage.
 fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
-    let damaged = |why| DataDirError::DamagedStamp { file: dir.join(STAMP), why };
+    let damaged = |reason| DataDirError::DamagedStamp { file: dir.join(STAMP), reason };
     let (body, crc) =
         bytes.split_last_chunk::<4>().ok_or_else(|| damaged("the stamp is too short"))?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
@@ -584,6 +592,6 @@ fn decode(bytes: &[u8], dir: &Path) -> Result<(Stamp, u32), DataDirError> {
     Ok((Stamp { cluster: ClusterId(*cluster), node, incarnation }, format))
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
-    move |source| DataDirError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+    move |source| DataDirError::Io { operation, path: path.to_owned(), source }
 }

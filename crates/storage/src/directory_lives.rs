@@ -24,43 +24,43 @@ const MAGIC: [u8; 8] = *b"JETONLIV";
 const FORMAT: u32 = 1;
 /// Maximum number of stored boot ids. A member that misses this many restarts of a peer treats the
 /// peer's directory as a copy.
-const LIVES_MAX: usize = 1024;
+const BOOT_IDS_MAX: usize = 1024;
 /// Encoded size of a peer's node id, incarnation and latest boot id.
-const MET_BYTES: usize = 8 + 16 + 8;
+const PEER_BYTES: usize = 8 + 16 + 8;
 
 /// The last known identity of a peer's data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Met {
+pub struct PeerBoot {
     /// The incarnation of the directory.
     pub incarnation: Incarnation,
     /// The directory's latest boot id.
-    pub life: u64,
+    pub boot_id: u64,
 }
 
 /// The boot ids of this directory, and the latest boot id of each peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Lives {
+pub struct BootHistory {
     /// This directory's boot ids, with the current one last. Never empty.
-    pub own: Vec<u64>,
+    pub boot_ids: Vec<u64>,
     /// The peers that this node has been in contact with, by node id.
-    pub met: BTreeMap<u64, Met>,
+    pub peers: BTreeMap<u64, PeerBoot>,
 }
 
-impl Lives {
+impl BootHistory {
     /// Durably appends `boot_id`, which must be random, and returns the updated history.
     ///
     /// # Errors
     /// `InvalidData` if the file is damaged, and the operating system's errors.
-    pub fn begin(dir: &DataDir, life: u64) -> io::Result<Self> {
-        let before = read(dir)?;
-        let mut lives = before.clone().unwrap_or_default();
-        if lives.own.len() >= LIVES_MAX {
-            lives.own.remove(0);
+    pub fn record_boot(dir: &DataDir, boot_id: u64) -> io::Result<Self> {
+        let previous = read(dir)?;
+        let mut history = previous.clone().unwrap_or_default();
+        if history.boot_ids.len() >= BOOT_IDS_MAX {
+            history.boot_ids.remove(0);
         }
-        lives.own.push(life);
-        match lives.write(dir) {
-            Err(error) if disk::is_full(&error) => Ok(before.unwrap_or(lives)),
-            written => written.map(|()| lives),
+        history.boot_ids.push(boot_id);
+        match history.write(dir) {
+            Err(error) if disk::is_full(&error) => Ok(previous.unwrap_or(history)),
+            written => written.map(|()| history),
         }
     }
 
@@ -72,37 +72,37 @@ impl Lives {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&MAGIC);
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
-        bytes.extend_from_slice(&(self.own.len() as u64).to_le_bytes());
-        self.own.iter().for_each(|life| bytes.extend_from_slice(&life.to_le_bytes()));
-        for (node, met) in &self.met {
+        bytes.extend_from_slice(&(self.boot_ids.len() as u64).to_le_bytes());
+        self.boot_ids.iter().for_each(|boot_id| bytes.extend_from_slice(&boot_id.to_le_bytes()));
+        for (node, peer) in &self.peers {
             bytes.extend_from_slice(&node.to_le_bytes());
-            bytes.extend_from_slice(&met.incarnation.0);
-            bytes.extend_from_slice(&met.life.to_le_bytes());
+            bytes.extend_from_slice(&peer.incarnation.0);
+            bytes.extend_from_slice(&peer.boot_id.to_le_bytes());
         }
         bytes.extend_from_slice(&crc32fast::hash(&bytes).to_le_bytes());
-        let _held = dir.hold()?;
+        let _guard = dir.write_guard()?;
         disk::replace(dir.disk().as_ref(), &dir.path().join(LIVES), &bytes)
     }
 }
 
-fn read(dir: &DataDir) -> io::Result<Option<Lives>> {
+fn read(dir: &DataDir) -> io::Result<Option<BootHistory>> {
     let file = dir.path().join(LIVES);
     if !dir.disk().exists(&file)? {
         return Ok(None);
     }
     let bytes = dir.disk().open(&file)?.read_all()?;
-    let lives = decode(&bytes).ok_or_else(|| {
-        let words = format!(
+    let history = decode(&bytes).ok_or_else(|| {
+        let message = format!(
             "{} is damaged: the disk may be failing. Replace this node by a new one with an empty \
              directory",
             file.display()
         );
-        io::Error::new(io::ErrorKind::InvalidData, words)
+        io::Error::new(io::ErrorKind::InvalidData, message)
     });
-    lives.map(Some)
+    history.map(Some)
 }
 
-fn decode(bytes: &[u8]) -> Option<Lives> {
+fn decode(bytes: &[u8]) -> Option<BootHistory> {
     let (body, crc) = bytes.split_last_chunk::<4>()?;
     if crc32fast::hash(body) != u32::from_le_bytes(*crc) {
         return None;
@@ -110,18 +110,21 @@ fn decode(bytes: &[u8]) -> Option<Lives> {
     let rest = body.strip_prefix(&MAGIC)?.strip_prefix(&FORMAT.to_le_bytes())?;
     let (count, rest) = rest.split_first_chunk::<8>()?;
     let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
-    let (own, rest) = rest.split_at_checked(count.checked_mul(8)?)?;
-    let own = own.as_chunks::<8>().0;
-    let met = rest.as_chunks::<MET_BYTES>();
-    let (met, []) = met else { return None };
-    let met = met.iter().map(|bytes| {
+    let (boot_ids, rest) = rest.split_at_checked(count.checked_mul(8)?)?;
+    let boot_ids = boot_ids.as_chunks::<8>().0;
+    let peers = rest.as_chunks::<PEER_BYTES>();
+    let (peers, []) = peers else { return None };
+    let peers = peers.iter().map(|bytes| {
         let (node, rest) = bytes.split_first_chunk::<8>()?;
-        let (incarnation, life) = rest.split_first_chunk::<16>()?;
-        let life = u64::from_le_bytes(life.try_into().ok()?);
-        Some((u64::from_le_bytes(*node), Met { incarnation: Incarnation(*incarnation), life }))
+        let (incarnation, boot_id) = rest.split_first_chunk::<16>()?;
+        let boot_id = u64::from_le_bytes(boot_id.try_into().ok()?);
+        Some((
+            u64::from_le_bytes(*node),
+            PeerBoot { incarnation: Incarnation(*incarnation), boot_id },
+        ))
     });
-    let own = own.iter().map(|life| u64::from_le_bytes(*life)).collect();
-    Some(Lives { own, met: met.collect::<Option<_>>()? })
+    let boot_ids = boot_ids.iter().map(|boot_id| u64::from_le_bytes(*boot_id)).collect();
+    Some(BootHistory { boot_ids, peers: peers.collect::<Option<_>>()? })
 }
 
 #[cfg(test)]
@@ -130,70 +133,71 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::data_dir::Expect;
+    use crate::data_dir::ExpectedOwner;
     use crate::disk::{Loss, MemDisk};
 
     fn open(disk: &MemDisk) -> DataDir {
-        DataDir::open(Arc::new(disk.clone()), Path::new("/data"), Expect::default()).unwrap()
+        DataDir::open(Arc::new(disk.clone()), Path::new("/data"), ExpectedOwner::default()).unwrap()
     }
 
     #[test]
-    fn lives_and_members_outlast_a_crash() {
+    fn boot_history_survives_a_crash() {
         let disk = MemDisk::new();
-        let met = Met { incarnation: Incarnation([8; 16]), life: 5 };
-        for life in 1..4 {
+        let peer = PeerBoot { incarnation: Incarnation([8; 16]), boot_id: 5 };
+        for boot_id in 1..4 {
             let dir = open(&disk);
-            let mut lives = Lives::begin(&dir, life).unwrap();
-            assert_eq!(lives.own, (1..=life).collect::<Vec<_>>());
-            assert_eq!(lives.met.get(&2), (life > 1).then_some(&met));
-            lives.met.insert(2, met);
-            lives.write(&dir).unwrap();
+            let mut history = BootHistory::record_boot(&dir, boot_id).unwrap();
+            assert_eq!(history.boot_ids, (1..=boot_id).collect::<Vec<_>>());
+            assert_eq!(history.peers.get(&2), (boot_id > 1).then_some(&peer));
+            history.peers.insert(2, peer);
+            history.write(&dir).unwrap();
             drop(dir);
             disk.crash(Loss::Unsynced);
         }
     }
 
     #[test]
-    fn a_node_without_room_for_another_life_goes_on_in_the_one_that_it_had() {
+    fn full_disk_keeps_the_previous_boot_id() {
         let disk = MemDisk::new();
         let dir = open(&disk);
-        let first = Lives::begin(&dir, 1).unwrap();
+        let first = BootHistory::record_boot(&dir, 1).unwrap();
         disk.limit(Some(0));
-        assert_eq!(Lives::begin(&dir, 2).unwrap(), first);
+        assert_eq!(BootHistory::record_boot(&dir, 2).unwrap(), first);
         disk.limit(None);
-        assert_eq!(Lives::begin(&dir, 3).unwrap().own, [1, 3]);
+        assert_eq!(BootHistory::record_boot(&dir, 3).unwrap().boot_ids, [1, 3]);
     }
 
     #[test]
-    fn a_directory_that_is_started_for_ever_keeps_its_latest_lives() {
+    fn oldest_boot_id_is_dropped_at_the_limit() {
         let disk = MemDisk::new();
         let dir = open(&disk);
-        let lives = Lives { own: (0..LIVES_MAX as u64).collect(), ..Lives::default() };
-        lives.write(&dir).unwrap();
-        let own = Lives::begin(&dir, 7_777).unwrap().own;
-        assert_eq!((own.len(), own[0], own.last()), (LIVES_MAX, 1, Some(&7_777)));
+        let history =
+            BootHistory { boot_ids: (0..BOOT_IDS_MAX as u64).collect(), ..BootHistory::default() };
+        history.write(&dir).unwrap();
+        let boot_ids = BootHistory::record_boot(&dir, 7_777).unwrap().boot_ids;
+        assert_eq!((boot_ids.len(), boot_ids[0], boot_ids.last()), (BOOT_IDS_MAX, 1, Some(&7_777)));
     }
 
     #[test]
-    fn a_node_that_has_stopped_writes_nothing_into_the_directory_of_the_next() {
+    fn stopped_node_cannot_write_to_a_released_directory() {
         let disk = MemDisk::new();
         let stopped = open(&disk);
-        let mut late = Lives::begin(&stopped, 1).unwrap();
+        let mut late = BootHistory::record_boot(&stopped, 1).unwrap();
         stopped.release();
         let next = open(&disk);
-        let lives = Lives::begin(&next, 2).unwrap();
-        late.met.insert(2, Met { incarnation: Incarnation([8; 16]), life: 5 });
+        let history = BootHistory::record_boot(&next, 2).unwrap();
+        late.peers.insert(2, PeerBoot { incarnation: Incarnation([8; 16]), boot_id: 5 });
         late.write(&stopped).unwrap_err();
-        assert_eq!(read(&next).unwrap(), Some(lives));
+        assert_eq!(read(&next).unwrap(), Some(history));
     }
 
     #[test]
     fn a_damaged_file_is_reported() {
         let disk = MemDisk::new();
         let dir = open(&disk);
-        Lives::begin(&dir, 1).unwrap();
+        BootHistory::record_boot(&dir, 1).unwrap();
         disk.flip_bit(&dir.path().join(LIVES), 100);
-        let error = Lives::begin(&dir, 2).unwrap_err();
+        let error = BootHistory::record_boot(&dir, 2).unwrap_err();
         assert!(error.to_string().contains("LIVES is damaged"), "{error}");
     }
 }

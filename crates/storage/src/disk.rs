@@ -134,7 +134,7 @@ pub trait Disk: Any + fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// The operating system's error.
-    fn free(&self, dir: &Path) -> io::Result<u64>;
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
     /// Takes an exclusive lock on the file `path`, creating it, without waiting. Returns `None` if
     /// the lock is taken. It is released when it is dropped or the process ends.
@@ -201,11 +201,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// `UnexpectedEof` if the file ends before, and the operating system's errors.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let mut done = 0;
-        while done < buffer.len() {
-            match self.read_at(&mut buffer[done..], offset + done as u64)? {
+        let mut bytes_read = 0;
+        while bytes_read < buffer.len() {
+            match self.read_at(&mut buffer[bytes_read..], offset + bytes_read as u64)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                n => done += n,
+                n => bytes_read += n,
             }
         }
         Ok(())
@@ -225,7 +225,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
 
 /// A guard for an exclusive file lock; see [`Disk::lock`].
 pub struct Lock {
-    _held: Box<dyn Any + Send + Sync>,
+    _guard: Box<dyn Any + Send + Sync>,
 }
 
 impl fmt::Debug for Lock {
@@ -239,12 +239,12 @@ impl fmt::Debug for Lock {
 ///
 /// # Errors
 /// `StorageFull`, with both sizes.
-pub fn check_room(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
-    match disk.free(dir) {
+pub fn check_free_space(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
+    match disk.free_bytes(dir) {
         Ok(free) if free < bytes => {
-            let words =
+            let message =
                 format!("it takes {} MiB, {} MiB are free", bytes.div_ceil(1 << 20), free >> 20);
-            Err(io::Error::new(io::ErrorKind::StorageFull, words))
+            Err(io::Error::new(io::ErrorKind::StorageFull, message))
         }
         // If the free space is unknown, there may be enough.
         _ => Ok(()),

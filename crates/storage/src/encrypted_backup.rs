@@ -130,12 +130,12 @@ pub enum SealedError {
 }
 
 /// The cipher of one file.
-struct Stream {
+struct StreamCipher {
     frames: StreamBE32<XChaCha20Poly1305>,
     commitment: [u8; 32],
 }
 
-impl Stream {
+impl StreamCipher {
     /// Checks a header, and derives the keys of its file.
     fn open(header: &[u8; HEADER_BYTES], passphrase: &Passphrase) -> Result<Self, SealedError> {
         let version = u16::from_be_bytes([header[8], header[9]]);
@@ -187,11 +187,11 @@ fn cipher_error(error: impl fmt::Display) -> io::Error {
 /// Encrypts data into a file, in order.
 pub struct SealedWriter {
     file: Arc<dyn DiskFile>,
-    stream: Stream,
+    stream: StreamCipher,
     /// Index of the next frame.
     frame: u32,
     /// File offset of the next frame.
-    at: u64,
+    offset: u64,
     /// Plaintext that is not in a frame yet. A full frame stays here until more bytes follow,
     /// because only then is it known not to be the last.
     pending: Zeroizing<Vec<u8>>,
@@ -216,12 +216,12 @@ impl SealedWriter {
         bound[8..10].copy_from_slice(&VERSION.to_be_bytes());
         bound[10] = cost.0;
         bound[11..].copy_from_slice(&salt);
-        let stream = Stream::derive(passphrase, &bound)?;
+        let stream = StreamCipher::derive(passphrase, &bound)?;
         let mut header = [&bound[..], &stream.commitment].concat();
         header.extend_from_slice(&crc32fast::hash(&header).to_be_bytes());
         file.write_at(&header, 0)?;
         let pending = Zeroizing::new(Vec::with_capacity(FRAME_BYTES));
-        Ok(Self { file, stream, frame: 0, at: HEADER_BYTES as u64, pending })
+        Ok(Self { file, stream, frame: 0, offset: HEADER_BYTES as u64, pending })
     }
 
     /// Appends plaintext to the file.
@@ -233,10 +233,10 @@ impl SealedWriter {
             if self.pending.len() == FRAME_BYTES {
                 self.seal(false)?;
             }
-            let room = FRAME_BYTES - self.pending.len();
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.pending.extend_from_slice(now);
-            bytes = later;
+            let capacity = FRAME_BYTES - self.pending.len();
+            let (chunk, rest) = bytes.split_at(capacity.min(bytes.len()));
+            self.pending.extend_from_slice(chunk);
+            bytes = rest;
         }
         Ok(())
     }
@@ -249,11 +249,11 @@ impl SealedWriter {
         self.seal(true)
     }
 
-    fn seal(&mut self, last: bool) -> io::Result<()> {
-        let sealed = self.stream.frames.encrypt(self.frame, last, self.pending.as_slice());
+    fn seal(&mut self, is_last: bool) -> io::Result<()> {
+        let sealed = self.stream.frames.encrypt(self.frame, is_last, self.pending.as_slice());
         let sealed = sealed.map_err(|_| io::Error::other("a frame can't be encrypted"))?;
-        self.file.write_at(&sealed, self.at)?;
-        self.at += sealed.len() as u64;
+        self.file.write_at(&sealed, self.offset)?;
+        self.offset += sealed.len() as u64;
         self.pending.clear();
         let next = self.frame.checked_add(1);
         self.frame = next.ok_or_else(|| io::Error::other("more frames than a file may have"))?;
@@ -271,9 +271,9 @@ pub fn starts_sealed(bytes: &[u8]) -> bool {
 ///
 /// # Errors
 /// [`SealedError::Passphrase`] if it is wrong; other errors if the bytes are not a header.
-pub fn check_passphrase(begin: &[u8], passphrase: &Passphrase) -> Result<(), SealedError> {
-    let header = begin.first_chunk().ok_or(SealedError::Short { bytes: begin.len() as u64 })?;
-    Stream::open(header, passphrase).map(drop)
+pub fn check_passphrase(prefix: &[u8], passphrase: &Passphrase) -> Result<(), SealedError> {
+    let header = prefix.first_chunk().ok_or(SealedError::Short { bytes: prefix.len() as u64 })?;
+    StreamCipher::open(header, passphrase).map(drop)
 }
 
 /// Returns whether `file` starts with the magic bytes of an encrypted file.
@@ -292,12 +292,12 @@ pub fn is_sealed(file: &dyn DiskFile) -> io::Result<bool> {
 /// A read-only view of an encrypted file's plaintext.
 pub struct SealedFile {
     file: Arc<dyn DiskFile>,
-    stream: Stream,
+    stream: StreamCipher,
     /// Length of the encrypted file.
     bytes: u64,
     frames: u32,
     /// The index and plaintext of the most recently decrypted frame.
-    open: Mutex<Option<(u32, Zeroizing<Vec<u8>>)>>,
+    cached_frame: Mutex<Option<(u32, Zeroizing<Vec<u8>>)>>,
 }
 
 impl fmt::Debug for SealedFile {
@@ -323,14 +323,14 @@ impl SealedFile {
             return Err(short);
         }
         file.read_exact_at(&mut header, 0)?;
-        let stream = Stream::open(&header, passphrase)?;
+        let stream = StreamCipher::open(&header, passphrase)?;
         let sealed = bytes - HEADER_BYTES as u64;
         let rest = sealed % SEALED_FRAME_BYTES;
         if (1..TAG_BYTES as u64).contains(&rest) {
             return Err(short);
         }
         let frames = u32::try_from(sealed.div_ceil(SEALED_FRAME_BYTES)).map_err(|_| short)?;
-        let opened = Self { file, stream, bytes, frames, open: Mutex::new(None) };
+        let opened = Self { file, stream, bytes, frames, cached_frame: Mutex::new(None) };
         opened.frame(frames - 1)?;
         Ok(opened)
     }
@@ -341,8 +341,8 @@ impl SealedFile {
         let to = self.bytes.min(from + SEALED_FRAME_BYTES);
         let mut sealed = vec![0; usize::try_from(to - from).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut sealed, from)?;
-        let last = frame + 1 == self.frames;
-        let opened = self.stream.frames.decrypt(frame, last, sealed.as_slice());
+        let is_last = frame + 1 == self.frames;
+        let opened = self.stream.frames.decrypt(frame, is_last, sealed.as_slice());
         opened.map(Zeroizing::new).map_err(|_| SealedError::Frame { from, to, bytes: self.bytes })
     }
 }
@@ -354,19 +354,19 @@ impl DiskFile for SealedFile {
         let Some(frame) = u32::try_from(frame).ok().filter(|frame| *frame < self.frames) else {
             return Ok(0);
         };
-        let mut open = self.open.lock();
-        let clear = match &mut *open {
-            Some((number, clear)) if *number == frame => clear,
+        let mut cached_frame = self.cached_frame.lock();
+        let plaintext = match &mut *cached_frame {
+            Some((number, plaintext)) if *number == frame => plaintext,
             stale => {
-                let clear = self.frame(frame).map_err(|error| match error {
+                let plaintext = self.frame(frame).map_err(|error| match error {
                     SealedError::Io(error) => error,
                     damage => io::Error::new(io::ErrorKind::InvalidData, damage),
                 })?;
-                &mut stale.insert((frame, clear)).1
+                &mut stale.insert((frame, plaintext)).1
             }
         };
         let from = (offset % FRAME_BYTES as u64) as usize;
-        let rest = clear.get(from..).unwrap_or_default();
+        let rest = plaintext.get(from..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&rest[..count]);
         Ok(count)

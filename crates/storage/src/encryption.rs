@@ -57,15 +57,17 @@ use zeroize::Zeroizing;
 use crate::data_dir::{AUDIT, DataDir};
 use crate::disk::{self, Disk};
 use crate::encrypted_backup::{Cost, Passphrase};
-pub use change::Change;
+pub use change::KeyChange;
 pub use encrypted_disk::EncryptedDisk;
 pub use error::EncryptionError;
 use error::io_error;
-pub use files::clear_file;
+pub use files::find_plaintext_file;
 pub(crate) use files::outdated_files;
 pub use keyring::Keyring;
 use keyring::{DataKey, Random};
-pub(crate) use keyring::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};
+pub(crate) use keyring::{
+    FILE_HEADER_BYTES, FileCipher, FileId, SEAL_BYTES, finish_header, parse_file_id,
+};
 use keys_file::KeysFile;
 
 /// The keys that the operator has configured for a data directory.
@@ -97,7 +99,7 @@ impl OperatorKeys {
 }
 
 /// A source of random seeds.
-pub type Draw<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
+pub type SeedSource<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
 
 /// Returns the disk for the log and the state in `dir`. Depending on `operator`, this starts to
 /// encrypt the directory, to rotate its keys, or to decrypt it.
@@ -107,44 +109,45 @@ pub type Draw<'d> = &'d dyn Fn() -> io::Result<[u8; 32]>;
 pub fn open(
     dir: &Arc<DataDir>,
     operator: &OperatorKeys,
-    seed: Draw<'_>,
+    seed: SeedSource<'_>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
-    let found = KeysFile::read(dir, operator)?;
-    let had_proof = found.as_ref().is_some_and(|(file, _)| file.has_proof);
-    let clear = check_clear_files(dir, operator, had_proof)?;
+    let stored = KeysFile::read(dir, operator)?;
+    let had_proof = stored.as_ref().is_some_and(|(file, _)| file.has_proof);
+    let plaintext = check_plaintext_files(dir, operator, had_proof)?;
     // While encryption is being turned off, `KEYS` stays under its existing key.
-    let Some(under) = operator.current.as_ref().or(found.as_ref().map(|(_, key)| *key)) else {
+    let Some(wrapping_key) = operator.current.as_ref().or(stored.as_ref().map(|(_, key)| *key))
+    else {
         return Ok(Arc::clone(dir.disk()));
     };
     let encrypts = operator.current.is_some();
-    if let Some(file) = clear.as_ref().filter(|_| encrypts) {
+    if let Some(file) = plaintext.as_ref().filter(|_| encrypts) {
         tracing::warn!(
             file = %file.display(),
             "files that are not encrypted are read, which is right only while encryption is being \
              turned on: set encryption_required afterwards"
         );
     }
-    let is_empty = found.is_none() && clear.is_none() && files::parts(dir)?.is_empty();
-    let is_new = found.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, under));
-    let keys = found.map_or_else(Vec::new, |(file, _)| file.keys);
+    let is_empty = stored.is_none() && plaintext.is_none() && files::data_subdirs(dir)?.is_empty();
+    let needs_new_key = stored.as_ref().is_none_or(|(_, key)| !Arc::ptr_eq(key, wrapping_key));
+    let keys = stored.map_or_else(Vec::new, |(file, _)| file.keys);
     let mut file = KeysFile { keys, has_proof: encrypts && (had_proof || is_empty) };
-    let random = random(seed)?;
-    if is_new {
+    let random = seeded_random(seed)?;
+    if needs_new_key {
         file.keys.insert(0, DataKey::new(random.draw()));
     }
-    if is_new || file.has_proof != had_proof {
-        file.write(dir, under, operator.cost, random.draw())?;
+    if needs_new_key || file.has_proof != had_proof {
+        file.write(dir, wrapping_key, operator.cost, random.draw())?;
     }
     if encrypts {
         dir.set_encrypted(true)?;
     }
-    let is_settled = file.has_proof && file.keys.len() == 1;
+    let keys_are_final = file.has_proof && file.keys.len() == 1;
     let keyring = Arc::new(Keyring::new(file.keys, encrypts, random));
-    if refuses_clear(operator, had_proof || is_empty) {
-        keyring.refuse_clear();
+    if refuses_plaintext(operator, had_proof || is_empty) {
+        keyring.refuse_plaintext();
     }
     let change =
-        Change::begin(Arc::clone(dir), operator.clone(), Arc::clone(&keyring), is_settled)?;
+        KeyChange::begin(Arc::clone(dir), operator.clone(), Arc::clone(&keyring), keys_are_final)?;
     let disk = EncryptedDisk::new(Arc::clone(dir.disk()), keyring).with_change(change);
     let audit = dir.path().join(AUDIT);
     replace_outdated(&disk, &audit).map_err(io_error("encrypt", &audit))?;
@@ -152,24 +155,24 @@ pub fn open(
 }
 
 /// Returns whether plaintext files must be refused. Turning encryption off allows them again.
-fn refuses_clear(operator: &OperatorKeys, has_proof: bool) -> bool {
+fn refuses_plaintext(operator: &OperatorKeys, has_proof: bool) -> bool {
     operator.required || (has_proof && operator.current.is_some())
 }
 
 /// Returns a plaintext file if there is one, or fails if plaintext is refused. This must run before
 /// any change, because the log and the state would treat such files as corrupt and remove some.
-fn check_clear_files(
+fn check_plaintext_files(
     dir: &DataDir,
     operator: &OperatorKeys,
     has_proof: bool,
 ) -> Result<Option<PathBuf>, EncryptionError> {
-    match clear_file(dir)? {
-        Some(file) if refuses_clear(operator, has_proof) => Err(if has_proof {
+    match find_plaintext_file(dir)? {
+        Some(file) if refuses_plaintext(operator, has_proof) => Err(if has_proof {
             EncryptionError::Clear { file }
         } else {
             EncryptionError::Required { file }
         }),
-        clear => Ok(clear),
+        plaintext => Ok(plaintext),
     }
 }
 
@@ -191,22 +194,23 @@ fn replace_outdated(disk: &EncryptedDisk, path: &Path) -> io::Result<()> {
 pub fn open_copies(
     dir: &DataDir,
     operator: &OperatorKeys,
-    seed: Draw<'_>,
+    seed: SeedSource<'_>,
 ) -> Result<Arc<dyn Disk>, EncryptionError> {
-    let below = Arc::clone(dir.disk());
-    let found = KeysFile::read(dir, operator)?.map(|(file, _)| file);
-    let has_proof = found.as_ref().is_some_and(|file| file.has_proof);
-    check_clear_files(dir, operator, has_proof)?;
-    if found.is_none() && !operator.required {
-        return Ok(below);
+    let inner = Arc::clone(dir.disk());
+    let stored = KeysFile::read(dir, operator)?.map(|(file, _)| file);
+    let has_proof = stored.as_ref().is_some_and(|file| file.has_proof);
+    check_plaintext_files(dir, operator, has_proof)?;
+    if stored.is_none() && !operator.required {
+        return Ok(inner);
     }
-    let keyring = Keyring::new(found.map_or_else(Vec::new, |file| file.keys), true, random(seed)?);
-    if refuses_clear(operator, has_proof) {
-        keyring.refuse_clear();
+    let keyring =
+        Keyring::new(stored.map_or_else(Vec::new, |file| file.keys), true, seeded_random(seed)?);
+    if refuses_plaintext(operator, has_proof) {
+        keyring.refuse_plaintext();
     }
-    Ok(Arc::new(EncryptedDisk::new(below, Arc::new(keyring))))
+    Ok(Arc::new(EncryptedDisk::new(inner, Arc::new(keyring))))
 }
 
-fn random(seed: Draw<'_>) -> Result<Random, EncryptionError> {
+fn seeded_random(seed: SeedSource<'_>) -> Result<Random, EncryptionError> {
     seed().map(Random::new).map_err(io_error("draw", Path::new("a random number")))
 }

@@ -33,17 +33,17 @@ use database::Database;
 
 const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
 /// Interval between removals of expired days, and the backoff for writes after a failure.
-const PAUSE: DurationMs = DurationMs::from_secs(60);
+const MAINTENANCE_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// Number of prefixes that a rewrite reads per batch. Their entries must fit in memory.
-const PREFIXES_AT_ONCE: usize = 64;
+const REWRITE_BATCH_PREFIXES: usize = 64;
 /// A database counts as failed if a call takes longer than this.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Key of the entry that holds a day's start time, followed by the previous day's id if no events
 /// are missing between the two.
-const BEGUN: &[u8] = b"begun";
+const DAY_START_KEY: &[u8] = b"begun";
 
 /// Identifies a database: the day since 1970, and an attempt number within that day.
-type Name = (u64, u32);
+type DayId = (u64, u32);
 
 /// An entry: its key and its value.
 pub type Entry = (Vec<u8>, Vec<u8>);
@@ -51,43 +51,47 @@ pub type Entry = (Vec<u8>, Vec<u8>);
 /// The entries of the last days, in one database for each day.
 pub struct History {
     dir: PathBuf,
-    days: u64,
+    retention_days: u64,
     /// Returns the number of bytes that the node needs freed.
-    lacking: Box<dyn Fn() -> u64 + Send>,
-    open: BTreeMap<Name, Database>,
+    bytes_to_free: Box<dyn Fn() -> u64 + Send>,
+    open: BTreeMap<DayId, Database>,
     /// The days queued for compaction. `copy` is the partial copy of the first one.
-    planned: VecDeque<Name>,
+    compaction_queue: VecDeque<DayId>,
     copy: Option<DayCopy>,
     /// The day that receives new entries.
-    today: Option<Name>,
+    today: Option<DayId>,
     /// Databases that have failed in this process. Their ids are never reused.
-    failed: Vec<Name>,
+    failed: Vec<DayId>,
     /// Nothing is written before this time.
-    next_try: UnixMs,
-    next_look: UnixMs,
+    retry_at: UnixMs,
+    next_maintenance: UnixMs,
     /// Whether entries were lost since the current day's start time was recorded.
-    gap: bool,
-    patience: Duration,
+    has_gap: bool,
+    timeout: Duration,
 }
 
 impl History {
     /// Creates a history in `dir` that retains up to `retention_days` days, without opening any
     /// files. Old days are removed early when `bytes_to_free` reports a shortage of disk space.
     #[must_use]
-    pub fn new(dir: PathBuf, days: u64, lacking: Box<dyn Fn() -> u64 + Send>) -> Self {
+    pub fn new(
+        dir: PathBuf,
+        retention_days: u64,
+        bytes_to_free: Box<dyn Fn() -> u64 + Send>,
+    ) -> Self {
         Self {
             dir,
-            days,
-            lacking,
+            retention_days,
+            bytes_to_free,
             open: BTreeMap::new(),
-            planned: VecDeque::new(),
+            compaction_queue: VecDeque::new(),
             copy: None,
             today: None,
             failed: Vec::new(),
-            next_try: UnixMs(0),
-            next_look: UnixMs(0),
-            gap: false,
-            patience: PATIENCE,
+            retry_at: UnixMs(0),
+            next_maintenance: UnixMs(0),
+            has_gap: false,
+            timeout: DATABASE_TIMEOUT,
         }
     }
 
@@ -101,14 +105,14 @@ impl History {
         entries: Vec<Entry>,
         replaced: Vec<Vec<u8>>,
     ) -> io::Result<()> {
-        let today = self.begin(now)?;
-        self.write(today, entries, replaced).inspect_err(|_| self.pause(now))
+        let today = self.open_today(now)?;
+        self.write(today, entries, replaced).inspect_err(|_| self.back_off(now))
     }
 
     /// Writes to a day's database, and to its compaction copy if there is one.
-    fn write(&mut self, name: Name, entries: Vec<Entry>, removed: Vec<Vec<u8>>) -> io::Result<()> {
+    fn write(&mut self, name: DayId, entries: Vec<Entry>, removed: Vec<Vec<u8>>) -> io::Result<()> {
         self.write_copy(name, &entries, &removed);
-        self.with(name, move |db| apply(db, entries, removed))
+        self.with_database(name, move |db| apply(db, entries, removed))
     }
 
     /// Returns the first and last stored day, in days since 1970. The range always includes `now`.
@@ -117,7 +121,7 @@ impl History {
     /// The operating system's error.
     pub fn span(&self, now: UnixMs) -> io::Result<(u64, u64)> {
         let today = now.0 / DAY.0;
-        let days = self.names()?.into_iter().map(|name| name.0);
+        let days = self.list_days()?.into_iter().map(|name| name.0);
         Ok(days.fold((today, today), |(first, last), day| (first.min(day), last.max(day))))
     }
 
@@ -125,81 +129,84 @@ impl History {
     ///
     /// # Errors
     /// Fails if disk space is short, or the database can't be opened.
-    pub fn begin(&mut self, now: UnixMs) -> io::Result<Name> {
-        if now < self.next_try {
+    pub fn open_today(&mut self, now: UnixMs) -> io::Result<DayId> {
+        if now < self.retry_at {
             return Err(io::Error::other("it failed less than a minute ago"));
         }
         let day = now.0 / DAY.0;
-        let begun = match self.today.filter(|today| today.0 == day && now < self.next_look) {
+        let opened = match self.today.filter(|today| today.0 == day && now < self.next_maintenance)
+        {
             Some(today) => return Ok(today),
-            None => self.change(day, now),
+            None => self.roll_over(day, now),
         };
-        self.next_look = now.plus(PAUSE);
-        begun.inspect_err(|_| self.pause(now))
+        self.next_maintenance = now.plus(MAINTENANCE_INTERVAL);
+        opened.inspect_err(|_| self.back_off(now))
     }
 
     /// Records that events were lost. The history is then complete only from the next maintenance
     /// run.
-    pub fn missed(&mut self) {
-        self.gap = true;
+    pub fn record_gap(&mut self) {
+        self.has_gap = true;
     }
 
-    fn pause(&mut self, now: UnixMs) {
-        self.next_try = now.plus(PAUSE);
-        self.gap = true;
+    fn back_off(&mut self, now: UnixMs) {
+        self.retry_at = now.plus(MAINTENANCE_INTERVAL);
+        self.has_gap = true;
     }
 
-    fn change(&mut self, day: u64, now: UnixMs) -> io::Result<Name> {
-        self.today = self.today.filter(|today| today.0 == day && !self.gap);
+    fn roll_over(&mut self, day: u64, now: UnixMs) -> io::Result<DayId> {
+        self.today = self.today.filter(|today| today.0 == day && !self.has_gap);
         self.close_old();
         RealDisk.create_dir_all(&self.dir)?;
-        let kept = self.make_room(day);
+        let retained = self.prune(day);
         self.abandon_orphaned_copy();
-        let kept = kept?;
+        let retained = retained?;
         if let Some(today) = self.today {
             return Ok(today);
         }
         let attempts = self.failed.iter().filter(|failed| failed.0 == day);
         let next = attempts.map(|failed| failed.1 + 1).max().unwrap_or(0);
-        let today = kept.iter().copied().find(|name| name.0 == day).unwrap_or((day, next));
-        let gap = self.gap;
-        let before = kept.iter().rfind(|other| other.0 < day).filter(|_| !gap);
-        let before = before.map(|before| written(*before)).unwrap_or_default();
-        if !kept.contains(&today) {
-            self.create(today)?;
+        let today = retained.iter().copied().find(|name| name.0 == day).unwrap_or((day, next));
+        let has_gap = self.has_gap;
+        let previous = retained.iter().rfind(|other| other.0 < day).filter(|_| !has_gap);
+        let previous = previous.map(|previous| encode_day_id(*previous)).unwrap_or_default();
+        if !retained.contains(&today) {
+            self.create_day(today)?;
         }
         self.today = Some(today);
-        self.with(today, move |db| {
-            if gap || db.get(BEGUN)?.is_none() {
-                db.insert(BEGUN, [&now.0.to_be_bytes()[..], &before].concat())?;
+        self.with_database(today, move |db| {
+            if has_gap || db.get(DAY_START_KEY)?.is_none() {
+                db.insert(DAY_START_KEY, [&now.0.to_be_bytes()[..], &previous].concat())?;
             }
             Ok(())
         })?;
-        self.gap = false;
+        self.has_gap = false;
         Ok(today)
     }
 
     /// Removes expired days, then the oldest days until the node has enough free space. Returns the
     /// remaining days.
-    fn make_room(&self, day: u64) -> io::Result<Vec<Name>> {
-        let is_old = |name: &Name| self.failed.contains(name) || name.0 + self.days <= day;
-        let (old, mut kept): (Vec<_>, Vec<_>) = self.names()?.into_iter().partition(is_old);
+    fn prune(&self, day: u64) -> io::Result<Vec<DayId>> {
+        let is_old =
+            |name: &DayId| self.failed.contains(name) || name.0 + self.retention_days <= day;
+        let (old, mut retained): (Vec<_>, Vec<_>) = self.list_days()?.into_iter().partition(is_old);
         for name in old {
             RealDisk.remove_dir_all(&self.path(name))?;
         }
-        let mut lacking = (self.lacking)();
-        while lacking > 0 && kept.first().is_some_and(|oldest| oldest.0 < day) {
-            let oldest = self.path(kept.remove(0));
+        let mut bytes_to_free = (self.bytes_to_free)();
+        while bytes_to_free > 0 && retained.first().is_some_and(|oldest| oldest.0 < day) {
+            let oldest = self.path(retained.remove(0));
             let bytes = RealDisk.open_to_read(&oldest.join("db")).and_then(|file| file.len());
             RealDisk.remove_dir_all(&oldest)?;
             // Counted here, since some file systems report freed space much later.
-            lacking = lacking.saturating_sub(bytes.unwrap_or(0));
+            bytes_to_free = bytes_to_free.saturating_sub(bytes.unwrap_or(0));
         }
-        if lacking > 0 {
-            let words = format!("the node needs {} MiB more free space", (lacking >> 20) + 1);
-            return Err(io::Error::new(io::ErrorKind::StorageFull, words));
+        if bytes_to_free > 0 {
+            let message =
+                format!("the node needs {} MiB more free space", (bytes_to_free >> 20) + 1);
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        Ok(kept)
+        Ok(retained)
     }
 
     /// Calls `read` with each day's entries that match one of `prefixes`, newest day first, until
@@ -210,20 +217,24 @@ impl History {
         prefixes: &[Vec<u8>],
         mut read: impl FnMut(Vec<Entry>) -> bool,
     ) -> Option<UnixMs> {
-        let names = self.names().unwrap_or_default();
+        let names = self.list_days().unwrap_or_default();
         let mut since = None;
         let mut more = true;
-        let mut next = names.last().map(|name| written(*name));
+        let mut next = names.last().map(|name| encode_day_id(*name));
         for name in names.into_iter().rev() {
             let wanted = if more { prefixes.to_vec() } else { Vec::new() };
-            let day = self.with(name, move |db| Ok((entries(db, &wanted)?, db.get(BEGUN)?)));
+            let day = self.with_database(name, move |db| {
+                Ok((scan_prefixes(db, &wanted)?, db.get(DAY_START_KEY)?))
+            });
             self.close_old();
-            let Ok((entries, begun)) = day else { continue };
+            let Ok((entries, day_start)) = day else { continue };
             more = more && read(entries);
-            let begun = begun.as_deref().and_then(|it| it.split_first_chunk::<8>());
-            if let Some((at, before)) = begun.filter(|_| next == Some(written(name))) {
-                since = Some(UnixMs(u64::from_be_bytes(*at)));
-                next = Some(before.to_vec());
+            let day_start = day_start.as_deref().and_then(|value| value.split_first_chunk::<8>());
+            if let Some((started_at, previous)) =
+                day_start.filter(|_| next == Some(encode_day_id(name)))
+            {
+                since = Some(UnixMs(u64::from_be_bytes(*started_at)));
+                next = Some(previous.to_vec());
             }
         }
         since
@@ -239,38 +250,38 @@ impl History {
         prefixes: &[Vec<u8>],
         change: impl Fn(&Entry) -> Option<Vec<u8>>,
     ) -> io::Result<()> {
-        let mut all = Ok(());
-        for name in self.names()? {
+        let mut result = Ok(());
+        for name in self.list_days()? {
             let changed = self.rewrite_day(name, prefixes, &change);
             self.close_old();
             match changed {
                 Err(error) if self.failed.contains(&name) => {
                     tracing::warn!(%error, "a damaged day of the history was removed");
                 }
-                Err(error) => all = Err(error),
+                Err(error) => result = Err(error),
                 Ok(()) => {}
             }
         }
-        all
+        result
     }
 
     fn rewrite_day(
         &mut self,
-        name: Name,
+        name: DayId,
         prefixes: &[Vec<u8>],
         change: &impl Fn(&Entry) -> Option<Vec<u8>>,
     ) -> io::Result<()> {
-        for some in prefixes.chunks(PREFIXES_AT_ONCE) {
-            let wanted = some.to_vec();
-            let found = self.with(name, move |db| entries(db, &wanted))?;
-            let changed = found.into_iter().filter_map(|it| Some((change(&it)?, it.0)));
+        for batch in prefixes.chunks(REWRITE_BATCH_PREFIXES) {
+            let wanted = batch.to_vec();
+            let found = self.with_database(name, move |db| scan_prefixes(db, &wanted))?;
+            let changed = found.into_iter().filter_map(|entry| Some((change(&entry)?, entry.0)));
             let changed: Vec<_> = changed.map(|(value, key)| (key, value)).collect();
             if !changed.is_empty() {
                 self.mark_for_compaction(name)?;
                 self.write(name, changed, Vec::new())?;
             }
         }
-        self.with(name, |db| db.flush().map(drop))
+        self.with_database(name, |db| db.flush().map(drop))
     }
 
     /// Removes all days.
@@ -281,33 +292,33 @@ impl History {
         self.today = None;
         self.abandon_compaction();
         self.close_old();
-        self.gap = true;
-        let names = self.names()?.into_iter();
+        self.has_gap = true;
+        let names = self.list_days()?.into_iter();
         names.map(|name| RealDisk.remove_dir_all(&self.path(name))).fold(Ok(()), io::Result::and)
     }
 
     /// Closes all databases except the current day's and the one being compacted.
     fn close_old(&mut self) {
-        let in_use = [self.today, self.planned.front().copied()];
-        let open: Vec<Name> = self.open.keys().copied().collect();
+        let in_use = [self.today, self.compaction_queue.front().copied()];
+        let open: Vec<DayId> = self.open.keys().copied().collect();
         for name in open.into_iter().filter(|name| !in_use.contains(&Some(*name))) {
             self.close(name);
         }
     }
 
-    fn close(&mut self, name: Name) {
+    fn close(&mut self, name: DayId) {
         let Some(mut db) = self.open.remove(&name) else { return };
         db.close();
         if db.has_failed {
-            self.give_up(name);
+            self.discard_failed(name);
         }
     }
 
     /// Removes a day that has failed.
-    fn give_up(&mut self, name: Name) {
+    fn discard_failed(&mut self, name: DayId) {
         self.open.remove(&name);
         self.failed.push(name);
-        self.gap |= self.today == Some(name);
+        self.has_gap |= self.today == Some(name);
         self.today = self.today.filter(|today| *today != name);
         // If this fails, the next rollover removes the directory.
         let _ = RealDisk.remove_dir_all(&self.path(name));
@@ -315,7 +326,7 @@ impl History {
     }
 
     /// Returns the ids of the days on disk, oldest first.
-    fn names(&self) -> io::Result<Vec<Name>> {
+    fn list_days(&self) -> io::Result<Vec<DayId>> {
         let names = match RealDisk.list(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
@@ -324,20 +335,20 @@ impl History {
             let (day, attempt) = name.split_once('-')?;
             Some((day.parse().ok()?, attempt.parse().ok()?))
         };
-        let mut names: Vec<Name> = names.into_iter().filter_map(parse).collect();
+        let mut names: Vec<DayId> = names.into_iter().filter_map(parse).collect();
         names.sort_unstable();
         Ok(names)
     }
 
-    fn path(&self, name: Name) -> PathBuf {
+    fn path(&self, name: DayId) -> PathBuf {
         let (day, attempt) = name;
         self.dir.join(format!("{day}-{attempt}"))
     }
 
     /// Runs `call` on a day's database. Removes the day if it is corrupt, panics or times out.
-    fn with<T: Send + 'static>(
+    fn with_database<T: Send + 'static>(
         &mut self,
-        name: Name,
+        name: DayId,
         call: impl FnOnce(&sled::Db) -> sled::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         if self.failed.contains(&name) {
@@ -345,13 +356,13 @@ impl History {
         }
         let path = self.path(name);
         let is_today = self.today == Some(name);
-        let patience = self.patience;
-        let db = self.open.entry(name).or_insert_with(|| Database::new(path, is_today, patience));
-        let answer = db.call(patience, call);
+        let timeout = self.timeout;
+        let db = self.open.entry(name).or_insert_with(|| Database::new(path, is_today, timeout));
+        let result = db.call(timeout, call);
         if db.has_failed {
-            self.give_up(name);
+            self.discard_failed(name);
         }
-        answer
+        result
     }
 }
 
@@ -364,13 +375,13 @@ impl Drop for History {
 }
 
 /// Encodes a day's id for the [`DAY_START_KEY`] entry.
-fn written(name: Name) -> Vec<u8> {
+fn encode_day_id(name: DayId) -> Vec<u8> {
     let (day, attempt) = name;
     [&day.to_be_bytes()[..], &attempt.to_be_bytes()].concat()
 }
 
 /// Returns the entries whose keys start with one of `prefixes`.
-fn entries(db: &sled::Db, prefixes: &[Vec<u8>]) -> sled::Result<Vec<Entry>> {
+fn scan_prefixes(db: &sled::Db, prefixes: &[Vec<u8>]) -> sled::Result<Vec<Entry>> {
     let found = prefixes.iter().flat_map(|prefix| db.scan_prefix(prefix));
     found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
 }

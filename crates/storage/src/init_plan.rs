@@ -30,7 +30,7 @@ impl InitPlan {
     /// # Errors
     /// The operating system's error.
     pub fn write(&self, dir: &DataDir) -> io::Result<()> {
-        let _held = dir.hold()?;
+        let _guard = dir.write_guard()?;
         disk::replace(dir.disk().as_ref(), &dir.path().join(INIT), &self.encode())
     }
 
@@ -47,8 +47,8 @@ impl InitPlan {
         }
         let bytes = dir.disk().open(&file)?.read_all()?;
         let plan = decode(&bytes).ok_or_else(|| {
-            let words = format!("{} is damaged: empty the data directory", file.display());
-            io::Error::new(io::ErrorKind::InvalidData, words)
+            let message = format!("{} is damaged: empty the data directory", file.display());
+            io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
         Ok(Some(plan).filter(|plan| plan.cluster == stamp.cluster))
     }

@@ -82,13 +82,13 @@ use parking_lot::Mutex;
 use crate::disk::Disk;
 pub use error::LogError;
 use flusher::Shared;
-use index::Run;
-pub use recovery::{LogReport, Torn};
+use index::EntryRun;
+pub use recovery::{LogReport, TornBatch};
 use writer::Op;
 
 /// Receives the result of a write, on the flusher thread. It must be quick, and must not wait for
 /// the log.
-pub type Done = Box<dyn FnOnce(Result<(), LogError>) + Send>;
+pub type WriteCallback = Box<dyn FnOnce(Result<(), LogError>) + Send>;
 
 /// Options for the log's disk and memory usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -154,7 +154,7 @@ pub struct LogStats {
     /// Bytes of entries in memory.
     pub cache_bytes: usize,
     /// Bytes still free in the live segment.
-    pub room_bytes: u64,
+    pub remaining_bytes: u64,
     /// The disk is too full for the next segment, so the caller should reject writes that only add
     /// data. Once `remaining_bytes` are used up, writes block until space is freed. The log
     /// recovers automatically.
@@ -213,12 +213,12 @@ impl RaftLog {
     /// # Errors
     /// `done` receives [`LogError::Gap`] or [`LogError::TooLarge`], and nothing is written; or it
     /// receives the error that the log has failed with.
-    pub fn append(&self, first: u64, entries: Vec<Bytes>, done: Done) {
+    pub fn append(&self, first: u64, entries: Vec<Bytes>, done: WriteCallback) {
         self.inner.shared.submit(Op::Entries { first, entries }, Some(done));
     }
 
     /// Saves a vote, in order with all other writes. `done` is called when it is durable.
-    pub fn save_vote(&self, vote: Bytes, done: Done) {
+    pub fn save_vote(&self, vote: Bytes, done: WriteCallback) {
         self.inner.shared.submit(Op::Vote(vote), Some(done));
     }
 
@@ -246,20 +246,20 @@ impl RaftLog {
     }
 
     /// Drops the entries from `index` on. The next entry appended must have this index.
-    pub fn truncate_from(&self, index: u64, done: Done) {
+    pub fn truncate_from(&self, index: u64, done: WriteCallback) {
         self.inner.shared.submit(Op::Truncate(index), Some(done));
     }
 
     /// Drops the entries up to and including `upto`, and keeps its log id. The log continues after
     /// `upto` even if it never contained that entry. Whole files are removed later, in the
     /// background.
-    pub fn purge(&self, upto: u64, log_id: Bytes, done: Done) {
+    pub fn purge(&self, upto: u64, log_id: Bytes, done: WriteCallback) {
         self.inner.shared.submit(Op::Purge(upto, log_id), Some(done));
     }
 
     /// Switches to a new segment, so that purging all current entries also deletes their files.
     /// Does nothing unless [`RaftLog::can_seal`].
-    pub fn seal(&self, done: Done) {
+    pub fn seal(&self, done: WriteCallback) {
         self.inner.shared.submit(Op::Seal, Some(done));
     }
 
@@ -326,27 +326,27 @@ impl RaftLog {
     }
 
     /// Stops creating segments when fewer than `bytes` bytes of the disk would remain free.
-    pub fn leave_free(&self, bytes: Arc<AtomicU64>) {
-        self.inner.shared.spare.leave_free(bytes);
+    pub fn reserve_disk_space(&self, bytes: Arc<AtomicU64>) {
+        self.inner.shared.spare.reserve_disk_space(bytes);
     }
 
     /// Registers a callback that receives whether the disk is full, immediately and on every
     /// change. The callback must be quick. Only the first registration takes effect.
-    pub fn on_full_disk(&self, changed: Box<dyn Fn(bool) + Send + Sync>) {
-        self.inner.shared.spare.on_full_change(changed);
+    pub fn on_full_disk(&self, callback: Box<dyn Fn(bool) + Send + Sync>) {
+        self.inner.shared.spare.on_full_change(callback);
     }
 
     /// Returns whether the disk is too full for the next segment; see [`LogStats::full`].
     #[must_use]
-    pub fn full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         self.inner.shared.spare.full()
     }
 
     /// Whether entries of `bytes` bytes can be written without waiting for a full disk. Part of the
     /// last segment is reserved for votes and purges, without which the node could never recover.
     #[must_use]
-    pub fn has_room(&self, bytes: usize) -> bool {
-        self.inner.shared.has_room(bytes)
+    pub fn has_capacity(&self, bytes: usize) -> bool {
+        self.inner.shared.has_capacity(bytes)
     }
 
     /// Writes and syncs all pending writes, then stops. Later writes fail with
@@ -361,8 +361,8 @@ impl Inner {
     fn shutdown(&self) {
         self.shared.close();
         let threads = std::mem::take(&mut *self.threads.lock());
-        let here = std::thread::current().id();
-        if threads.iter().any(|thread| thread.thread().id() == here) {
+        let current_thread = std::thread::current().id();
+        if threads.iter().any(|thread| thread.thread().id() == current_thread) {
             // A callback has dropped the last clone. The threads end by themselves after it.
             return;
         }
@@ -381,7 +381,7 @@ impl Drop for Inner {
 }
 
 /// Reads and checks the entries of a run from its file.
-fn read_run(dir: &Path, run: &Run) -> Result<Vec<Bytes>, LogError> {
+fn read_run(dir: &Path, run: &EntryRun) -> Result<Vec<Bytes>, LogError> {
     let path = segment::path(dir, run.sequence);
     let start = run.offsets.first().copied().unwrap_or(run.end);
     let mut bytes = vec![0; (run.end - start) as usize];
@@ -390,12 +390,12 @@ fn read_run(dir: &Path, run: &Run) -> Result<Vec<Bytes>, LogError> {
     let mut entries = Vec::with_capacity(run.offsets.len());
     for (index, offset) in (run.first..).zip(&run.offsets) {
         let rest = &bytes[(offset - start) as usize..];
-        let entry = record::header(rest)
+        let entry = record::decode_header(rest)
             .filter(|header| header.kind == record::Kind::Entry && header.index == index)
             .and_then(|header| run.file.open(&header, bytes.slice_ref(header.payload(rest)?)))
             .ok_or_else(|| {
-                let why = format!("entry {index} was already removed");
-                LogError::damaged(&path, *offset as usize, why)
+                let reason = format!("entry {index} was already removed");
+                LogError::damaged(&path, *offset as usize, reason)
             })?;
         entries.push(entry);
     }

@@ -106,7 +106,7 @@ pub enum OwnershipError {
     #[error("can't {operation} {}", path.display())]
     Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The file.
         path: PathBuf,
         /// The operating system's error.
@@ -116,7 +116,7 @@ pub enum OwnershipError {
 
 /// The directories that make up a node's data.
 #[derive(Debug, Clone, Copy)]
-pub struct Parts<'a> {
+pub struct NodeDirs<'a> {
     /// The opened data directory.
     pub dir: &'a DataDir,
     /// The log's directory.
@@ -125,7 +125,7 @@ pub struct Parts<'a> {
     pub state: &'a Path,
 }
 
-impl Parts<'_> {
+impl NodeDirs<'_> {
     /// Refuses a node that has taken part in consensus but has no log. Call this before opening the
     /// log, because that would create an empty one. Changes nothing.
     ///
@@ -147,25 +147,25 @@ impl Parts<'_> {
     ///
     /// # Errors
     /// [`OwnershipError`] describes what was lost and what to do.
-    pub fn check(&self, log: &RaftLog, holds: bool) -> Result<(), OwnershipError> {
-        let found = log.state();
+    pub fn check(&self, log: &RaftLog, state_has_data: bool) -> Result<(), OwnershipError> {
+        let log_state = log.state();
         let stamp = self.dir.stamped();
         let Some((stamp, incarnation)) = stamp.and_then(|s| Some((s, s.incarnation?))) else {
-            return match (found.in_use(), holds) {
+            return match (log_state.in_use(), state_has_data) {
                 (true, _) => Err(self.old_stamp(self.log)),
                 (_, true) => Err(self.old_stamp(self.state)),
                 _ => Ok(()),
             };
         };
-        let own = encode(stamp, incarnation);
-        match found.owner {
-            Some(owner) if owner == own => {}
-            None if !found.in_use() => return Err(self.log_lost(stamp)),
+        let expected_owner = encode(stamp, incarnation);
+        match log_state.owner {
+            Some(owner) if owner == expected_owner => {}
+            None if !log_state.in_use() => return Err(self.log_lost(stamp)),
             _ => return Err(self.exchanged(stamp, self.log)),
         }
-        match self.owner_of_state()? {
-            Some(owner) if owner == own => Ok(()),
-            None if !holds => Ok(()),
+        match self.read_state_owner()? {
+            Some(owner) if owner == expected_owner => Ok(()),
+            None if !state_has_data => Ok(()),
             _ => Err(self.exchanged(stamp, self.state)),
         }
     }
@@ -181,20 +181,20 @@ impl Parts<'_> {
         let path = self.dir.path().to_owned();
         let stamp = stamp.ok_or(DataDirError::Unstamped { dir: path })?;
         let incarnation = stamp.incarnation.unwrap_or(fresh);
-        let own = encode(stamp, incarnation);
-        if log.state().owner.as_ref() != Some(&own) {
-            log.save_owner(own.clone())?;
+        let expected_owner = encode(stamp, incarnation);
+        if log.state().owner.as_ref() != Some(&expected_owner) {
+            log.save_owner(expected_owner.clone())?;
         }
-        if self.owner_of_state()?.as_ref() != Some(&own) {
+        if self.read_state_owner()?.as_ref() != Some(&expected_owner) {
             let file = self.state.join(OWNER);
             let disk = self.dir.disk().as_ref();
-            disk::replace(disk, &file, &own).map_err(io_error("write", &file))?;
+            disk::replace(disk, &file, &expected_owner).map_err(io_error("write", &file))?;
         }
-        Ok(self.dir.begin(incarnation)?)
+        Ok(self.dir.set_incarnation(incarnation)?)
     }
 
     /// Reads the state's `OWNER` file, if it exists. The content is not validated.
-    fn owner_of_state(&self) -> Result<Option<Bytes>, OwnershipError> {
+    fn read_state_owner(&self) -> Result<Option<Bytes>, OwnershipError> {
         let disk: &dyn Disk = self.dir.disk().as_ref();
         let file = self.state.join(OWNER);
         if !disk.exists(&file).map_err(io_error("look for", &file))? {
@@ -227,6 +227,6 @@ fn encode(stamp: Stamp, incarnation: Incarnation) -> Bytes {
     [&MAGIC[..], &stamp.cluster.0, &stamp.node.to_le_bytes(), &incarnation.0].concat().into()
 }
 
-fn io_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OwnershipError {
-    move |source| OwnershipError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OwnershipError {
+    move |source| OwnershipError::Io { operation, path: path.to_owned(), source }
 }

@@ -89,16 +89,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-pub use backup::{BackupReader, Strip, base_of_backup, publish_backup, write_backup};
+pub use backup::{BackupReader, RowFilter, convert_backup_to_base, publish_backup, write_backup};
 pub use base::{BaseInfo, BaseReader};
 pub use changes::Changes;
 pub use checkpoint::OVERDUE_PERCENT;
 pub use checkpointer::{Checkpointer, SyncLog};
 pub use error::{RowsError, StateError};
-pub use install::Received;
+pub use install::ReceivedBase;
 pub use marker::{Marker, MarkerError};
 pub use recovery::{Finding, OpenReport};
-pub use touched::{Follows, TouchedKeys};
+pub use touched::{TouchedKeys, WriteFilter};
 pub use view::View;
 
 use crate::disk::Disk;
@@ -108,7 +108,7 @@ use sled_engine::SledEngine;
 use sled_rows::SledRows;
 
 /// Lower bound for the overlay limit when memory is scarce, so that a few large entries still fit.
-const OVERLAY_BYTES_LEAST: usize = 16 << 20;
+const OVERLAY_BYTES_MIN: usize = 16 << 20;
 
 /// A checkpoint is due after this many writes, however little memory they take. A start replays all
 /// writes since the last checkpoint; this many take about a second.
@@ -158,7 +158,7 @@ pub struct StateOptions {
     pub checkpoint_bytes: usize,
     /// Lowers the checkpoint thresholds by this percentage. Different values keep the nodes of a
     /// cluster from checkpointing at the same time. Default 0.
-    pub earlier_percent: usize,
+    pub checkpoint_stagger_percent: usize,
     /// Base files of at least this size get an index file, so that startup need not read them.
     /// Default `None`: opening reads and checks all rows.
     pub indexed_bytes_min: Option<u64>,
@@ -171,7 +171,7 @@ impl Default for StateOptions {
             memory_bytes: 1 << 30,
             overlay_bytes_max: 256 << 20,
             checkpoint_bytes: 16 << 20,
-            earlier_percent: 0,
+            checkpoint_stagger_percent: 0,
             indexed_bytes_min: None,
         }
     }
@@ -179,9 +179,9 @@ impl Default for StateOptions {
 
 impl StateOptions {
     /// Reduces the overlays' limits, so that most of the memory is left for reads.
-    fn fitted(self) -> Self {
-        let most = (self.memory_bytes / 4).max(OVERLAY_BYTES_LEAST);
-        let overlay_bytes_max = self.overlay_bytes_max.min(most);
+    fn fit_to_memory(self) -> Self {
+        let limit = (self.memory_bytes / 4).max(OVERLAY_BYTES_MIN);
+        let overlay_bytes_max = self.overlay_bytes_max.min(limit);
         let checkpoint_bytes = self.checkpoint_bytes.min(overlay_bytes_max * 2 / 5);
         Self { checkpoint_bytes, overlay_bytes_max, ..self }
     }
@@ -194,7 +194,7 @@ struct Location {
 }
 
 struct Inner {
-    place: Location,
+    location: Location,
     options: StateOptions,
     /// Memory of the changes at the last checkpoint. Readable while `layers` is locked.
     changes_bytes: AtomicUsize,
@@ -208,18 +208,18 @@ struct Inner {
     /// The next base is overdue, so a running build stops yielding the CPU.
     is_overdue: AtomicBool,
     /// The base is the only copy of the state on disk.
-    lonely: AtomicBool,
+    base_is_only_copy: AtomicBool,
     /// Some files use outdated encryption.
-    outdated: AtomicBool,
+    has_outdated_encryption: AtomicBool,
     /// Marker of the state on disk. A checkpoint or an install holds the lock from beginning to
     /// end.
     durable: Mutex<Option<Marker>>,
     /// Index of the durable marker. Readable while `durable` is locked.
     checkpointed: AtomicU64,
     /// Bytes that other writers must leave free on the disk for the next base.
-    left_free: Arc<AtomicU64>,
+    reserved_disk_bytes: Arc<AtomicU64>,
     /// Size of the fallback files, which are deleted if the next base needs their space.
-    spared_bytes: AtomicU64,
+    fallback_bytes: AtomicU64,
     /// Approximate bytes of the redo files that continue the base.
     redo_bytes: AtomicU64,
     /// An entry is being applied.
@@ -251,18 +251,19 @@ impl State {
         if options.engine == StateEngine::Sled && disk.encryption().is_some() {
             return Err(StateError::SledWithEncryption);
         }
-        let options = options.fitted();
-        let place = Location { disk, dir: dir.to_owned() };
-        let open_kept: import::OpenKept<'_> = &|dir| Ok(Box::new(SledRows::open(dir)?));
+        let options = options.fit_to_memory();
+        let location = Location { disk, dir: dir.to_owned() };
+        let open_legacy_rows: import::OpenLegacyRows<'_> =
+            &|dir| Ok(Box::new(SledRows::open(dir)?));
         let uses_index = options.indexed_bytes_min.is_some();
-        let recovered = recovery::recover(&place, open_kept, uses_index)?;
-        let recovery::Recovered { loaded, changes, lonely, mut report } = recovered;
+        let recovered = recovery::recover(&location, open_legacy_rows, uses_index)?;
+        let recovery::RecoveredState { loaded, changes, base_is_only_copy, mut report } = recovered;
         let marker = loaded.marker.clone();
         let layers = Layers::new(loaded, changes, options.memory_bytes);
         let checkpointed = AtomicU64::new(marker.as_ref().map_or(0, |marker| marker.index));
-        let outdated = files::are_outdated(place.disk.as_ref(), dir)?;
+        let has_outdated_encryption = files::has_outdated_encryption(location.disk.as_ref(), dir)?;
         let inner = Inner {
-            place,
+            location,
             options,
             changes_bytes: AtomicUsize::new(0),
             layers: RwLock::new(layers),
@@ -271,19 +272,19 @@ impl State {
             building: Mutex::new(()),
             installing: AtomicBool::new(false),
             is_overdue: AtomicBool::new(false),
-            lonely: AtomicBool::new(lonely),
-            outdated: AtomicBool::new(outdated),
+            base_is_only_copy: AtomicBool::new(base_is_only_copy),
+            has_outdated_encryption: AtomicBool::new(has_outdated_encryption),
             durable: Mutex::new(marker),
             checkpointed,
-            left_free: Arc::default(),
-            spared_bytes: AtomicU64::new(0),
+            reserved_disk_bytes: Arc::default(),
+            fallback_bytes: AtomicU64::new(0),
             redo_bytes: AtomicU64::new(0),
             writing: AtomicBool::new(false),
             inline: Mutex::new(None),
         };
         let state = Self { inner: Arc::new(inner) };
         state.measure_files()?;
-        state.count_memory();
+        state.update_accounting();
         state.open_sled(&mut report)?;
         Ok((state, report))
     }
@@ -314,10 +315,10 @@ impl State {
         self.inner.gate.is_open(self.inner.options.overlay_bytes_max).then(|| self.write(false))
     }
 
-    fn write(&self, may_take_long: bool) -> Changes {
+    fn write(&self, may_block: bool) -> Changes {
         let was_writing = self.inner.writing.swap(true, Ordering::AcqRel);
         assert!(!was_writing, "one writer at a time changes the state");
-        Changes::new(self.clone(), may_take_long)
+        Changes::new(self.clone(), may_block)
     }
 
     /// Returns a read view of the state after the last committed entry.
@@ -354,15 +355,15 @@ impl State {
     /// leave that space free: without the next base, neither the log nor older files can be
     /// deleted.
     #[must_use]
-    pub fn left_free(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.inner.left_free)
+    pub fn reserved_disk_bytes(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.inner.reserved_disk_bytes)
     }
 
     /// Returns the path at which to receive a base at `index` for [`State::install`]. A partial
     /// transfer may be resumed after a restart.
     #[must_use]
     pub fn incoming_path(&self, index: u64) -> PathBuf {
-        files::incoming_path(&self.inner.place.dir, index)
+        files::incoming_path(&self.inner.location.dir, index)
     }
 
     /// Checks that the store has not stopped.
@@ -387,31 +388,31 @@ impl State {
         layers.merge(writes, marker);
         // Keep the lock. Otherwise a checkpoint could finish in between, its new size would be
         // overwritten by the old one, and the next entry would wait forever.
-        self.note_overlays(&layers);
+        self.update_backpressure(&layers);
     }
 
     /// Reports the overlays' size, and whether a checkpoint is due, to the backpressure gate.
-    fn note_overlays(&self, layers: &Layers) {
+    fn update_backpressure(&self, layers: &Layers) {
         let bytes = layers.bytes();
         let options = &self.inner.options;
-        let earlier = |limit: usize| limit - limit / 100 * options.earlier_percent;
-        let due = bytes >= earlier(options.checkpoint_bytes)
-            || layers.writes_since_freeze() >= earlier(CHECKPOINT_WRITES);
+        let stagger = |limit: usize| limit - limit / 100 * options.checkpoint_stagger_percent;
+        let due = bytes >= stagger(options.checkpoint_bytes)
+            || layers.writes_since_freeze() >= stagger(CHECKPOINT_WRITES);
         self.inner.gate.set(bytes, due);
     }
 
     /// Updates the memory and disk accounting for overlays and changes, and evicts frames that no
     /// longer fit.
-    fn count_memory(&self) {
+    fn update_accounting(&self) {
         let layers = self.layers();
         // Under the lock, as in `merge`.
-        self.note_overlays(&layers);
+        self.update_backpressure(&layers);
         self.inner.changes_bytes.store(layers.changes().bytes, Ordering::Relaxed);
-        let spared = self.inner.spared_bytes.load(Ordering::Acquire);
-        let needed = base_bytes(&layers).saturating_sub(spared);
-        self.inner.left_free.store(needed, Ordering::Release);
+        let fallback_bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
+        let needed = next_base_bytes(&layers).saturating_sub(fallback_bytes);
+        self.inner.reserved_disk_bytes.store(needed, Ordering::Release);
         // Count the next overlay too: it grows while this one is written.
-        let others =
+        let reserved_memory =
             layers.bytes().max(self.inner.options.checkpoint_bytes) + layers.pinned_bytes();
         let rows = Arc::clone(layers.rows());
         if self.uses_sled() {
@@ -421,11 +422,11 @@ impl State {
         }
         drop(layers);
         self.inner.is_overdue.store(self.base_due_percent() >= OVERDUE_PERCENT, Ordering::Relaxed);
-        rows.reserve(others);
+        rows.reserve(reserved_memory);
     }
 }
 
 /// Approximate size of the next base, in bytes.
-fn base_bytes(layers: &Layers) -> u64 {
+fn next_base_bytes(layers: &Layers) -> u64 {
     layers.base().info().map_or(0, |info| info.bytes) + layers.changes().bytes as u64
 }

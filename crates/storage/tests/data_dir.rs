@@ -4,19 +4,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
-use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Incarnation, Stamp};
+use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Incarnation, Stamp};
 use jeton_storage::disk::{Disk, Loss, MemDisk, RealDisk};
 
-const OURS: ClusterId = ClusterId([7; 16]);
-const OTHER: ClusterId = ClusterId([8; 16]);
-const ANY: Expect = Expect { cluster: None, node: None };
+const OUR_CLUSTER: ClusterId = ClusterId([7; 16]);
+const OTHER_CLUSTER: ClusterId = ClusterId([8; 16]);
+const EXPECT_ANY: ExpectedOwner = ExpectedOwner { cluster: None, node: None };
 
-fn open(disk: &MemDisk, expect: Expect) -> Result<DataDir, DataDirError> {
+fn open(disk: &MemDisk, expect: ExpectedOwner) -> Result<DataDir, DataDirError> {
     DataDir::open(Arc::new(disk.clone()), dir(), expect)
 }
 
-fn ours(node: u64) -> Stamp {
-    Stamp { cluster: OURS, node, incarnation: None }
+fn our_stamp(node: u64) -> Stamp {
+    Stamp { cluster: OUR_CLUSTER, node, incarnation: None }
 }
 
 fn dir() -> &'static Path {
@@ -25,29 +25,34 @@ fn dir() -> &'static Path {
 
 fn stamped_disk() -> MemDisk {
     let disk = MemDisk::new();
-    open(&disk, ANY).unwrap().stamp(OURS, 3).unwrap();
+    open(&disk, EXPECT_ANY).unwrap().stamp(OUR_CLUSTER, 3).unwrap();
     disk
 }
 
 #[test]
-fn stamp_is_kept_and_can_be_repeated_but_not_changed() {
+fn stamp_is_durable_idempotent_and_immutable() {
     let disk = stamped_disk();
     disk.crash(Loss::Unsynced);
-    let data = open(&disk, Expect { cluster: Some(OURS), node: Some(3) }).unwrap();
-    assert_eq!(data.stamped(), Some(ours(3)));
-    data.stamp(OURS, 3).unwrap();
-    assert!(matches!(data.stamp(OURS, 4), Err(DataDirError::OtherNode { found: 3, .. })));
-    assert!(matches!(data.stamp(OTHER, 3), Err(DataDirError::OtherCluster { .. })));
-    assert_eq!(data.stamped(), Some(ours(3)));
+    let data = open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(3) }).unwrap();
+    assert_eq!(data.stamped(), Some(our_stamp(3)));
+    data.stamp(OUR_CLUSTER, 3).unwrap();
+    assert!(matches!(data.stamp(OUR_CLUSTER, 4), Err(DataDirError::OtherNode { found: 3, .. })));
+    assert!(matches!(data.stamp(OTHER_CLUSTER, 3), Err(DataDirError::OtherCluster { .. })));
+    assert_eq!(data.stamped(), Some(our_stamp(3)));
 }
 
 #[test]
-fn others_are_refused_with_words() {
+fn other_cluster_or_node_is_refused_with_explanation() {
     let disk = stamped_disk();
-    let error = open(&disk, Expect { cluster: Some(OTHER), node: None }).unwrap_err();
-    assert!(matches!(error, DataDirError::OtherCluster { found: OURS, expected: OTHER, .. }));
-    assert!(error.to_string().contains(&OURS.to_string()), "{error}");
-    let error = open(&disk, Expect { cluster: Some(OURS), node: Some(9) }).unwrap_err();
+    let error =
+        open(&disk, ExpectedOwner { cluster: Some(OTHER_CLUSTER), node: None }).unwrap_err();
+    assert!(matches!(
+        error,
+        DataDirError::OtherCluster { found: OUR_CLUSTER, expected: OTHER_CLUSTER, .. }
+    ));
+    assert!(error.to_string().contains(&OUR_CLUSTER.to_string()), "{error}");
+    let error =
+        open(&disk, ExpectedOwner { cluster: Some(OUR_CLUSTER), node: Some(9) }).unwrap_err();
     assert!(matches!(error, DataDirError::OtherNode { found: 3, expected: 9, .. }));
     assert!(error.to_string().contains("belongs to node 3, not to node 9"), "{error}");
 }
@@ -55,10 +60,10 @@ fn others_are_refused_with_words() {
 #[test]
 fn second_opener_is_refused_until_the_first_is_gone() {
     let disk = stamped_disk();
-    let first = open(&disk, ANY).unwrap();
-    assert!(matches!(open(&disk, ANY), Err(DataDirError::InUse { .. })));
+    let first = open(&disk, EXPECT_ANY).unwrap();
+    assert!(matches!(open(&disk, EXPECT_ANY), Err(DataDirError::InUse { .. })));
     drop(first);
-    open(&disk, ANY).unwrap();
+    open(&disk, EXPECT_ANY).unwrap();
 }
 
 #[test]
@@ -66,17 +71,17 @@ fn second_opener_is_refused_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a/b");
     let real = || Arc::new(RealDisk);
-    let first = DataDir::open(real(), &path, ANY).unwrap();
-    first.stamp(OURS, 1).unwrap();
-    let error = DataDir::open(real(), &path, ANY).unwrap_err();
+    let first = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
+    first.stamp(OUR_CLUSTER, 1).unwrap();
+    let error = DataDir::open(real(), &path, EXPECT_ANY).unwrap_err();
     assert!(matches!(error, DataDirError::InUse { .. }), "{error}");
     drop(first);
-    let again = DataDir::open(real(), &path, ANY).unwrap();
-    assert_eq!(again.stamped(), Some(ours(1)));
+    let reopened = DataDir::open(real(), &path, EXPECT_ANY).unwrap();
+    assert_eq!(reopened.stamped(), Some(our_stamp(1)));
 }
 
 #[test]
-fn an_existing_directory_is_closed_to_other_users_but_a_foreign_one_stays() {
+fn data_directory_is_made_private_but_foreign_directory_keeps_its_mode() {
     use std::fs::{Permissions, metadata, set_permissions};
     use std::os::unix::fs::PermissionsExt as _;
     let home = tempfile::tempdir().unwrap();
@@ -87,7 +92,7 @@ fn an_existing_directory_is_closed_to_other_users_but_a_foreign_one_stays() {
         if name == "foreign" {
             RealDisk.create_new(&dir.join("thesis.tex")).unwrap();
         }
-        assert_eq!(DataDir::open(Arc::new(RealDisk), &dir, ANY).is_ok(), name == "ours");
+        assert_eq!(DataDir::open(Arc::new(RealDisk), &dir, EXPECT_ANY).is_ok(), name == "ours");
         assert_eq!(metadata(&dir).unwrap().permissions().mode() & 0o777, after, "{name}");
     }
 }
@@ -97,28 +102,31 @@ fn foreign_directory_is_refused_and_left_alone() {
     let disk = MemDisk::new();
     disk.create_dir_all(dir()).unwrap();
     disk.create_new(&dir().join("thesis.tex")).unwrap();
-    let error = open(&disk, ANY).unwrap_err();
+    let error = open(&disk, EXPECT_ANY).unwrap_err();
     assert!(matches!(&error, DataDirError::NotJeton { example, .. } if example == "thesis.tex"));
     assert_eq!(disk.list(dir()).unwrap(), ["thesis.tex"]);
 }
 
 #[test]
-fn every_flipped_bit_and_every_length_of_the_stamp_is_noticed() {
+fn every_bit_flip_and_truncation_of_the_stamp_is_detected() {
     let disk = stamped_disk();
     let file = dir().join("STAMP");
     let bytes = disk.content(&file).unwrap();
     for bit in 0..bytes.len() as u64 * 8 {
         disk.flip_bit(&file, bit);
-        let error = open(&disk, ANY).unwrap_err();
+        let error = open(&disk, EXPECT_ANY).unwrap_err();
         assert!(matches!(error, DataDirError::DamagedStamp { .. }), "bit {bit}: {error}");
         disk.flip_bit(&file, bit);
     }
     for len in 0..bytes.len() {
         disk.damage(&file, |content| content.truncate(len));
-        assert!(matches!(open(&disk, ANY), Err(DataDirError::DamagedStamp { .. })), "{len} bytes");
+        assert!(
+            matches!(open(&disk, EXPECT_ANY), Err(DataDirError::DamagedStamp { .. })),
+            "{len} bytes"
+        );
         disk.damage(&file, |content| content.clone_from(&bytes));
     }
-    open(&disk, ANY).unwrap();
+    open(&disk, EXPECT_ANY).unwrap();
 }
 
 #[test]
@@ -127,53 +135,53 @@ fn newer_format_is_distinguished_from_damage() {
     disk.damage(&dir().join("STAMP"), |bytes| {
         bytes[8] = 4;
         bytes.insert(20, 0);
-        sum_up(bytes);
+        update_checksum(bytes);
     });
-    assert!(matches!(open(&disk, ANY), Err(DataDirError::NewerFormat { found: 4, .. })));
+    assert!(matches!(open(&disk, EXPECT_ANY), Err(DataDirError::NewerFormat { found: 4, .. })));
 }
 
 /// Recomputes the checksum in the last four bytes.
-fn sum_up(bytes: &mut [u8]) {
+fn update_checksum(bytes: &mut [u8]) {
     let body = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..body]).to_le_bytes();
     bytes[body..].copy_from_slice(&crc);
 }
 
 #[test]
-fn directory_of_the_former_format_is_refused_with_words_and_not_taken_for_new() {
+fn older_format_is_refused_with_explanation_and_left_unchanged() {
     let disk = stamped_disk();
     let file = dir().join("STAMP");
     disk.damage(&file, |bytes| {
         bytes[8] = 1;
         bytes.drain(36..52);
-        sum_up(bytes);
+        update_checksum(bytes);
     });
     let before = disk.content(&file);
-    let error = open(&disk, ANY).unwrap_err();
+    let error = open(&disk, EXPECT_ANY).unwrap_err();
     assert!(matches!(error, DataDirError::OlderFormat { found: 1, .. }), "{error}");
-    let words = error.to_string();
-    assert!(words.contains("format 1") && words.contains("replace the node"), "{words}");
+    let message = error.to_string();
+    assert!(message.contains("format 1") && message.contains("replace the node"), "{message}");
     assert_eq!(disk.content(&file), before);
 }
 
 #[test]
-fn incarnation_is_kept_and_can_be_repeated_but_not_changed() {
+fn incarnation_is_durable_idempotent_and_immutable() {
     let disk = MemDisk::new();
-    let data = open(&disk, ANY).unwrap();
+    let data = open(&disk, EXPECT_ANY).unwrap();
     let incarnation = Incarnation([5; 16]);
-    assert!(matches!(data.begin(incarnation), Err(DataDirError::Unstamped { .. })));
-    data.stamp(OURS, 3).unwrap();
-    data.begin(incarnation).unwrap();
+    assert!(matches!(data.set_incarnation(incarnation), Err(DataDirError::Unstamped { .. })));
+    data.stamp(OUR_CLUSTER, 3).unwrap();
+    data.set_incarnation(incarnation).unwrap();
     drop(data);
     disk.crash(Loss::Unsynced);
-    let data = open(&disk, ANY).unwrap();
-    let whole = Stamp { incarnation: Some(incarnation), ..ours(3) };
-    assert_eq!(data.stamped(), Some(whole));
-    data.begin(incarnation).unwrap();
-    data.stamp(OURS, 3).unwrap();
-    let other = data.begin(Incarnation([6; 16]));
+    let data = open(&disk, EXPECT_ANY).unwrap();
+    let complete = Stamp { incarnation: Some(incarnation), ..our_stamp(3) };
+    assert_eq!(data.stamped(), Some(complete));
+    data.set_incarnation(incarnation).unwrap();
+    data.stamp(OUR_CLUSTER, 3).unwrap();
+    let other = data.set_incarnation(Incarnation([6; 16]));
     assert!(matches!(other, Err(DataDirError::OtherIncarnation { .. })));
-    assert_eq!(data.stamped(), Some(whole));
+    assert_eq!(data.stamped(), Some(complete));
 }
 
 #[test]
@@ -185,22 +193,23 @@ fn crash_anywhere_while_stamping_leaves_nothing_or_the_whole_stamp() {
         for seed in 0..8 {
             let disk = MemDisk::new();
             disk.stop_after(calls);
-            let mut done = open(&disk, ANY).and_then(|data| data.stamp(OURS, 3)).is_ok();
+            let mut done =
+                open(&disk, EXPECT_ANY).and_then(|data| data.stamp(OUR_CLUSTER, 3)).is_ok();
             finished = !disk.stopped();
             if seed % 2 == 1 {
                 // Kill and restart first: a stamp that the restart sees must survive a power cut.
                 disk.crash(Loss::Nothing);
-                done |= open(&disk, ANY).unwrap().stamped().is_some();
+                done |= open(&disk, EXPECT_ANY).unwrap().stamped().is_some();
             }
             disk.crash(Loss::Some(seed));
-            let data = open(&disk, ANY).unwrap();
+            let data = open(&disk, EXPECT_ANY).unwrap();
             assert!(!done || data.stamped().is_some(), "a stamp that was acknowledged is gone");
             outcomes.push(data.stamped());
-            data.stamp(OURS, 3).unwrap();
-            assert_eq!(data.stamped(), Some(ours(3)));
+            data.stamp(OUR_CLUSTER, 3).unwrap();
+            assert_eq!(data.stamped(), Some(our_stamp(3)));
         }
-        let whole = Some(ours(3));
-        assert!(outcomes.iter().all(|stamp| stamp.is_none() || *stamp == whole));
+        let complete = Some(our_stamp(3));
+        assert!(outcomes.iter().all(|stamp| stamp.is_none() || *stamp == complete));
         if finished {
             assert!(calls > 5, "the fault never struck");
             return;

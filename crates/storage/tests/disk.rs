@@ -9,15 +9,15 @@ fn path(name: &str) -> PathBuf {
     Path::new("/d").join(name)
 }
 
-fn mem() -> MemDisk {
+fn memory_disk() -> MemDisk {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new("/d")).unwrap();
     disk
 }
 
 #[test]
-fn power_cut_takes_what_was_not_synced() {
-    let disk = mem();
+fn power_cut_loses_unsynced_data() {
+    let disk = memory_disk();
     let file = disk.create_new(&path("a")).unwrap();
     file.write_at(b"first", 0).unwrap();
     file.sync().unwrap();
@@ -33,8 +33,8 @@ fn power_cut_takes_what_was_not_synced() {
 }
 
 #[test]
-fn killed_process_loses_nothing_until_the_power_goes() {
-    let disk = mem();
+fn unsynced_data_survives_a_kill_but_not_a_power_cut() {
+    let disk = memory_disk();
     disk.create_new(&path("a")).unwrap().write_at(b"text", 0).unwrap();
     disk.crash(Loss::Nothing);
     assert_eq!(disk.content(&path("a")).unwrap(), b"text");
@@ -47,7 +47,7 @@ fn power_cut_may_keep_any_sectors() {
     let mut kept_all = 0;
     let mut kept_some = 0;
     for seed in 0..100 {
-        let disk = mem();
+        let disk = memory_disk();
         let file = disk.create_new(&path("a")).unwrap();
         file.preallocate(2048).unwrap();
         file.sync().unwrap();
@@ -65,8 +65,8 @@ fn power_cut_may_keep_any_sectors() {
 }
 
 #[test]
-fn sync_after_a_failed_one_proves_nothing() {
-    let disk = mem();
+fn retried_fsync_does_not_make_data_durable() {
+    let disk = memory_disk();
     let file = disk.create_new(&path("a")).unwrap();
     disk.sync_dir(Path::new("/d")).unwrap();
     file.write_at(b"text", 0).unwrap();
@@ -79,12 +79,12 @@ fn sync_after_a_failed_one_proves_nothing() {
 }
 
 #[test]
-fn both_disks_agree() {
+fn memory_disk_behaves_like_real_disk() {
     let real = tempfile::tempdir().unwrap();
     let disks: [(&dyn Disk, PathBuf); 2] =
         [(&RealDisk, real.path().join("x/y")), (&MemDisk::new(), PathBuf::from("/x/y"))];
     for (disk, dir) in disks {
-        let kind = |answer: std::io::Result<()>| answer.unwrap_err().kind();
+        let kind = |result: std::io::Result<()>| result.unwrap_err().kind();
         let file = |name: &str| dir.join(name);
         assert_eq!(kind(disk.list(&dir).map(drop)), ErrorKind::NotFound);
         disk.create_dir_all(&dir).unwrap();
@@ -125,7 +125,7 @@ fn both_disks_agree() {
 }
 
 #[test]
-fn only_the_owner_reads_what_is_stored() {
+fn files_are_accessible_only_to_their_owner() {
     use std::os::unix::fs::PermissionsExt as _;
     let dir = tempfile::tempdir().unwrap();
     let files = ["base", "LOCK"].map(|name| dir.path().join(name));
@@ -138,7 +138,7 @@ fn only_the_owner_reads_what_is_stored() {
 }
 
 #[test]
-fn what_nobody_may_write_can_be_read() {
+fn read_only_file_can_be_opened_for_reading() {
     // Use a sysfs file, which not even root may write.
     let file = Path::new("/sys/kernel/uevent_seqnum");
     if file.exists() {
@@ -149,7 +149,7 @@ fn what_nobody_may_write_can_be_read() {
 }
 
 #[test]
-fn a_discarded_file_stays_whole_for_its_readers_and_its_other_names() {
+fn discarded_file_stays_intact_for_open_readers_and_hard_links() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a");
     let link = dir.path().join("b");

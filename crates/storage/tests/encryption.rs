@@ -10,7 +10,7 @@ use bytes::Bytes;
 use jeton_core::ids::ClusterId;
 use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, Tables as _};
-use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
+use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
 use jeton_storage::disk::{Disk, Loss, MemDisk};
 use jeton_storage::encrypted_backup::{Cost, Passphrase};
 use jeton_storage::encryption::{self, EncryptedDisk, EncryptionError, Keyring, OperatorKeys};
@@ -29,9 +29,9 @@ fn keys(names: &[&str]) -> OperatorKeys {
     let mut keys = OperatorKeys { cost: Cost(1), ..OperatorKeys::default() };
     keys.required = names.contains(&"required");
     let names = names.iter().enumerate();
-    for (nth, name) in names.filter(|(_, name)| !["off", "required"].contains(name)) {
+    for (index, name) in names.filter(|(_, name)| !["off", "required"].contains(name)) {
         let key = Arc::new(Passphrase::new(name.as_bytes().to_vec()).unwrap());
-        match nth {
+        match index {
             0 => keys.current = Some(key),
             _ => keys.earlier.push(key),
         }
@@ -50,7 +50,7 @@ impl Node {
     fn start(disk: &MemDisk, names: &[&str]) -> Result<Self, Failure> {
         static STARTS: AtomicU8 = AtomicU8::new(0);
         let seed = [STARTS.fetch_add(1, Ordering::Relaxed); 32];
-        let dir = DataDir::open(Arc::new(disk.clone()), Path::new(DIR), Expect::default())?;
+        let dir = DataDir::open(Arc::new(disk.clone()), Path::new(DIR), ExpectedOwner::default())?;
         let dir = Arc::new(dir);
         dir.stamp(ClusterId([1; 16]), 1)?;
         let disk = encryption::open(&dir, &keys(names), &|| Ok(seed))?;
@@ -129,7 +129,7 @@ fn leaks(disk: &MemDisk) -> Vec<PathBuf> {
 }
 
 /// A directory that a node has used with these keys, up to entry 3.
-fn used(names: &[&str]) -> MemDisk {
+fn populated_disk(names: &[&str]) -> MemDisk {
     let disk = MemDisk::new();
     let node = Node::start(&disk, names).unwrap();
     node.write(1).unwrap();
@@ -140,15 +140,15 @@ fn used(names: &[&str]) -> MemDisk {
     disk
 }
 
-fn refused(disk: &MemDisk, names: &[&str]) -> EncryptionError {
+fn start_error(disk: &MemDisk, names: &[&str]) -> EncryptionError {
     let Err(error) = Node::start(disk, names) else { panic!("{names:?} open it") };
     *error.downcast().unwrap()
 }
 
 #[test]
-fn nothing_is_found_in_files_that_were_written_with_a_key() {
-    assert!(leaks(&used(&["off"])).len() > 2, "the search finds what is there");
-    let disk = used(&["a"]);
+fn encrypted_files_contain_no_plaintext() {
+    assert!(leaks(&populated_disk(&["off"])).len() > 2, "the search finds what is there");
+    let disk = populated_disk(&["a"]);
     assert!(leaks(&disk).is_empty(), "{:?}", leaks(&disk));
     let node = Node::start(&disk, &["a"]).unwrap();
     node.check(3);
@@ -156,60 +156,60 @@ fn nothing_is_found_in_files_that_were_written_with_a_key() {
 }
 
 #[test]
-fn a_wrong_or_a_missing_key_is_refused_with_what_to_do() {
-    let disk = used(&["a"]);
+fn wrong_or_missing_key_is_refused_with_advice() {
+    let disk = populated_disk(&["a"]);
     for none in [&[][..], &["off"]] {
-        let error = refused(&disk, none);
-        assert!(error.is_about_the_key() && error.to_string().contains("no key was given"));
+        let error = start_error(&disk, none);
+        assert!(error.is_key_error() && error.to_string().contains("no key was given"));
     }
-    let error = refused(&disk, &["b", "c"]);
+    let error = start_error(&disk, &["b", "c"]);
     assert!(matches!(error, EncryptionError::WrongKey { .. }), "{error}");
     assert!(error.to_string().contains("Add that one at the end of the list"), "{error}");
     let keys = Path::new(DIR).join("KEYS");
     let copy = disk.fork();
     disk.flip_bit(&keys, 900);
-    assert!(matches!(refused(&disk, &["a"]), EncryptionError::Damaged { .. }));
+    assert!(matches!(start_error(&disk, &["a"]), EncryptionError::Damaged { .. }));
     disk.remove(&keys).unwrap();
     for names in [&[][..], &["a"], &["off", "a"]] {
-        assert!(matches!(refused(&disk, names), EncryptionError::Lost { .. }));
+        assert!(matches!(start_error(&disk, names), EncryptionError::Lost { .. }));
     }
     Node::start(&copy, &["a"]).unwrap().check(3);
 }
 
 /// Writes a state file in chunks, reads it at various offsets, and truncates it to many lengths.
 #[test]
-fn a_file_is_read_as_it_was_written_and_never_otherwise() {
-    let below = MemDisk::new();
+fn encrypted_file_round_trips_and_truncation_is_visible() {
+    let raw_disk = MemDisk::new();
     let path = Path::new("/file");
     let keyring = Arc::new(Keyring::fixed(&[[7; 32]], true, [1; 32]));
-    let disk = EncryptedDisk::new(Arc::new(below.clone()), keyring);
-    let content: Vec<u8> = (0..9_000_u32).map(|at| (at / 251 + at) as u8).collect();
+    let disk = EncryptedDisk::new(Arc::new(raw_disk.clone()), keyring);
+    let content: Vec<u8> = (0..9_000_u32).map(|offset| (offset / 251 + offset) as u8).collect();
     for piece in [1_000, 4_096, 9_000] {
         let file = disk.open_or_create(path).unwrap();
         file.set_len(0).unwrap();
-        for (nth, bytes) in content.chunks(piece).enumerate() {
+        for (index, bytes) in content.chunks(piece).enumerate() {
             // Reopen the file to append, as another process would.
-            let file = if nth == 0 { Arc::clone(&file) } else { disk.open(path).unwrap() };
-            file.write_at(bytes, (nth * piece) as u64).unwrap();
+            let file = if index == 0 { Arc::clone(&file) } else { disk.open(path).unwrap() };
+            file.write_at(bytes, (index * piece) as u64).unwrap();
         }
         let file = disk.open(path).unwrap();
         assert_eq!(file.read_all().unwrap(), content, "in pieces of {piece}");
-        for (at, len) in [(0, 1), (4_095, 2), (4_096, 4_096), (8_999, 1), (100, 8_000)] {
+        for (offset, len) in [(0, 1), (4_095, 2), (4_096, 4_096), (8_999, 1), (100, 8_000)] {
             let mut found = vec![0; len];
-            file.read_exact_at(&mut found, at as u64).unwrap();
-            assert_eq!(found, content[at..at + len]);
+            file.read_exact_at(&mut found, offset as u64).unwrap();
+            assert_eq!(found, content[offset..offset + len]);
         }
         assert_eq!(file.read_at(&mut [0; 9], 9_000).unwrap(), 0);
         assert_eq!(file.read_at(&mut [0; 9], 8_995).unwrap(), 5);
         assert!(file.write_at(b"x", 5).is_err(), "it only grows at its end");
     }
-    let whole = below.content(path).unwrap();
-    for len in (0..whole.len()).step_by(7) {
-        below.damage(path, |bytes| bytes.truncate(len));
+    let intact = raw_disk.content(path).unwrap();
+    for len in (0..intact.len()).step_by(7) {
+        raw_disk.damage(path, |bytes| bytes.truncate(len));
         // The read must fail or return different content.
         let read = disk.open(path).and_then(|file| file.read_all());
         assert!(read.is_err() || read.is_ok_and(|found| found != content), "cut at {len}");
-        below.damage(path, |bytes| bytes.clone_from(&whole));
+        raw_disk.damage(path, |bytes| bytes.clone_from(&intact));
     }
 }
 
@@ -217,18 +217,18 @@ fn a_file_is_read_as_it_was_written_and_never_otherwise() {
 #[test]
 fn the_stamp_makes_older_releases_refuse_encrypted_files() {
     let format = |disk: &MemDisk| {
-        DataDir::open(Arc::new(disk.clone()), Path::new(DIR), Expect::default())
-            .map(|it| it.format())
+        DataDir::open(Arc::new(disk.clone()), Path::new(DIR), ExpectedOwner::default())
+            .map(|dir| dir.format())
     };
-    assert_eq!(format(&used(&["a"])).unwrap(), 3);
-    assert_eq!(format(&used(&["off"])).unwrap(), 2);
-    assert!(!matches!(format(&used(&["a"])), Err(DataDirError::NewerFormat { .. })));
+    assert_eq!(format(&populated_disk(&["a"])).unwrap(), 3);
+    assert_eq!(format(&populated_disk(&["off"])).unwrap(), 2);
+    assert!(!matches!(format(&populated_disk(&["a"])), Err(DataDirError::NewerFormat { .. })));
 }
 
 /// Changes a directory's keys from `before` to `after`, with a power cut at every disk call. Once
 /// the change is complete, the keys in `last` must open the directory.
-fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], leaks_end: bool) {
-    let original = used(before);
+fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], ends_encrypted: bool) {
+    let original = populated_disk(before);
     for loss in [Loss::Unsynced, Loss::Nothing, Loss::Some(7), Loss::Some(0xbeef)] {
         let mut seen = BTreeSet::new();
         for calls in 0.. {
@@ -251,7 +251,7 @@ fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], leaks_
             node.check(4);
             drop(node);
             disk.crash(Loss::Unsynced);
-            assert_eq!(leaks(&disk).is_empty(), leaks_end, "{:?}", leaks(&disk));
+            assert_eq!(leaks(&disk).is_empty(), ends_encrypted, "{:?}", leaks(&disk));
             Node::start(&disk, last).unwrap().check(4);
             if !stopped {
                 assert!(calls > 20, "only {calls} calls: what was cut?");
@@ -263,12 +263,12 @@ fn change_with_power_cuts(before: &[&str], after: &[&str], last: &[&str], leaks_
 }
 
 #[test]
-fn power_cuts_while_a_directory_gets_its_key_lose_nothing() {
+fn power_cuts_while_enabling_encryption_lose_nothing() {
     change_with_power_cuts(&["off"], &["a"], &["a", "required"], true);
 }
 
 #[test]
-fn power_cuts_while_a_key_is_replaced_lose_nothing_and_the_old_one_is_needed_once() {
+fn power_cuts_during_key_rotation_lose_nothing() {
     change_with_power_cuts(&["a"], &["b", "a", "required"], &["b"], true);
 }
 
@@ -278,8 +278,8 @@ fn power_cuts_while_encryption_is_turned_off_lose_nothing() {
 }
 
 #[test]
-fn a_replaced_key_opens_nothing_any_more_and_old_files_go() {
-    let disk = used(&["a"]);
+fn key_rotation_replaces_old_files_and_invalidates_old_key() {
+    let disk = populated_disk(&["a"]);
     let node = Node::start(&disk, &["b", "a"]).unwrap();
     let change = || node.disk.encryption().unwrap().change().unwrap();
     assert!(!change().is_complete() && change().outdated() > 0);
@@ -287,13 +287,13 @@ fn a_replaced_key_opens_nothing_any_more_and_old_files_go() {
     assert!(change().is_complete() && change().outdated() == 0);
     drop(node);
     disk.crash(Loss::Nothing);
-    assert!(matches!(refused(&disk, &["a"]), EncryptionError::WrongKey { .. }));
+    assert!(matches!(start_error(&disk, &["a"]), EncryptionError::WrongKey { .. }));
     Node::start(&disk, &["b"]).unwrap().check(3);
 }
 
 /// Returns a disk whose directory began as plaintext and is now fully encrypted.
-fn turned_on() -> MemDisk {
-    let disk = used(&["off"]);
+fn converted_disk() -> MemDisk {
+    let disk = populated_disk(&["off"]);
     let node = Node::start(&disk, &["a"]).unwrap();
     while !node.replace_files().unwrap() {}
     drop(node);
@@ -301,46 +301,48 @@ fn turned_on() -> MemDisk {
     disk
 }
 
-fn plant(disk: &MemDisk, path: &Path, content: &[u8]) {
+fn write_file(disk: &MemDisk, path: &Path, content: &[u8]) {
     jeton_storage::disk::replace(disk, path, content).unwrap();
 }
 
 #[test]
-fn each_file_in_clear_is_refused_once_all_were_encrypted() {
-    let twin = used(&["off"]);
-    plant(&twin, &Path::new(DIR).join("AUDIT"), &[b'7'; 64]);
+fn plaintext_file_in_encrypted_directory_is_refused() {
+    let plaintext_disk = populated_disk(&["off"]);
+    write_file(&plaintext_disk, &Path::new(DIR).join("AUDIT"), &[b'7'; 64]);
     let mut files = vec![Path::new(DIR).join("AUDIT")];
     for part in ["log", "state"].map(|part| Path::new(DIR).join(part)) {
-        files.extend(twin.list(&part).unwrap().iter().map(|name| part.join(name)));
+        files.extend(plaintext_disk.list(&part).unwrap().iter().map(|name| part.join(name)));
     }
     assert!(files.len() > 3, "{files:?}");
-    for encrypted in [used(&["a"]), turned_on()] {
-        for (file, names) in files.iter().flat_map(|it| [(it, &["a"][..]), (it, &["b", "a"])]) {
+    for encrypted in [populated_disk(&["a"]), converted_disk()] {
+        for (file, names) in files.iter().flat_map(|path| [(path, &["a"][..]), (path, &["b", "a"])])
+        {
             let disk = encrypted.fork();
-            plant(&disk, file, &twin.content(file).unwrap());
-            let error = refused(&disk, names);
+            write_file(&disk, file, &plaintext_disk.content(file).unwrap());
+            let error = start_error(&disk, names);
             assert!(matches!(&error, EncryptionError::Clear { file: f } if f == file), "{error}");
-            let dir = DataDir::open(Arc::new(disk), Path::new(DIR), Expect::default()).unwrap();
+            let dir =
+                DataDir::open(Arc::new(disk), Path::new(DIR), ExpectedOwner::default()).unwrap();
             let copies = encryption::open_copies(&dir, &keys(names), &|| Ok([1; 32]));
             assert!(matches!(copies, Err(EncryptionError::Clear { .. })));
         }
         let disk = encrypted.fork();
         disk.create_dir_all(&Path::new(DIR).join("state/rows-000001")).unwrap();
-        assert!(matches!(refused(&disk, &["a"]), EncryptionError::Clear { .. }));
+        assert!(matches!(start_error(&disk, &["a"]), EncryptionError::Clear { .. }));
     }
 }
 
 #[test]
-fn a_file_in_clear_that_comes_after_the_start_is_not_read() {
-    let twin = used(&["off"]);
+fn plaintext_file_added_after_startup_is_refused() {
+    let plaintext_disk = populated_disk(&["off"]);
     let log = Path::new("/other");
     let segment = Path::new(DIR).join("log/log-0000000000000001");
-    for disk in [used(&["off"]), turned_on()] {
+    for disk in [populated_disk(&["off"]), converted_disk()] {
         let node = Node::start(&disk, &["a"]).unwrap();
         while !node.replace_files().unwrap() {}
         disk.create_dir_all(log).unwrap();
         let file = log.join("log-0000000000000001");
-        plant(&disk, &file, &twin.content(&segment).unwrap());
+        write_file(&disk, &file, &plaintext_disk.content(&segment).unwrap());
         let error = node.disk.open(&file).unwrap().read_all().unwrap_err();
         assert!(error.to_string().contains("not encrypted"), "{error}");
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
@@ -350,30 +352,30 @@ fn a_file_in_clear_that_comes_after_the_start_is_not_read() {
 }
 
 #[test]
-fn a_whole_directory_in_clear_is_refused_unchanged_if_encryption_is_required() {
-    let disk = used(&["off"]);
-    assert!(matches!(refused(&disk, &["a", "required"]), EncryptionError::Required { .. }));
+fn plaintext_directory_is_refused_if_encryption_is_required() {
+    let disk = populated_disk(&["off"]);
+    assert!(matches!(start_error(&disk, &["a", "required"]), EncryptionError::Required { .. }));
     Node::start(&disk, &[]).unwrap().check(3);
-    Node::start(&used(&["a", "required"]), &["a", "required"]).unwrap().check(3);
+    Node::start(&populated_disk(&["a", "required"]), &["a", "required"]).unwrap().check(3);
 }
 
 #[test]
-fn an_operator_may_turn_encryption_on_again_before_it_is_off() {
-    let disk = used(&["a"]);
+fn encryption_can_be_reenabled_before_decryption_finishes() {
+    let disk = populated_disk(&["a"]);
     Node::start(&disk, &["off", "a"]).unwrap().write(4).unwrap();
     disk.crash(Loss::Nothing);
     Node::start(&disk, &["a"]).unwrap().check(4);
 }
 
 #[test]
-fn a_change_is_not_complete_before_the_history_has_its_new_key() {
-    let disk = used(&["off"]);
+fn key_change_waits_for_login_history_to_be_rekeyed() {
+    let disk = populated_disk(&["off"]);
     let logins = Path::new(DIR).join("logins");
     disk.create_dir_all(&logins).unwrap();
-    plant(&disk, &logins.join("KEY"), &[7; 32]);
+    write_file(&disk, &logins.join("KEY"), &[7; 32]);
     let node = Node::start(&disk, &["a"]).unwrap();
     assert!(!node.replace_files().unwrap());
-    plant(&disk, &logins.join("REKEYING"), b"");
+    write_file(&disk, &logins.join("REKEYING"), b"");
     jeton_storage::disk::replace(node.disk.as_ref(), &logins.join("KEY"), &[8; 33]).unwrap();
     assert!(!node.replace_files().unwrap());
     disk.remove(&logins.join("REKEYING")).unwrap();

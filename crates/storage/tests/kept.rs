@@ -13,7 +13,7 @@ use jeton_storage::disk::RealDisk;
 use jeton_storage::state::{BaseReader, State, StateEngine, StateOptions};
 
 /// The expected contents of an archived state directory.
-struct Kept {
+struct Fixture {
     commit: &'static str,
     applied: u64,
     rows: u64,
@@ -22,8 +22,8 @@ struct Kept {
 }
 
 #[test]
-fn rows_that_3aa9240_kept_in_sled_are_all_there() {
-    let path = opens_whole(&Kept {
+fn sled_rows_from_commit_3aa9240_are_imported() {
+    let path = assert_opens_intact(&Fixture {
         commit: "3aa9240",
         applied: 22,
         rows: 35,
@@ -35,8 +35,8 @@ fn rows_that_3aa9240_kept_in_sled_are_all_there() {
 /// The fixture has a family on a grant and its child, a code that retained its value, a record with
 /// an idle lifetime, a session with authentication details, and the grant's revocation.
 #[test]
-fn rows_of_029ef9d_with_fields_that_came_later_are_all_there() {
-    opens_whole(&Kept {
+fn rows_with_added_fields_from_commit_029ef9d_are_readable() {
+    assert_opens_intact(&Fixture {
         commit: "029ef9d",
         applied: 12,
         rows: 44,
@@ -46,8 +46,8 @@ fn rows_of_029ef9d_with_fields_that_came_later_are_all_there() {
 
 /// The fixture has an OAuth client, an audit log cursor and an erased subject.
 #[test]
-fn rows_of_8f23ef3_about_clients_and_the_erased_are_all_there() {
-    opens_whole(&Kept {
+fn client_and_erasure_rows_from_commit_8f23ef3_are_readable() {
+    assert_opens_intact(&Fixture {
         commit: "8f23ef3",
         applied: 38,
         rows: 30,
@@ -58,8 +58,8 @@ fn rows_of_8f23ef3_about_clients_and_the_erased_are_all_there() {
 /// The fixture has issuers, streams with delivery cursors, access tokens in two status lists,
 /// revocations by a cutoff and a sweep, and a tenant with a shortened access token lifetime.
 #[test]
-fn rows_of_3c318f5_about_signals_are_all_there() {
-    opens_whole(&Kept {
+fn signal_rows_from_commit_3c318f5_are_readable() {
+    assert_opens_intact(&Fixture {
         commit: "3c318f5",
         applied: 23,
         rows: 64,
@@ -69,8 +69,8 @@ fn rows_of_3c318f5_about_signals_are_all_there() {
 
 /// Keys of the Redis protocol of each type, and a database that was flushed.
 #[test]
-fn rows_of_e85c0a5_about_redis_keys_are_all_there() {
-    opens_whole(&Kept {
+fn redis_rows_from_commit_e85c0a5_are_readable() {
+    assert_opens_intact(&Fixture {
         commit: "e85c0a5",
         applied: 14,
         rows: 43,
@@ -78,14 +78,14 @@ fn rows_of_e85c0a5_about_redis_keys_are_all_there() {
     });
 }
 
-fn opens_whole(kept: &Kept) -> tempfile::TempDir {
-    opens_with(kept, [StateEngine::Sled, StateEngine::Native]);
-    opens_with(kept, [StateEngine::Native; 2])
+fn assert_opens_intact(fixture: &Fixture) -> tempfile::TempDir {
+    assert_opens_with(fixture, [StateEngine::Sled, StateEngine::Native]);
+    assert_opens_with(fixture, [StateEngine::Native; 2])
 }
 
-fn opens_with(kept: &Kept, engines: [StateEngine; 2]) -> tempfile::TempDir {
+fn assert_opens_with(fixture: &Fixture, engines: [StateEngine; 2]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
-    let file = format!("tests/kept/state-{}.tar.gz", kept.commit);
+    let file = format!("tests/kept/state-{}.tar.gz", fixture.commit);
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
     let unpacked = Command::new("tar").arg("-xzf").arg(file).arg("-C").arg(dir.path()).status();
     assert!(unpacked.expect("tar runs").success());
@@ -97,10 +97,10 @@ fn opens_with(kept: &Kept, engines: [StateEngine; 2]) -> tempfile::TempDir {
         let (state, report) = State::open(disk, &path, options).expect("it opens");
         assert_eq!(state.serving_engine(), engine);
         assert_eq!((report.findings, report.rebuilt), (vec![], false));
-        assert_eq!(report.applied.expect("a marker").index, kept.applied);
+        assert_eq!(report.applied.expect("a marker").index, fixture.applied);
         let all = state.view().scan(&[0], &[0xff], usize::MAX).expect("rows");
-        assert_eq!((all.len() as u64, report.rows), (kept.rows, Some(kept.rows)));
-        for (kind, rows) in kept.kinds {
+        assert_eq!((all.len() as u64, report.rows), (fixture.rows, Some(fixture.rows)));
+        for (kind, rows) in fixture.kinds {
             let found = all.iter().filter(|(key, _)| inspect::kind_name(key) == *kind).count();
             assert_eq!(found, *rows, "{kind}");
         }
@@ -108,7 +108,9 @@ fn opens_with(kept: &Kept, engines: [StateEngine; 2]) -> tempfile::TempDir {
             inspect::check(key, value).expect("a good row");
         }
         if let Some(base) = state.base() {
-            assert!(BaseReader::verify(&RealDisk, &base.path).expect("a good base") == kept.rows);
+            assert!(
+                BaseReader::verify(&RealDisk, &base.path).expect("a good base") == fixture.rows
+            );
         }
     }
     dir

@@ -15,16 +15,16 @@ use std::sync::{Arc, mpsc};
 use bytes::Bytes;
 use jeton_storage::disk::{Disk, MemDisk};
 use jeton_storage::encryption::{EncryptedDisk, Keyring};
-use jeton_storage::log::{Done, LogError, LogOptions, LogReport, RaftLog};
+use jeton_storage::log::{LogError, LogOptions, LogReport, RaftLog, WriteCallback};
 
 /// Returns options without threads and with small segments, so that a few entries span several.
-fn small() -> LogOptions {
+fn small_options() -> LogOptions {
     LogOptions { segment_bytes: 4096, cache_bytes: 512, inline: true, ..LogOptions::default() }
 }
 
 /// Returns options with small segments and a flusher thread.
-fn threaded() -> LogOptions {
-    LogOptions { inline: false, ..small() }
+fn threaded_options() -> LogOptions {
+    LogOptions { inline: false, ..small_options() }
 }
 
 fn dir() -> &'static Path {
@@ -44,25 +44,25 @@ fn encrypted(test: fn()) {
 
 /// Returns `count`, or an eighth of it for an encrypted log, since the plaintext run covers the
 /// rest.
-fn few(many: u64) -> u64 {
-    if KEYRING.with_borrow(Option::is_some) { many.div_ceil(8) } else { many }
+fn scale_iterations(count: u64) -> u64 {
+    if KEYRING.with_borrow(Option::is_some) { count.div_ceil(8) } else { count }
 }
 
 fn open_with(disk: &MemDisk, options: LogOptions) -> Result<(RaftLog, LogReport), LogError> {
-    let below: Arc<dyn Disk> = Arc::new(disk.clone());
+    let raw_disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let disk = match KEYRING.with_borrow(Clone::clone) {
-        Some(keyring) => Arc::new(EncryptedDisk::new(below, keyring)),
-        None => below,
+        Some(keyring) => Arc::new(EncryptedDisk::new(raw_disk, keyring)),
+        None => raw_disk,
     };
     RaftLog::open(disk, dir(), options)
 }
 
 fn open(disk: &MemDisk) -> (RaftLog, LogReport) {
-    open_with(disk, small()).unwrap()
+    open_with(disk, small_options()).unwrap()
 }
 
 /// Calls `write` with a completion callback, and waits for the result.
-fn wait(write: impl FnOnce(Done)) -> Result<(), LogError> {
+fn wait(write: impl FnOnce(WriteCallback)) -> Result<(), LogError> {
     let (sender, receiver) = mpsc::channel();
     write(Box::new(move |outcome| sender.send(outcome).unwrap()));
     receiver.recv().expect("every callback is called")
@@ -83,15 +83,15 @@ fn entries(first: u64, count: u64) -> Vec<Bytes> {
 }
 
 /// Reads all entries in small batches.
-fn all(log: &RaftLog) -> Vec<(u64, Bytes)> {
+fn read_all(log: &RaftLog) -> Vec<(u64, Bytes)> {
     let state = log.state();
     let Some((first, last)) = state.first.zip(state.last) else { return Vec::new() };
     let mut found = Vec::new();
     let mut next = first;
     while next <= last {
-        let piece = log.read(next, last + 1, 300).unwrap();
-        next = piece.last().expect("a range with entries gives one at least").0 + 1;
-        found.extend(piece);
+        let batch = log.read(next, last + 1, 300).unwrap();
+        next = batch.last().expect("a range with entries gives one at least").0 + 1;
+        found.extend(batch);
     }
     found
 }

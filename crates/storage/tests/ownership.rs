@@ -5,10 +5,10 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use jeton_core::ids::ClusterId;
-use jeton_storage::data_dir::{DataDir, Expect, Incarnation};
+use jeton_storage::data_dir::{DataDir, ExpectedOwner, Incarnation};
 use jeton_storage::disk::{Disk, Loss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
-use jeton_storage::ownership::{OwnershipError, Parts};
+use jeton_storage::ownership::{NodeDirs, OwnershipError};
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -32,21 +32,25 @@ struct Node {
 
 impl Node {
     /// Runs the startup steps that precede Raft: stamp, open, check and claim.
-    fn start(disk: &MemDisk, fresh: u8, holds: bool) -> Result<Self, OwnershipError> {
+    fn start(
+        disk: &MemDisk,
+        incarnation_byte: u8,
+        state_has_rows: bool,
+    ) -> Result<Self, OwnershipError> {
         let shared = || -> Arc<dyn Disk> { Arc::new(disk.clone()) };
-        let data = DataDir::open(shared(), dir(), Expect::default())?;
+        let data = DataDir::open(shared(), dir(), ExpectedOwner::default())?;
         data.stamp(CLUSTER, 3)?;
         let log_dir = log_dir();
         let state_dir = state_dir();
-        let parts = Parts { dir: &data, log: &log_dir, state: &state_dir };
+        let parts = NodeDirs { dir: &data, log: &log_dir, state: &state_dir };
         parts.check_log_exists()?;
         let source =
-            |source| OwnershipError::Io { what: "create", path: state_dir.clone(), source };
+            |source| OwnershipError::Io { operation: "create", path: state_dir.clone(), source };
         disk.create_dir_all(&state_dir).map_err(source)?;
         let options = LogOptions { segment_bytes: 4096, inline: true, ..LogOptions::default() };
         let (log, _) = RaftLog::open(shared(), &log_dir, options)?;
-        parts.check(&log, holds)?;
-        parts.claim(&log, Incarnation([fresh; 16]))?;
+        parts.check(&log, state_has_rows)?;
+        parts.claim(&log, Incarnation([incarnation_byte; 16]))?;
         Ok(Self { data, log })
     }
 
@@ -63,7 +67,7 @@ impl Node {
 }
 
 /// Returns the disk of a stopped node that has voted in term 1.
-fn voted() -> MemDisk {
+fn disk_after_vote() -> MemDisk {
     let disk = MemDisk::new();
     Node::start(&disk, 1, false).unwrap().vote(1).unwrap();
     disk
@@ -73,18 +77,18 @@ fn remove(disk: &MemDisk, part: &Path) {
     disk.remove_dir_all(part).unwrap();
 }
 
-fn refused(disk: &MemDisk, holds: bool) -> OwnershipError {
-    match Node::start(disk, 9, holds) {
+fn start_error(disk: &MemDisk, state_has_rows: bool) -> OwnershipError {
+    match Node::start(disk, 9, state_has_rows) {
         Ok(node) => panic!("it goes on, at term {:?}", node.term()),
         Err(error) => error,
     }
 }
 
 #[test]
-fn a_node_goes_on_with_its_own() {
-    let disk = voted();
-    for holds in [false, true] {
-        let node = Node::start(&disk, 2, holds).unwrap();
+fn node_restarts_with_its_own_log_and_state() {
+    let disk = disk_after_vote();
+    for state_has_rows in [false, true] {
+        let node = Node::start(&disk, 2, state_has_rows).unwrap();
         assert_eq!(node.term(), Some(1));
         assert_eq!(node.data.stamped().unwrap().incarnation, Some(Incarnation([1; 16])));
     }
@@ -92,39 +96,39 @@ fn a_node_goes_on_with_its_own() {
 
 #[test]
 fn a_lost_log_is_distinguished_from_a_new_one() {
-    let disk = voted();
+    let disk = disk_after_vote();
     remove(&disk, &log_dir());
     remove(&disk, &state_dir());
     let before = disk.list(dir()).unwrap();
-    let error = refused(&disk, false);
+    let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::LogLost { node: 3, cluster: CLUSTER, .. }), "{error}");
-    let words = error.to_string();
+    let message = error.to_string();
     for word in ["/srv/jeton/log", "cluster remove 3", "empty /srv/jeton", "cluster add"] {
-        assert!(words.contains(word), "{word}: {words}");
+        assert!(message.contains(word), "{word}: {message}");
     }
     assert_eq!(disk.list(dir()).unwrap(), before, "a refused start makes nothing");
-    assert!(matches!(refused(&disk, false), OwnershipError::LogLost { .. }), "again");
+    assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }), "again");
 }
 
 #[test]
-fn a_log_without_its_files_or_its_records_was_lost_too() {
-    let disk = voted();
+fn log_without_files_or_records_is_reported_as_lost() {
+    let disk = disk_after_vote();
     let segment = log_dir().join("log-0000000000000001");
-    let whole = disk.content(&segment).unwrap();
+    let intact = disk.content(&segment).unwrap();
     // All bytes behind the header are zeros: that is what an unused segment looks like.
     disk.damage(&segment, |bytes| bytes[64..].fill(0));
-    assert!(matches!(refused(&disk, false), OwnershipError::LogLost { .. }));
-    disk.damage(&segment, |bytes| bytes.clone_from(&whole));
+    assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
+    disk.damage(&segment, |bytes| bytes.clone_from(&intact));
     assert_eq!(Node::start(&disk, 2, false).unwrap().term(), Some(1));
     for name in disk.list(&log_dir()).unwrap() {
         disk.remove(&log_dir().join(name)).unwrap();
     }
-    assert!(matches!(refused(&disk, false), OwnershipError::LogLost { .. }));
+    assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
 }
 
 #[test]
-fn a_state_that_was_lost_is_made_again_from_the_log() {
-    let disk = voted();
+fn node_with_lost_state_can_start_from_its_log() {
+    let disk = disk_after_vote();
     remove(&disk, &state_dir());
     Node::start(&disk, 2, false).unwrap();
     Node::start(&disk, 2, true).unwrap();
@@ -136,10 +140,10 @@ fn parts_of_another_directory_are_refused() {
     let other = MemDisk::new();
     Node::start(&other, 8, false).unwrap().vote(5).unwrap();
     for (part, name) in [(log_dir(), "log-0000000000000001"), (state_dir(), "OWNER")] {
-        let disk = voted();
+        let disk = disk_after_vote();
         let foreign = other.content(&part.join(name)).unwrap();
         disk.damage(&part.join(name), |bytes| bytes.clone_from(&foreign));
-        let error = refused(&disk, true);
+        let error = start_error(&disk, true);
         assert!(
             matches!(&error, OwnershipError::Exchanged { part: p, .. } if *p == part),
             "{error}"
@@ -147,27 +151,27 @@ fn parts_of_another_directory_are_refused() {
         assert!(error.to_string().contains("cluster remove 3"), "{error}");
     }
     // A state with rows but without an owner file.
-    let disk = voted();
+    let disk = disk_after_vote();
     disk.remove(&state_dir().join("OWNER")).unwrap();
-    assert!(matches!(refused(&disk, true), OwnershipError::Exchanged { .. }));
+    assert!(matches!(start_error(&disk, true), OwnershipError::Exchanged { .. }));
 }
 
 #[test]
-fn a_stamp_from_before_the_first_vote_does_not_make_a_used_log_new() {
+fn stale_stamp_with_a_used_log_is_refused() {
     let disk = MemDisk::new();
-    let data = DataDir::open(Arc::new(disk.clone()), dir(), Expect::default()).unwrap();
+    let data = DataDir::open(Arc::new(disk.clone()), dir(), ExpectedOwner::default()).unwrap();
     data.stamp(CLUSTER, 3).unwrap();
     drop(data);
     let before = disk.content(&dir().join("STAMP")).unwrap();
     Node::start(&disk, 1, false).unwrap().vote(1).unwrap();
     disk.damage(&dir().join("STAMP"), |bytes| bytes.clone_from(&before));
-    let error = refused(&disk, false);
+    let error = start_error(&disk, false);
     assert!(matches!(error, OwnershipError::OldStamp { .. }), "{error}");
 }
 
 #[test]
-fn every_segment_bears_the_owner() {
-    let disk = voted();
+fn every_segment_records_its_owner() {
+    let disk = disk_after_vote();
     let node = Node::start(&disk, 2, false).unwrap();
     for index in 0..8 {
         let (sender, receiver) = mpsc::channel();
@@ -187,7 +191,7 @@ fn every_segment_bears_the_owner() {
 /// Cuts the power at every disk call. The node must always restart, keep an acknowledged vote, and
 /// detect a log that is removed afterwards.
 #[test]
-fn power_cut_at_every_call_bricks_nothing_and_forgets_no_vote() {
+fn node_restarts_and_keeps_its_vote_after_any_power_cut() {
     let losses = [Loss::Nothing, Loss::Unsynced];
     for loss in losses.into_iter().chain((0..6).map(Loss::Some)) {
         let mut calls = 0;
@@ -205,7 +209,7 @@ fn power_cut_at_every_call_bricks_nothing_and_forgets_no_vote() {
             disk.crash(loss);
             remove(&disk, &log_dir());
             remove(&disk, &state_dir());
-            assert!(matches!(refused(&disk, false), OwnershipError::LogLost { .. }));
+            assert!(matches!(start_error(&disk, false), OwnershipError::LogLost { .. }));
             if !stopped {
                 break;
             }

@@ -4,18 +4,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jeton_core::ids::ClusterId;
-use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
+use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
 use jeton_storage::disk::{Disk, Loss, MemDisk};
 
 const DIR: &str = "/data";
 
 fn open(disk: &MemDisk) -> Result<DataDir, DataDirError> {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    DataDir::open(disk, Path::new(DIR), Expect::default())
+    DataDir::open(disk, Path::new(DIR), ExpectedOwner::default())
 }
 
 #[test]
-fn a_crash_before_its_end_leaves_a_directory_that_is_refused() {
+fn directory_of_an_interrupted_restore_is_refused() {
     for stamped in [false, true] {
         let disk = MemDisk::default();
         let dir = open(&disk).unwrap();
@@ -35,7 +35,7 @@ fn a_crash_before_its_end_leaves_a_directory_that_is_refused() {
 }
 
 #[test]
-fn a_whole_one_is_a_node_s_and_not_restored_into() {
+fn completed_restore_opens_and_refuses_another_restore() {
     let disk = MemDisk::default();
     let dir = open(&disk).unwrap();
     dir.begin_restore().unwrap();

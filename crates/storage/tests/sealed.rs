@@ -10,10 +10,10 @@ use jeton_storage::encrypted_backup::{
 };
 
 /// A low key derivation cost, to keep the tests fast.
-const CHEAP: Cost = Cost(4);
-const FRAME: usize = 64 * 1024;
-const HEADER: usize = 79;
-const SEALED_FRAME: usize = FRAME + 16;
+const LOW_COST: Cost = Cost(4);
+const FRAME_BYTES: usize = 64 * 1024;
+const HEADER_BYTES: usize = 79;
+const SEALED_FRAME_BYTES: usize = FRAME_BYTES + 16;
 
 fn passphrase(text: &str) -> Passphrase {
     Passphrase::new(text.as_bytes().to_vec()).unwrap()
@@ -28,22 +28,22 @@ fn file(content: &[u8]) -> Arc<dyn DiskFile> {
 }
 
 /// Bytes that differ from frame to frame.
-fn clear(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at / 251 + at) as u8).collect()
+fn plaintext(len: usize) -> Vec<u8> {
+    (0..len).map(|offset| (offset / 251 + offset) as u8).collect()
 }
 
-fn sealed(clear: &[u8], piece: usize) -> Vec<u8> {
+fn encrypt(plaintext: &[u8], piece: usize) -> Vec<u8> {
     let file = file(&[]);
     let mut writer =
-        SealedWriter::begin(Arc::clone(&file), &passphrase("right"), [7; 32], CHEAP).unwrap();
-    clear.chunks(piece).for_each(|piece| writer.write(piece).unwrap());
+        SealedWriter::begin(Arc::clone(&file), &passphrase("right"), [7; 32], LOW_COST).unwrap();
+    plaintext.chunks(piece).for_each(|piece| writer.write(piece).unwrap());
     writer.finish().unwrap();
     file.read_all().unwrap()
 }
 
 /// Decrypts all of `content` with the given passphrase.
-fn read(content: &[u8], words: &str) -> Result<Vec<u8>, SealedError> {
-    let opened = SealedFile::open(file(content), &passphrase(words))?;
+fn read(content: &[u8], secret: &str) -> Result<Vec<u8>, SealedError> {
+    let opened = SealedFile::open(file(content), &passphrase(secret))?;
     opened.read_all().map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => *error.into_inner().unwrap().downcast().unwrap(),
         _ => panic!("{error}"),
@@ -51,37 +51,46 @@ fn read(content: &[u8], words: &str) -> Result<Vec<u8>, SealedError> {
 }
 
 #[test]
-fn what_was_written_is_read_whatever_its_length() {
-    for len in [0, 1, 15, FRAME - 1, FRAME, FRAME + 1, 2 * FRAME, 3 * FRAME + 77] {
-        let clear = clear(len);
-        let content = sealed(&clear, 10_007);
-        assert_eq!(read(&content, "right").unwrap(), clear, "{len} bytes");
-        assert_eq!(content, sealed(&clear, FRAME), "pieces make no difference");
-        let frames = len.div_ceil(FRAME).max(1);
-        assert_eq!(content.len(), HEADER + len + 16 * frames);
+fn plaintext_of_any_length_round_trips() {
+    for len in [
+        0,
+        1,
+        15,
+        FRAME_BYTES - 1,
+        FRAME_BYTES,
+        FRAME_BYTES + 1,
+        2 * FRAME_BYTES,
+        3 * FRAME_BYTES + 77,
+    ] {
+        let plaintext = plaintext(len);
+        let content = encrypt(&plaintext, 10_007);
+        assert_eq!(read(&content, "right").unwrap(), plaintext, "{len} bytes");
+        assert_eq!(content, encrypt(&plaintext, FRAME_BYTES), "pieces make no difference");
+        let frames = len.div_ceil(FRAME_BYTES).max(1);
+        assert_eq!(content.len(), HEADER_BYTES + len + 16 * frames);
         assert!(is_sealed(file(&content).as_ref()).unwrap());
-        let plain = clear.windows(16).next();
+        let plain = plaintext.windows(16).next();
         assert!(plain.is_none_or(|plain| content.windows(16).all(|part| part != plain)));
     }
 }
 
 #[test]
-fn any_place_can_be_read_alone() {
-    let clear = clear(3 * FRAME + 5);
-    let content = sealed(&clear, FRAME);
+fn any_offset_can_be_read_directly() {
+    let plaintext = plaintext(3 * FRAME_BYTES + 5);
+    let content = encrypt(&plaintext, FRAME_BYTES);
     let opened = SealedFile::open(file(&content), &passphrase("right")).unwrap();
-    for at in [3 * FRAME, FRAME - 3, 0, 2 * FRAME + 9] {
+    for offset in [3 * FRAME_BYTES, FRAME_BYTES - 3, 0, 2 * FRAME_BYTES + 9] {
         let mut piece = [0; 5];
-        opened.read_exact_at(&mut piece, at as u64).unwrap();
-        assert_eq!(piece, clear[at..at + 5], "at {at}");
+        opened.read_exact_at(&mut piece, offset as u64).unwrap();
+        assert_eq!(piece, plaintext[offset..offset + 5], "at {offset}");
     }
-    assert_eq!(opened.read_at(&mut [0; 5], clear.len() as u64).unwrap(), 0, "the end");
+    assert_eq!(opened.read_at(&mut [0; 5], plaintext.len() as u64).unwrap(), 0, "the end");
     assert!(opened.write_at(b"x", 0).is_err(), "it is for reading");
 }
 
 #[test]
 fn another_passphrase_is_distinguished_from_damage() {
-    let content = sealed(&clear(100), 100);
+    let content = encrypt(&plaintext(100), 100);
     assert!(matches!(read(&content, "wrong"), Err(SealedError::Passphrase)));
     assert!(Passphrase::new(Vec::new()).is_none(), "an empty one is none");
     assert_eq!(format!("{:?}", passphrase("right")), "Passphrase(…)");
@@ -89,30 +98,32 @@ fn another_passphrase_is_distinguished_from_damage() {
 
 #[test]
 fn every_flipped_bit_is_noticed() {
-    let clear = clear(2 * FRAME + 300);
-    let content = sealed(&clear, FRAME);
-    let header = 0..HEADER;
-    let frames = (HEADER..content.len()).step_by(997).chain([content.len() - 1]);
-    for at in header.chain(frames) {
+    let plaintext = plaintext(2 * FRAME_BYTES + 300);
+    let content = encrypt(&plaintext, FRAME_BYTES);
+    let header = 0..HEADER_BYTES;
+    let frames = (HEADER_BYTES..content.len()).step_by(997).chain([content.len() - 1]);
+    for offset in header.chain(frames) {
         let mut flipped = content.clone();
-        flipped[at] ^= 1 << (at % 8);
+        flipped[offset] ^= 1 << (offset % 8);
         let error = read(&flipped, "right").unwrap_err();
-        match at {
-            0..8 => assert!(matches!(error, SealedError::NotSealed), "byte {at}: {error}"),
-            8..HEADER => assert!(matches!(error, SealedError::Header), "{at}: {error}"),
+        match offset {
+            0..8 => assert!(matches!(error, SealedError::NotSealed), "byte {offset}: {error}"),
+            8..HEADER_BYTES => assert!(matches!(error, SealedError::Header), "{offset}: {error}"),
             _ => {
-                let SealedError::Frame { from, to, .. } = error else { panic!("{at}: {error}") };
-                assert!((from..to).contains(&(at as u64)), "{at} is not in {from}..{to}");
+                let SealedError::Frame { from, to, .. } = error else {
+                    panic!("{offset}: {error}")
+                };
+                assert!((from..to).contains(&(offset as u64)), "{offset} is not in {from}..{to}");
             }
         }
     }
 }
 
 #[test]
-fn a_file_that_was_cut_anywhere_is_noticed() {
-    let content = sealed(&clear(2 * FRAME + 300), FRAME);
-    let ends_of_frames = [0, 1, 2].map(|frames| HEADER + frames * SEALED_FRAME);
-    let cuts = (0..content.len()).step_by(1_009).chain(0..HEADER + 20).chain(ends_of_frames);
+fn truncation_at_any_length_is_detected() {
+    let content = encrypt(&plaintext(2 * FRAME_BYTES + 300), FRAME_BYTES);
+    let ends_of_frames = [0, 1, 2].map(|frames| HEADER_BYTES + frames * SEALED_FRAME_BYTES);
+    let cuts = (0..content.len()).step_by(1_009).chain(0..HEADER_BYTES + 20).chain(ends_of_frames);
     for len in cuts {
         let error = read(&content[..len], "right").unwrap_err();
         let detected = matches!(
@@ -126,43 +137,45 @@ fn a_file_that_was_cut_anywhere_is_noticed() {
 }
 
 #[test]
-fn frames_can_t_change_places_nor_come_from_another_file() {
-    let content = sealed(&clear(3 * FRAME), FRAME);
-    let at = |frame: usize| HEADER + frame * SEALED_FRAME..HEADER + (frame + 1) * SEALED_FRAME;
+fn reordered_missing_and_foreign_frames_are_detected() {
+    let content = encrypt(&plaintext(3 * FRAME_BYTES), FRAME_BYTES);
+    let frame_range = |frame: usize| {
+        HEADER_BYTES + frame * SEALED_FRAME_BYTES..HEADER_BYTES + (frame + 1) * SEALED_FRAME_BYTES
+    };
     let mut swapped = content.clone();
-    swapped[at(0)].copy_from_slice(&content[at(1)]);
-    swapped[at(1)].copy_from_slice(&content[at(0)]);
+    swapped[frame_range(0)].copy_from_slice(&content[frame_range(1)]);
+    swapped[frame_range(1)].copy_from_slice(&content[frame_range(0)]);
     assert!(matches!(read(&swapped, "right"), Err(SealedError::Frame { .. })));
-    let dropped = [&content[..HEADER], &content[at(1).start..]].concat();
+    let dropped = [&content[..HEADER_BYTES], &content[frame_range(1).start..]].concat();
     assert!(matches!(read(&dropped, "right"), Err(SealedError::Frame { .. })));
     // Encrypt the same plaintext with the same passphrase, but a different salt.
     let other = file(&[]);
     let mut writer =
-        SealedWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], CHEAP).unwrap();
-    writer.write(&clear(3 * FRAME)).unwrap();
+        SealedWriter::begin(Arc::clone(&other), &passphrase("right"), [8; 32], LOW_COST).unwrap();
+    writer.write(&plaintext(3 * FRAME_BYTES)).unwrap();
     writer.finish().unwrap();
     let mut grafted = content.clone();
-    grafted[at(1)].copy_from_slice(&other.read_all().unwrap()[at(1)]);
+    grafted[frame_range(1)].copy_from_slice(&other.read_all().unwrap()[frame_range(1)]);
     assert!(matches!(read(&grafted, "right"), Err(SealedError::Frame { .. })));
 }
 
 #[test]
-fn a_hostile_header_gets_neither_memory_nor_time() {
-    let content = sealed(b"x", 1);
-    let with = |at: usize, byte: u8| {
+fn tampered_header_or_excessive_cost_is_refused() {
+    let content = encrypt(b"x", 1);
+    let error_with_byte = |offset: usize, byte: u8| {
         let mut hostile = content.clone();
-        hostile[at] = byte;
-        let crc = crc32fast::hash(&hostile[..HEADER - 4]).to_be_bytes();
-        hostile[HEADER - 4..HEADER].copy_from_slice(&crc);
+        hostile[offset] = byte;
+        let crc = crc32fast::hash(&hostile[..HEADER_BYTES - 4]).to_be_bytes();
+        hostile[HEADER_BYTES - 4..HEADER_BYTES].copy_from_slice(&crc);
         read(&hostile, "right").unwrap_err()
     };
     for cost in [0, 19, 63, 255] {
-        assert!(matches!(with(10, cost), SealedError::TooCostly { .. }));
+        assert!(matches!(error_with_byte(10, cost), SealedError::TooCostly { .. }));
     }
-    assert!(matches!(with(9, 2), SealedError::Newer { version: 2 }));
+    assert!(matches!(error_with_byte(9, 2), SealedError::Newer { version: 2 }));
     // The derived keys depend on every byte of the header.
-    assert!(matches!(with(10, 5), SealedError::Passphrase));
-    assert!(matches!(with(11, 0), SealedError::Passphrase));
+    assert!(matches!(error_with_byte(10, 5), SealedError::Passphrase));
+    assert!(matches!(error_with_byte(11, 0), SealedError::Passphrase));
     let too_much =
         SealedWriter::begin(file(&[]), &passphrase("right"), [7; 32], Cost(19)).err().unwrap();
     assert_eq!(too_much.kind(), io::ErrorKind::InvalidInput);
@@ -171,8 +184,8 @@ fn a_hostile_header_gets_neither_memory_nor_time() {
 /// Another program generated the golden bytes of version 1 from the description in
 /// `docs/reference/backup.md`, with a known passphrase and salt. They must stay readable forever.
 #[test]
-fn the_form_is_the_documented_one() {
-    let content = sealed(b"hello", 5);
+fn encrypted_bytes_match_the_documented_format() {
+    let content = encrypt(b"hello", 5);
     assert_eq!(jeton_core::text::hex::encode(&content), GOLDEN);
 }
 

@@ -29,28 +29,28 @@ use story::store::Store;
 use story::{Story, run};
 
 /// Transcript lines between restarts, so that some replies come from memory and some from files.
-const LINES_A_PROCESS: u32 = 4;
+const LINES_PER_RESTART: u32 = 4;
 /// Opening sled takes longer, so it is reopened less often. Checkpoints are as frequent.
-const LINES_A_SLED_PROCESS: u32 = 64;
+const LINES_PER_SLED_RESTART: u32 = 64;
 /// Decoding limit for the state machine's counters, far above their actual size.
 const META_BYTES_MAX: usize = 4_096;
 
 /// A node's rows on disk, and its state machine in memory.
-struct OnDisk {
+struct DiskStore {
     dir: tempfile::TempDir,
     /// `None` only during a restart.
     state: Option<State>,
     engine: StateEngine,
     machine: Machine,
     lines: u32,
-    openings: u32,
+    open_count: u32,
 }
 
-impl OnDisk {
+impl DiskStore {
     fn new(engine: StateEngine) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut disk =
-            Self { dir, state: None, engine, machine: Machine::new(), lines: 0, openings: 0 };
+            Self { dir, state: None, engine, machine: Machine::new(), lines: 0, open_count: 0 };
         disk.open();
         disk
     }
@@ -71,11 +71,11 @@ impl OnDisk {
             Machine::restore(&meta)
         });
         self.state = Some(state);
-        self.openings += 1;
+        self.open_count += 1;
     }
 }
 
-impl ReadTables for OnDisk {
+impl ReadTables for DiskStore {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
         self.state().view().get(key)
     }
@@ -90,7 +90,7 @@ impl ReadTables for OnDisk {
     }
 }
 
-impl Store for OnDisk {
+impl Store for DiskStore {
     fn meta(&self) -> &Meta {
         self.machine.meta()
     }
@@ -105,12 +105,12 @@ impl Store for OnDisk {
 
     fn turn_the_page(&mut self) {
         self.lines += 1;
-        if self.lines.is_multiple_of(LINES_A_PROCESS) {
+        if self.lines.is_multiple_of(LINES_PER_RESTART) {
             self.state().checkpoint(&|_| Ok(())).unwrap();
             assert_eq!(self.state().serving_engine(), self.engine);
             if self.engine == StateEngine::Sled
-                && self.openings > 2
-                && !self.lines.is_multiple_of(LINES_A_SLED_PROCESS)
+                && self.open_count > 2
+                && !self.lines.is_multiple_of(LINES_PER_SLED_RESTART)
             {
                 return;
             }
@@ -124,13 +124,13 @@ impl Store for OnDisk {
 fn check(path: &Path, engine: StateEngine) {
     let name = path.display();
     let text = std::fs::read_to_string(path).unwrap();
-    let mut story = Story::over(OnDisk::new(engine));
+    let mut story = Story::over(DiskStore::new(engine));
     let output = run(&text, &mut story);
     for (line, (want, got)) in text.lines().zip(output.lines()).enumerate() {
         assert_eq!(want, got, "{name}, line {}", line + 1);
     }
     assert_eq!(text.lines().count(), output.lines().count(), "{name} ends elsewhere");
-    assert!(story.store().openings > 2, "{name} ran without a restart");
+    assert!(story.store().open_count > 2, "{name} ran without a restart");
 }
 
 /// Runs one quarter of the transcripts, so that four tests can run in parallel.
@@ -147,21 +147,21 @@ fn check_part(part: usize) {
 }
 
 #[test]
-fn stories_are_the_same_over_files_first_part() {
+fn transcripts_match_on_disk_part_1() {
     check_part(0);
 }
 
 #[test]
-fn stories_are_the_same_over_files_second_part() {
+fn transcripts_match_on_disk_part_2() {
     check_part(1);
 }
 
 #[test]
-fn stories_are_the_same_over_files_third_part() {
+fn transcripts_match_on_disk_part_3() {
     check_part(2);
 }
 
 #[test]
-fn stories_are_the_same_over_files_fourth_part() {
+fn transcripts_match_on_disk_part_4() {
     check_part(3);
 }

@@ -23,19 +23,19 @@ use tokio_rustls::{FallibleAccept, TlsAcceptor};
 use tonic::transport::server::Connected;
 
 use crate::material::revoked::RevokedCertificates;
-use crate::material::{Certificate, shown};
+use crate::material::{Certificate, parse_peer_chain};
 use crate::mode::Callers;
 use crate::network;
 use crate::probation::Probation;
 
 /// First byte of a TLS handshake.
-const HANDSHAKE: u8 = 0x16;
+const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 /// First bytes of an HTTP/2 connection.
-const HTTP2: &[u8] = b"PRI";
+const HTTP2_PREFIX: &[u8] = b"PRI";
 /// First byte of a Redis client.
-const REDIS: &[u8] = b"*";
+const REDIS_PREFIX: &[u8] = b"*";
 /// Timeout for sending the error response to a refused caller.
-const REFUSED_WITHIN: Duration = Duration::from_secs(1);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Message to callers without TLS, if TLS is required.
 const TLS_ONLY: &str = "this port speaks TLS only";
 
@@ -58,12 +58,12 @@ impl Handshake {
 }
 
 /// An incoming connection, with or without TLS.
-pub struct Accepted {
+pub struct IncomingConnection {
     state: State,
     probation: Option<Arc<Probation>>,
     /// Runs until the probation is over, and returns whether it has failed.
-    fails: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
-    shown: Arc<Handshake>,
+    probation_outcome: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
+    handshake: Arc<Handshake>,
     callers: Callers,
     /// The certificates that are revoked now.
     revoked: Arc<ArcSwap<RevokedCertificates>>,
@@ -71,12 +71,12 @@ pub struct Accepted {
 
 enum State {
     Undecided { stream: TcpStream, server: Arc<ServerConfig>, required: bool },
-    Shaking(Box<FallibleAccept<TcpStream>>),
+    Handshaking(Box<FallibleAccept<TcpStream>>),
     Open(Box<dyn network::Stream>),
     Closed,
 }
 
-impl Accepted {
+impl IncomingConnection {
     /// A connection without TLS.
     #[must_use]
     pub fn plain(stream: TcpStream) -> Self {
@@ -93,8 +93,8 @@ impl Accepted {
         Self {
             state,
             probation: None,
-            fails: None,
-            shown: Arc::default(),
+            probation_outcome: None,
+            handshake: Arc::default(),
             callers: Callers::Clients,
             revoked: Arc::default(),
         }
@@ -110,8 +110,8 @@ impl Accepted {
         Self {
             state: State::Undecided { stream, server, required },
             probation: None,
-            fails: None,
-            shown: Arc::default(),
+            probation_outcome: None,
+            handshake: Arc::default(),
             callers,
             revoked,
         }
@@ -119,15 +119,15 @@ impl Accepted {
 
     /// Returns the handshake result, which is filled in once the first bytes have been read.
     #[must_use]
-    pub fn shown(&self) -> Arc<Handshake> {
-        Arc::clone(&self.shown)
+    pub fn handshake(&self) -> Arc<Handshake> {
+        Arc::clone(&self.handshake)
     }
 
     /// Puts the connection on probation. If the probation fails, all reads and writes fail.
     #[must_use]
     pub fn on_probation(mut self, probation: Arc<Probation>) -> Self {
         self.probation = Some(Arc::clone(&probation));
-        self.fails = Some(Box::pin(async move { probation.fails().await }));
+        self.probation_outcome = Some(Box::pin(async move { probation.fails().await }));
         self
     }
 
@@ -135,20 +135,22 @@ impl Accepted {
     ///
     /// # Errors
     /// Fails if the handshake failed or the connection was closed.
-    pub async fn opened(&mut self) -> io::Result<()> {
+    pub async fn wait_for_handshake(&mut self) -> io::Result<()> {
         std::future::poll_fn(|cx| self.poll_open(cx)).await
     }
 
     /// Fails if the connection's probation has failed, and wakes the task when it does.
     fn check_probation(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        let Some(Poll::Ready(failed)) = self.fails.as_mut().map(|it| it.as_mut().poll(cx)) else {
+        let Some(Poll::Ready(failed)) =
+            self.probation_outcome.as_mut().map(|outcome| outcome.as_mut().poll(cx))
+        else {
             return Ok(());
         };
-        self.fails = None;
+        self.probation_outcome = None;
         if failed {
             self.state = State::Closed;
-            let words = "its caller has not identified itself";
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, words));
+            let message = "its caller has not identified itself";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, message));
         }
         Ok(())
     }
@@ -158,10 +160,10 @@ impl Accepted {
         self.check_probation(cx)?;
         let opened = self.poll_handshake(cx);
         // Check this on every poll, so that callers that only receive are disconnected, too.
-        if self.shown.certificate().is_some_and(|shown| self.revoked.load().has(shown)) {
+        if self.handshake.certificate().is_some_and(|peer| self.revoked.load().contains(peer)) {
             self.state = State::Closed;
-            let words = "its certificate was revoked";
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, words)));
+            let message = "its certificate was revoked";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, message)));
         }
         opened
     }
@@ -171,7 +173,7 @@ impl Accepted {
             match &mut self.state {
                 State::Open(_) => return Poll::Ready(Ok(())),
                 State::Closed => return Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
-                State::Shaking(accept) => {
+                State::Handshaking(accept) => {
                     let stream = ready!(Pin::new(&mut **accept).poll(cx));
                     let stream = stream.map_err(|(error, stream)| {
                         // TLS has sent the reason, as an alert.
@@ -179,18 +181,18 @@ impl Accepted {
                         error
                     })?;
                     let chain = stream.get_ref().1.peer_certificates();
-                    let shown = chain.and_then(shown);
+                    let certificate = chain.and_then(parse_peer_chain);
                     // Clients and nodes may have certificates of the same authority.
                     if self.callers == Callers::Members
-                        && shown.as_ref().is_none_or(|shown| !shown.is_servers)
+                        && certificate.as_ref().is_none_or(|peer| !peer.allows_server_auth)
                     {
                         self.state = State::Closed;
-                        let words = "a client's certificate, but only nodes may connect";
-                        let denied = io::Error::new(io::ErrorKind::PermissionDenied, words);
+                        let message = "a client's certificate, but only nodes may connect";
+                        let denied = io::Error::new(io::ErrorKind::PermissionDenied, message);
                         return Poll::Ready(Err(denied));
                     }
                     // This can't fail: the cell is set only here.
-                    let _ = self.shown.0.set(shown);
+                    let _ = self.handshake.0.set(certificate);
                     if let (Callers::Members, Some(probation)) = (self.callers, &self.probation) {
                         // A node's certificate identifies it, and members have no limit.
                         probation.release();
@@ -198,10 +200,10 @@ impl Accepted {
                     self.state = State::Open(Box::new(stream));
                 }
                 State::Undecided { stream, .. } => {
-                    let mut begin = [0; HTTP2.len()];
-                    let mut begin = ReadBuf::new(&mut begin);
-                    ready!(stream.poll_peek(cx, &mut begin))?;
-                    self.decide(begin.filled())?;
+                    let mut prefix = [0; HTTP2_PREFIX.len()];
+                    let mut prefix = ReadBuf::new(&mut prefix);
+                    ready!(stream.poll_peek(cx, &mut prefix))?;
+                    self.detect_tls(prefix.filled())?;
                 }
             }
         }
@@ -209,21 +211,21 @@ impl Accepted {
 
     fn refuse(&mut self, stream: TcpStream, refusal: Vec<u8>) {
         self.state = State::Closed;
-        self.fails = None;
+        self.probation_outcome = None;
         tokio::spawn(refuse(stream, refusal, self.probation.take()));
     }
 
-    fn decide(&mut self, begin: &[u8]) -> io::Result<()> {
+    fn detect_tls(&mut self, prefix: &[u8]) -> io::Result<()> {
         let state = std::mem::replace(&mut self.state, State::Closed);
         let State::Undecided { stream, server, required } = state else { return Ok(()) };
-        match begin.first() {
-            Some(&HANDSHAKE) => {
+        match prefix.first() {
+            Some(&TLS_HANDSHAKE_BYTE) => {
                 let accept = TlsAcceptor::from(server).accept(stream).into_fallible();
-                self.state = State::Shaking(Box::new(accept));
+                self.state = State::Handshaking(Box::new(accept));
                 self.probation.iter().for_each(|probation| probation.begin_tls());
             }
             Some(_) if required => {
-                self.refuse(stream, refusal(begin));
+                self.refuse(stream, encode_refusal(prefix));
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "a caller without TLS"));
             }
             // A read will detect a caller that has disconnected.
@@ -236,38 +238,38 @@ impl Accepted {
 /// Sends the error response to a refused caller, then drains the socket, because closing it with
 /// unread data would discard the response. The socket stays on probation meanwhile.
 async fn refuse(mut stream: TcpStream, refusal: Vec<u8>, probation: Option<Arc<Probation>>) {
-    let answered = async {
+    let respond = async {
         stream.write_all(&refusal).await?;
         stream.shutdown().await?;
         while stream.read(&mut [0; 4_096]).await? > 0 {}
         io::Result::Ok(())
     };
-    let answered = timeout(REFUSED_WITHIN, answered);
+    let respond = timeout(REFUSAL_TIMEOUT, respond);
     // The caller may have disconnected.
-    let Some(probation) = probation else { return drop(answered.await) };
+    let Some(probation) = probation else { return drop(respond.await) };
     tokio::select! {
         biased;
-        _ = answered => {}
+        _ = respond => {}
         () = probation.closed() => {}
     }
     probation.release();
 }
 
 /// Encodes [`TLS_ONLY`] in the protocol that the caller's first bytes indicate.
-fn refusal(begin: &[u8]) -> Vec<u8> {
-    let words = TLS_ONLY.as_bytes();
-    if begin.starts_with(REDIS) {
+fn encode_refusal(prefix: &[u8]) -> Vec<u8> {
+    let message = TLS_ONLY.as_bytes();
+    if prefix.starts_with(REDIS_PREFIX) {
         return format!("-ERR {TLS_ONLY}: use rediss:// and trust its authority\r\n").into_bytes();
     }
-    if begin.starts_with(HTTP2) {
+    if prefix.starts_with(HTTP2_PREFIX) {
         // A SETTINGS frame, then GOAWAY with the error INADEQUATE_SECURITY (RFC 9113 §6.5, §6.8).
-        let length = u8::try_from(8 + words.len()).expect("the message is short");
+        let length = u8::try_from(8 + message.len()).expect("the message is short");
         let mut frames = vec![0, 0, 0, 4, 0, 0, 0, 0, 0];
         frames.extend([0, 0, length, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12]);
-        frames.extend(words);
+        frames.extend(message);
         return frames;
     }
-    let length = words.len() + 1;
+    let length = message.len() + 1;
     format!(
         "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\
          Content-Length: {length}\r\n\r\n{TLS_ONLY}\n"
@@ -275,7 +277,7 @@ fn refusal(begin: &[u8]) -> Vec<u8> {
     .into_bytes()
 }
 
-impl Drop for Accepted {
+impl Drop for IncomingConnection {
     fn drop(&mut self) {
         self.probation.iter().for_each(|probation| probation.release());
     }
@@ -285,20 +287,20 @@ impl Drop for Accepted {
 #[derive(Clone)]
 pub struct ConnectionInfo {
     /// The result of the TLS handshake.
-    pub shown: Arc<Handshake>,
+    pub handshake: Arc<Handshake>,
     /// The connection's probation, if the port uses probation.
     pub probation: Option<Arc<Probation>>,
 }
 
-impl Connected for Accepted {
+impl Connected for IncomingConnection {
     type ConnectInfo = ConnectionInfo;
 
     fn connect_info(&self) -> ConnectionInfo {
-        ConnectionInfo { shown: self.shown(), probation: self.probation.clone() }
+        ConnectionInfo { handshake: self.handshake(), probation: self.probation.clone() }
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for IncomingConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -310,16 +312,16 @@ impl AsyncRead for Accepted {
             State::Open(stream) => Pin::new(stream).poll_read(cx, buf),
             _ => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         };
-        if let (Some(_), Some(probation)) = (&self.fails, &self.probation)
+        if let (Some(_), Some(probation)) = (&self.probation_outcome, &self.probation)
             && read.is_ready()
         {
-            probation.receive(buf.filled().len() - before);
+            probation.record_received(buf.filled().len() - before);
         }
         read
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for IncomingConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -362,7 +364,7 @@ impl AsyncWrite for Accepted {
         match &mut self.state {
             State::Undecided { stream, .. } => Pin::new(stream).poll_shutdown(cx),
             State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
-            State::Shaking(_) | State::Closed => Poll::Ready(Ok(())),
+            State::Handshaking(_) | State::Closed => Poll::Ready(Ok(())),
         }
     }
 }

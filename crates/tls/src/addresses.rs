@@ -9,17 +9,17 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::waiting::{Wait, aside};
+use crate::waiting::{Wait, run_detached};
 
 /// Delay before the next address is tried, while earlier attempts continue (Happy Eyeballs).
-const NEXT_AFTER: Duration = Duration::from_millis(200);
+const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(200);
 
 /// Connects to the address of a host that responds first.
 ///
 /// # Errors
 /// The system's error for the last address that failed, or an error that the host has no address.
 pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    connect_any(by_turns(look_up(host, port).await?)).await
+    connect_any(interleave_families(resolve(host, port).await?)).await
 }
 
 /// Resolves a host name with the system's resolver. The caller sets the deadline. A lookup that
@@ -27,64 +27,64 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 ///
 /// # Errors
 /// The system's error.
-pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
-    let what = format!("the addresses of {host}");
+    let description = format!("the addresses of {host}");
     let host = host.to_owned();
-    let look_up = aside(&what, {
-        let what = what.clone();
+    let lookup = run_detached(&description, {
+        let description = description.clone();
         move || {
-            let _wait = Wait::begin(what, "check the name servers in /etc/resolv.conf");
+            let _wait = Wait::begin(description, "check the name servers in /etc/resolv.conf");
             Ok((host, port).to_socket_addrs()?.collect())
         }
     });
-    look_up.await?
+    lookup.await?
 }
 
 async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     // Dropping the set cancels the unfinished attempts.
-    let mut trying = JoinSet::new();
-    let mut left = addresses.into_iter();
+    let mut attempts = JoinSet::new();
+    let mut remaining = addresses.into_iter();
     loop {
-        let next = left.next();
+        let next = remaining.next();
         let is_last = next.is_none();
         if let Some(address) = next {
-            trying.spawn(TcpStream::connect(address));
+            attempts.spawn(TcpStream::connect(address));
         }
-        let tried = if is_last {
-            trying.join_next().await
+        let result = if is_last {
+            attempts.join_next().await
         } else {
-            match timeout(NEXT_AFTER, trying.join_next()).await {
-                Ok(tried) => tried,
+            match timeout(CONNECT_ATTEMPT_DELAY, attempts.join_next()).await {
+                Ok(result) => result,
                 Err(_) => continue,
             }
         };
-        match tried {
+        match result {
             Some(Ok(Ok(stream))) => {
                 stream.set_nodelay(true)?;
                 return Ok(stream);
             }
-            Some(Ok(Err(error))) => failed = error,
-            Some(Err(panicked)) => failed = io::Error::other(panicked),
-            None => return Err(failed),
+            Some(Ok(Err(error))) => last_error = error,
+            Some(Err(panicked)) => last_error = io::Error::other(panicked),
+            None => return Err(last_error),
         }
     }
 }
 
 /// Alternates between IPv6 and IPv4, keeping the system's order within each, because often only one
 /// of the two works.
-fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn interleave_families(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first_is_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
-    let (mut one, mut other): (Vec<_>, Vec<_>) =
+    let (mut preferred, mut fallback): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|address| address.is_ipv6() == first_is_v6);
-    let mut one = one.drain(..);
-    let mut other = other.drain(..);
+    let mut preferred = preferred.drain(..);
+    let mut fallback = fallback.drain(..);
     let mut ordered = Vec::new();
     loop {
-        let pair = [one.next(), other.next()];
+        let pair = [preferred.next(), fallback.next()];
         if pair == [None, None] {
             return ordered;
         }
@@ -99,45 +99,45 @@ mod tests {
 
     use super::*;
 
-    fn here() -> SocketAddr {
+    fn loopback() -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 0))
     }
 
     /// Returns a listener whose backlog is full, so that further connection attempts hang.
-    async fn silent() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
+    async fn unresponsive_listener() -> (SocketAddr, Vec<TcpStream>, TcpListener) {
         let socket = TcpSocket::new_v4().unwrap();
-        socket.bind(here()).unwrap();
+        socket.bind(loopback()).unwrap();
         let listener = socket.listen(0).unwrap();
         let address = listener.local_addr().unwrap();
-        let mut taken = Vec::new();
+        let mut backlog = Vec::new();
         while let Ok(stream) =
             timeout(Duration::from_millis(100), TcpStream::connect(address)).await
         {
-            taken.push(stream.unwrap());
+            backlog.push(stream.unwrap());
         }
-        (address, taken, listener)
+        (address, backlog, listener)
     }
 
     #[tokio::test]
-    async fn a_silent_address_costs_a_moment_and_a_closed_one_nothing() {
-        let (silent, _taken, _listener) = silent().await;
-        let closed = TcpListener::bind(here()).await.unwrap().local_addr().unwrap();
-        let good = TcpListener::bind(here()).await.unwrap();
+    async fn unresponsive_and_closed_addresses_are_skipped_quickly() {
+        let (silent, _backlog, _listener) = unresponsive_listener().await;
+        let closed = TcpListener::bind(loopback()).await.unwrap().local_addr().unwrap();
+        let good = TcpListener::bind(loopback()).await.unwrap();
         let address = good.local_addr().unwrap();
-        let begun = Instant::now();
+        let start = Instant::now();
         let stream = connect_any(vec![silent, closed, address]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), address);
-        assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
+        assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
         let refused = connect_any(vec![closed]).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(connect_any(Vec::new()).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 
     #[test]
-    fn both_families_are_tried_by_turns() {
+    fn ipv6_and_ipv4_addresses_are_interleaved() {
         let address = |text: &str| text.parse::<SocketAddr>().unwrap();
         let all = ["[::1]:1", "[::2]:1", "[::3]:1", "1.1.1.1:1"].map(address);
-        let turns = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "[::3]:1"].map(address);
-        assert_eq!(by_turns(all.to_vec()), turns);
+        let expected = ["[::1]:1", "1.1.1.1:1", "[::2]:1", "[::3]:1"].map(address);
+        assert_eq!(interleave_families(all.to_vec()), expected);
     }
 }

@@ -24,7 +24,7 @@ use crate::mode::{Mode, Oldest};
 use crate::names::Names;
 use crate::network::{Network, Stream};
 use crate::port::Port;
-use crate::waiting::aside;
+use crate::waiting::run_detached;
 
 /// Verifies the peer's certificate on an outgoing connection to a member.
 pub trait PeerVerifier: Send + Sync + 'static {
@@ -45,7 +45,7 @@ pub struct ClientTls {
     oldest: Oldest,
     /// Uses HTTP/1.1 instead of HTTP/2.
     http1: bool,
-    made: ArcSwapOption<CachedConfig>,
+    cached: ArcSwapOption<CachedConfig>,
 }
 
 #[derive(Debug)]
@@ -91,25 +91,26 @@ impl ClientTls {
         self: &Arc<Self>,
         host: &str,
         connect: impl Future<Output = io::Result<S>>,
-    ) -> io::Result<Dialed> {
+    ) -> io::Result<OutgoingConnection> {
         let files = self.files.authorities.to_string_lossy();
-        let own = Arc::clone(self);
-        let made = aside(&files, move || own.config()).await?.map_err(io::Error::other)?;
+        let this = Arc::clone(self);
+        let cached =
+            run_detached(&files, move || this.config()).await?.map_err(io::Error::other)?;
         let name = self.server_name.as_deref().unwrap_or(host);
-        let stream = shake(Arc::clone(&made.client), name, connect.await?).await;
+        let stream = handshake(Arc::clone(&cached.client), name, connect.await?).await;
         let stream = stream.map_err(|error| with_advice(&error))?;
-        if shown(&stream).is_some_and(|it| made.revoked.has(&it)) {
-            return Err(revoked());
+        if peer_certificate(&stream).is_some_and(|peer| cached.revoked.contains(&peer)) {
+            return Err(revoked_error());
         }
-        Ok(Dialed::new(stream))
+        Ok(OutgoingConnection::new(stream))
     }
 
     fn config(&self) -> Result<Arc<CachedConfig>, TlsError> {
         let material = Material::read(&self.files)?;
-        if let Some(made) = &*self.made.load()
-            && made.digest == material.digest
+        if let Some(cached) = &*self.cached.load()
+            && cached.digest == material.digest
         {
-            return Ok(Arc::clone(made));
+            return Ok(Arc::clone(cached));
         }
         let authorities = match material.authorities {
             Some(authorities) => authorities,
@@ -118,9 +119,9 @@ impl ClientTls {
         let client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(self.oldest.versions())?
             .with_root_certificates(authorities);
-        let mut client = match material.own {
-            Some((own, _)) => {
-                client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
+        let mut client = match material.identity {
+            Some((identity, _)) => {
+                client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
             }
             None => client.with_no_client_auth(),
         };
@@ -129,15 +130,15 @@ impl ClientTls {
         let digest = material.digest;
         let client = Arc::new(client);
         let revoked = material.revoked;
-        let made = Arc::new(CachedConfig { digest, client, revoked });
-        self.made.store(Some(Arc::clone(&made)));
-        Ok(made)
+        let cached = Arc::new(CachedConfig { digest, client, revoked });
+        self.cached.store(Some(Arc::clone(&cached)));
+        Ok(cached)
     }
 }
 
 /// Opens connections for `tonic`'s channels.
 #[derive(Clone)]
-pub struct Dial(Route);
+pub struct Dialer(Route);
 
 #[derive(Clone)]
 enum Route {
@@ -147,7 +148,7 @@ enum Route {
     Simulated(Arc<dyn Network>),
 }
 
-impl Dial {
+impl Dialer {
     /// Connects without TLS.
     #[must_use]
     pub fn plain() -> Self {
@@ -165,8 +166,8 @@ impl Dial {
     /// TLS is only preferred, a member without TLS is called without it. A member with a wrong
     /// certificate is never called.
     #[must_use]
-    pub fn members(port: Arc<Port>, answerer: Arc<dyn PeerVerifier>) -> Self {
-        Self(Route::Member(port, answerer))
+    pub fn members(port: Arc<Port>, verifier: Arc<dyn PeerVerifier>) -> Self {
+        Self(Route::Member(port, verifier))
     }
 
     /// Connects through a simulated network, without TLS.
@@ -175,31 +176,33 @@ impl Dial {
         Self(Route::Simulated(network))
     }
 
-    async fn connect(self, uri: Uri) -> io::Result<Dialed> {
+    async fn connect(self, uri: Uri) -> io::Result<OutgoingConnection> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let usual = if uri.scheme_str() == Some("http") { 80 } else { 443 };
-        let port = uri.port_u16().unwrap_or(usual);
+        let default_port = if uri.scheme_str() == Some("http") { 80 } else { 443 };
+        let port = uri.port_u16().unwrap_or(default_port);
         let tcp = || addresses::connect(&host, port);
         match self.0 {
-            Route::Plain => tcp().await.map(Dialed::new),
-            Route::Simulated(network) => network.connect(host, port).await.map(Dialed::new),
+            Route::Plain => tcp().await.map(OutgoingConnection::new),
+            Route::Simulated(network) => {
+                network.connect(host, port).await.map(OutgoingConnection::new)
+            }
             Route::Server(tls) => tls.secure(&host, tcp()).await,
-            Route::Member(own, answerer) => {
-                let config = own.client().ok_or(io::ErrorKind::InvalidInput)?;
-                let stream = match shake(config, &host, tcp().await?).await {
+            Route::Member(local_port, verifier) => {
+                let config = local_port.client().ok_or(io::ErrorKind::InvalidInput)?;
+                let stream = match handshake(config, &host, tcp().await?).await {
                     Ok(stream) => stream,
-                    Err(error) if own.mode() == Mode::Prefer && speaks_none(&error) => {
-                        return tcp().await.map(Dialed::new);
+                    Err(error) if local_port.mode() == Mode::Prefer && peer_lacks_tls(&error) => {
+                        return tcp().await.map(OutgoingConnection::new);
                     }
                     Err(error) => return Err(with_advice(&error)),
                 };
-                let shown = shown(&stream);
-                let names = shown.as_ref().map(|it| it.names.clone()).unwrap_or_default();
-                let member = shown.map(|shown| (own, shown));
-                let dialed = Dialed { member, ..Dialed::new(stream) };
-                dialed.check()?;
-                let called = uri.path().trim_start_matches('/').parse().ok();
-                answerer.admit(called, &names).map_err(|why| {
+                let certificate = peer_certificate(&stream);
+                let names = certificate.as_ref().map(|peer| peer.names.clone()).unwrap_or_default();
+                let member = certificate.map(|certificate| (local_port, certificate));
+                let dialed = OutgoingConnection { member, ..OutgoingConnection::new(stream) };
+                dialed.check_revocation()?;
+                let member_id = uri.path().trim_start_matches('/').parse().ok();
+                verifier.admit(member_id, &names).map_err(|why| {
                     let address = uri.authority().map(ToString::to_string);
                     tracing::warn!(address, why, "another node answers at the address of a member");
                     io::Error::new(io::ErrorKind::PermissionDenied, why)
@@ -210,7 +213,7 @@ impl Dial {
     }
 }
 
-async fn shake<S: Stream>(
+async fn handshake<S: Stream>(
     config: Arc<ClientConfig>,
     name: &str,
     stream: S,
@@ -221,48 +224,48 @@ async fn shake<S: Stream>(
 }
 
 /// Returns the peer's certificate.
-fn shown<S>(stream: &TlsStream<S>) -> Option<Certificate> {
-    stream.get_ref().1.peer_certificates().and_then(material::shown)
+fn peer_certificate<S>(stream: &TlsStream<S>) -> Option<Certificate> {
+    stream.get_ref().1.peer_certificates().and_then(material::parse_peer_chain)
 }
 
-fn revoked() -> io::Error {
-    let words = "its certificate was revoked: give it a new one";
-    io::Error::new(io::ErrorKind::PermissionDenied, words)
+fn revoked_error() -> io::Error {
+    let message = "its certificate was revoked: give it a new one";
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
-fn behind(error: &io::Error) -> Option<&rustls::Error> {
+fn as_rustls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// Returns whether the handshake error shows that the peer does not speak TLS.
-fn speaks_none(error: &io::Error) -> bool {
+fn peer_lacks_tls(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    matches!(behind(error), Some(rustls::Error::InvalidMessage(_)))
+    matches!(as_rustls_error(error), Some(rustls::Error::InvalidMessage(_)))
         || matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
 /// Explains why the other side has refused this caller's certificate, if that is the error. In
 /// TLS 1.3 the refusal arrives after the handshake, with the first read.
-fn refusal(error: &io::Error) -> Option<io::Error> {
+fn explain_refusal(error: &io::Error) -> Option<io::Error> {
     use rustls::AlertDescription::{CertificateExpired, CertificateRevoked, UnknownCA};
-    let why = match behind(error)? {
+    let reason = match as_rustls_error(error)? {
         rustls::Error::AlertReceived(CertificateRevoked) => "was revoked: get a new one",
         rustls::Error::AlertReceived(CertificateExpired) => "has expired: renew it",
         rustls::Error::AlertReceived(UnknownCA) => "is from an authority that it doesn't trust",
         _ => return None,
     };
-    let words = format!("it refuses the caller's certificate, which {why}");
-    Some(io::Error::new(io::ErrorKind::PermissionDenied, words))
+    let message = format!("it refuses the caller's certificate, which {reason}");
+    Some(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 
 /// Rewrites a handshake error with a message that tells the operator what to do.
 fn with_advice(error: &io::Error) -> io::Error {
-    if let Some(refusal) = refusal(error) {
+    if let Some(refusal) = explain_refusal(error) {
         return refusal;
     }
     // Two authorities with the same name differ by their keys.
     use rustls::CertificateError::{BadSignature, Expired, ExpiredContext, UnknownIssuer};
-    let words = match behind(error) {
+    let message = match as_rustls_error(error) {
         Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
             "its certificate is from an authority that is not trusted here: name the right file of \
              authorities, or add it to those of the system"
@@ -271,17 +274,19 @@ fn with_advice(error: &io::Error) -> io::Error {
         Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })) => {
             "its certificate has expired: renew it there".to_owned()
         }
-        Some(rustls::Error::InvalidCertificate(why)) => {
-            format!("its certificate can't be used: {why}")
+        Some(rustls::Error::InvalidCertificate(reason)) => {
+            format!("its certificate can't be used: {reason}")
         }
-        _ if speaks_none(error) => "it does not use TLS: turn TLS off here, or on there".to_owned(),
+        _ if peer_lacks_tls(error) => {
+            "it does not use TLS: turn TLS off here, or on there".to_owned()
+        }
         _ => format!("TLS failed: {error}"),
     };
-    io::Error::new(error.kind(), words)
+    io::Error::new(error.kind(), message)
 }
 
-impl Service<Uri> for Dial {
-    type Response = TokioIo<Dialed>;
+impl Service<Uri> for Dialer {
+    type Response = TokioIo<OutgoingConnection>;
     type Error = io::Error;
     type Future = BoxFuture<Self::Response, Self::Error>;
 
@@ -296,45 +301,47 @@ impl Service<Uri> for Dial {
 }
 
 /// An open connection.
-pub struct Dialed {
+pub struct OutgoingConnection {
     stream: Box<dyn Stream>,
     /// The member at the other end, if it presented a certificate, and the port whose list of
     /// revoked certificates applies.
     member: Option<(Arc<Port>, Certificate)>,
 }
 
-impl Dialed {
+impl OutgoingConnection {
     fn new(stream: impl Stream + 'static) -> Self {
         Self { stream: Box::new(stream), member: None }
     }
 
     /// Fails if the other side's certificate has been revoked since the handshake.
-    fn check(&self) -> io::Result<()> {
+    fn check_revocation(&self) -> io::Result<()> {
         match &self.member {
-            Some((port, shown)) if port.has_revoked(shown) => Err(revoked()),
+            Some((port, certificate)) if port.is_revoked(certificate) => Err(revoked_error()),
             _ => Ok(()),
         }
     }
 }
 
-impl AsyncRead for Dialed {
+impl AsyncRead for OutgoingConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check()?;
-        Pin::new(&mut self.stream).poll_read(cx, buf).map_err(|it| refusal(&it).unwrap_or(it))
+        self.check_revocation()?;
+        Pin::new(&mut self.stream)
+            .poll_read(cx, buf)
+            .map_err(|error| explain_refusal(&error).unwrap_or(error))
     }
 }
 
-impl AsyncWrite for Dialed {
+impl AsyncWrite for OutgoingConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check_revocation()?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -343,7 +350,7 @@ impl AsyncWrite for Dialed {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check_revocation()?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
     }
 

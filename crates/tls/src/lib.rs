@@ -31,11 +31,11 @@ mod accepted;
 mod dial;
 mod port;
 
-pub use accepted::{Accepted, ConnectionInfo, Handshake};
-pub use dial::{ClientTls, Dial, Dialed, PeerVerifier};
+pub use accepted::{ConnectionInfo, Handshake, IncomingConnection};
+pub use dial::{ClientTls, Dialer, OutgoingConnection, PeerVerifier};
 pub use material::{Certificate, Files, TlsError};
 pub use mode::{Callers, Mode, Oldest};
 pub use names::Names;
 pub use network::{Network, Stream};
 pub use port::Port;
-pub use probation::{IDENTIFY_WITHIN, OpenConnections, Probation};
+pub use probation::{IDENTIFY_TIMEOUT, OpenConnections, Probation};

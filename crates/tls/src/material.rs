@@ -67,11 +67,11 @@ pub struct Certificate {
     /// The subject alternative names.
     pub names: Names,
     /// Start of the validity period, in seconds since the Unix epoch.
-    pub begins_at: u64,
+    pub not_before: u64,
     /// End of the validity period, in seconds since the Unix epoch.
-    pub ends_at: u64,
+    pub not_after: u64,
     /// Whether the extended key usage allows server authentication, which members need.
-    pub is_servers: bool,
+    pub allows_server_auth: bool,
     /// SHA-256 of the whole certificate, in hexadecimal digits.
     pub fingerprint: String,
     /// Issuer and serial number of the certificate, and of its intermediate ones.
@@ -81,7 +81,7 @@ pub struct Certificate {
 /// A certificate with its key, the authorities, the revoked certificates, and a digest of all three
 /// files.
 pub(crate) struct Material {
-    pub(crate) own: Option<(Arc<CertifiedKey>, Certificate)>,
+    pub(crate) identity: Option<(Arc<CertifiedKey>, Certificate)>,
     pub(crate) authorities: Option<Arc<RootCertStore>>,
     pub(crate) revoked: RevokedCertificates,
     pub(crate) digest: [u8; 32],
@@ -90,32 +90,32 @@ pub(crate) struct Material {
 impl Material {
     /// Reads all files whose path is not empty.
     pub(crate) fn read(files: &Files) -> Result<Self, TlsError> {
-        let mut whole = Sha256::new();
+        let mut hasher = Sha256::new();
         let mut read = |path: &Path| -> Result<Option<Zeroizing<Vec<u8>>>, TlsError> {
             if path.as_os_str().is_empty() {
                 return Ok(None);
             }
-            let text = text_of(path)?;
-            whole.update((text.len() as u64).to_be_bytes());
-            whole.update(&*text);
+            let text = read_pem_file(path)?;
+            hasher.update((text.len() as u64).to_be_bytes());
+            hasher.update(&*text);
             Ok(Some(text))
         };
         let certificate = read(&files.certificate)?;
         let key = read(&files.key)?;
         let authorities = read(&files.authorities)?;
-        let own = match (certificate, key) {
-            (Some(certificate), Some(key)) => Some(own(files, &certificate, &key)?),
+        let identity = match (certificate, key) {
+            (Some(certificate), Some(key)) => Some(load_identity(files, &certificate, &key)?),
             _ => None,
         };
         let mut revoked = RevokedCertificates::default();
         let authorities = match authorities {
             Some(text) => {
                 revoked = RevokedCertificates::read(&files.authorities, &text)?;
-                Some(Arc::new(roots(&files.authorities, &text)?))
+                Some(Arc::new(parse_roots(&files.authorities, &text)?))
             }
             None => None,
         };
-        Ok(Self { own, authorities, revoked, digest: whole.finalize().into() })
+        Ok(Self { identity, authorities, revoked, digest: hasher.finalize().into() })
     }
 }
 
@@ -125,40 +125,41 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Parses a DER certificate. Returns `None` if it is malformed.
-pub(crate) fn certificate(der: &CertificateDer<'_>) -> Option<Certificate> {
+pub(crate) fn parse_certificate(der: &CertificateDer<'_>) -> Option<Certificate> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     let digits = Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect();
     let usage = parsed.extended_key_usage().ok()?;
     Some(Certificate {
-        is_servers: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
-        names: Names::of(&parsed),
-        begins_at: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0),
-        ends_at: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
+        allows_server_auth: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
+        names: Names::from_certificate(&parsed),
+        not_before: u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0),
+        not_after: u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0),
         fingerprint: digits,
         ids: vec![revoked::id(parsed.issuer(), parsed.raw_serial())],
     })
 }
 
 /// Parses the certificate chain that the peer presented.
-pub(crate) fn shown(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
-    let (own, between) = chain.split_first()?;
-    let mut shown = certificate(own)?;
-    shown.ids.extend(between.iter().filter_map(certificate).flat_map(|it| it.ids));
-    Some(shown)
+pub(crate) fn parse_peer_chain(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
+    let (leaf, intermediates) = chain.split_first()?;
+    let mut peer = parse_certificate(leaf)?;
+    peer.ids
+        .extend(intermediates.iter().filter_map(parse_certificate).flat_map(|parsed| parsed.ids));
+    Some(peer)
 }
 
 /// Reads a text file and removes the byte order mark that some editors add.
-pub(crate) fn text_of(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
-    let unread = |source| TlsError::Read { path: path.to_owned(), source };
+pub(crate) fn read_pem_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
+    let read_error = |source| TlsError::Read { path: path.to_owned(), source };
     let mut bytes = Zeroizing::new(Vec::new());
     let _wait = crate::waiting::Wait::for_file(path);
     let opened = std::fs::OpenOptions::new().read(true).open(path);
-    opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(unread)?;
+    opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
     if let Some(rest) = bytes.strip_prefix(b"\xef\xbb\xbf") {
         return Ok(Zeroizing::new(rest.to_vec()));
     }
-    let wide = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
-    let problem = if wide {
+    let is_utf16 = bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff");
+    let problem = if is_utf16 {
         "is UTF-16 text: save it as UTF-8"
     } else if bytes.first() == Some(&0x30) {
         "is in the binary form (DER): convert it to PEM, as `openssl x509 -inform der` does"
@@ -170,64 +171,65 @@ pub(crate) fn text_of(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     Err(TlsError::Content { path: path.to_owned(), problem: problem.to_owned() })
 }
 
-fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let wrong =
+fn parse_certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let content_error =
         |problem: &str| TlsError::Content { path: path.to_owned(), problem: problem.to_owned() };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
-    let found = found.map_err(|error| wrong(&format!("is damaged: {error}")))?;
+    let found = found.map_err(|error| content_error(&format!("is damaged: {error}")))?;
     if !found.is_empty() {
         return Ok(found);
     }
-    Err(wrong(if has(text, b"PRIVATE KEY-----") {
+    Err(content_error(if contains_bytes(text, b"PRIVATE KEY-----") {
         "contains a private key and no certificate: are the two files mixed up?"
     } else {
         "contains no certificate: one begins with -----BEGIN CERTIFICATE-----"
     }))
 }
 
-fn has(text: &[u8], words: &[u8]) -> bool {
-    text.windows(words.len()).any(|part| part == words)
+fn contains_bytes(text: &[u8], needle: &[u8]) -> bool {
+    text.windows(needle.len()).any(|part| part == needle)
 }
 
-fn own(
+fn load_identity(
     files: &Files,
     certificate_text: &[u8],
     key_text: &[u8],
 ) -> Result<(Arc<CertifiedKey>, Certificate), TlsError> {
-    let chain = certificates(&files.certificate, certificate_text)?;
-    let wrong_key = |problem: String| TlsError::Content { path: files.key.clone(), problem };
+    let chain = parse_certificates(&files.certificate, certificate_text)?;
+    let key_error = |problem: String| TlsError::Content { path: files.key.clone(), problem };
     let key = PrivateKeyDer::from_pem_slice(key_text).map_err(|_| {
-        let problem = if has(key_text, b"BEGIN ENCRYPTED PRIVATE KEY-----")
-            || has(key_text, b"Proc-Type: 4,ENCRYPTED")
+        let problem = if contains_bytes(key_text, b"BEGIN ENCRYPTED PRIVATE KEY-----")
+            || contains_bytes(key_text, b"Proc-Type: 4,ENCRYPTED")
         {
             "has a passphrase: remove it with `openssl pkey`, and let only the node's user read \
              the file"
-        } else if has(key_text, b"BEGIN CERTIFICATE-----") {
+        } else if contains_bytes(key_text, b"BEGIN CERTIFICATE-----") {
             "contains a certificate and no private key: are the two files mixed up?"
         } else {
             "contains no private key: one begins with -----BEGIN PRIVATE KEY-----"
         };
-        wrong_key(problem.to_owned())
+        key_error(problem.to_owned())
     })?;
-    let wrong = |problem: String| TlsError::Content { path: files.certificate.clone(), problem };
-    let said = chain.first().and_then(certificate);
-    let said = said.ok_or_else(|| wrong("contains no certificate of X.509".to_owned()))?;
-    if let Some(problem) = chain.first().and_then(untimely) {
-        return Err(wrong(problem));
+    let content_error =
+        |problem: String| TlsError::Content { path: files.certificate.clone(), problem };
+    let leaf = chain.first().and_then(parse_certificate);
+    let leaf = leaf.ok_or_else(|| content_error("contains no certificate of X.509".to_owned()))?;
+    if let Some(problem) = chain.first().and_then(validity_problem) {
+        return Err(content_error(problem));
     }
     let certified =
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => wrong_key(format!(
+            rustls::Error::InconsistentKeys(_) => key_error(format!(
                 "is not the key of the certificate in {}: replace both together",
                 files.certificate.display()
             )),
-            error => wrong_key(format!("can't be used: {error}")),
+            error => key_error(format!("can't be used: {error}")),
         })?;
-    Ok((Arc::new(certified), said))
+    Ok((Arc::new(certified), leaf))
 }
 
 /// Returns an error message if the certificate is expired or not yet valid.
-fn untimely(der: &CertificateDer<'_>) -> Option<String> {
+fn validity_problem(der: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
     let begins = parsed.validity().not_before;
     let ends = parsed.validity().not_after;
@@ -239,9 +241,9 @@ fn untimely(der: &CertificateDer<'_>) -> Option<String> {
     early.then(|| format!("is valid from {begins} on: is this machine's clock right?"))
 }
 
-fn roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {
+fn parse_roots(path: &Path, text: &[u8]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for authority in certificates(path, text)? {
+    for authority in parse_certificates(path, text)? {
         roots.add(authority).map_err(|error| TlsError::Content {
             path: path.to_owned(),
             problem: format!("contains a certificate that is not an authority's: {error}"),
@@ -256,8 +258,8 @@ pub(crate) fn system_roots() -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        let why = found.errors.first().map_or("there are none".to_owned(), ToString::to_string);
-        return Err(TlsError::System(why));
+        let reason = found.errors.first().map_or("there are none".to_owned(), ToString::to_string);
+        return Err(TlsError::System(reason));
     }
     Ok(roots)
 }

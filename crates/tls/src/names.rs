@@ -18,14 +18,14 @@ pub struct Names {
 }
 
 impl Names {
-    pub(crate) fn of(certificate: &X509Certificate<'_>) -> Self {
+    pub(crate) fn from_certificate(certificate: &X509Certificate<'_>) -> Self {
         let mut names = Self::default();
         let Ok(Some(extension)) = certificate.subject_alternative_name() else { return names };
         for name in &extension.value.general_names {
             match name {
                 GeneralName::URI(uri) => names.uris.push((*uri).to_owned()),
                 GeneralName::DNSName(name) => names.dns.push(name.to_ascii_lowercase()),
-                GeneralName::IPAddress(bytes) => names.ips.extend(address(bytes)),
+                GeneralName::IPAddress(bytes) => names.ips.extend(parse_ip(bytes)),
                 _ => {}
             }
         }
@@ -53,21 +53,23 @@ impl Names {
         }
         let parent = name.split_once('.').map(|(_, parent)| parent);
         let wildcards = self.dns.iter().filter_map(|known| known.strip_prefix("*."));
-        wildcards.into_iter().any(|known| parent.is_some_and(|it| it.eq_ignore_ascii_case(known)))
+        wildcards
+            .into_iter()
+            .any(|known| parent.is_some_and(|domain| domain.eq_ignore_ascii_case(known)))
     }
 
     /// All names as text, for messages.
     #[must_use]
-    pub fn listed(&self) -> String {
+    pub fn to_list_text(&self) -> String {
         let ips = self.ips.iter().map(ToString::to_string);
         let all: Vec<String> = self.all().map(str::to_owned).chain(ips).collect();
         if all.is_empty() { "no name".to_owned() } else { all.join(", ") }
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
+    let ipv4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    ipv4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
 #[cfg(test)]
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_covers_one_label_and_is_no_name_of_another() {
+    fn wildcard_covers_one_label_but_is_not_an_exact_match() {
         let names = Names {
             uris: vec!["spiffe://example.org/node/1".to_owned()],
             dns: vec!["*.jeton.example".to_owned(), "one.example".to_owned()],

@@ -10,12 +10,12 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::net::TcpStream;
 
-use crate::accepted::Accepted;
+use crate::accepted::IncomingConnection;
 use crate::material::revoked::RevokedCertificates;
-use crate::material::{Certificate, Files, Material, TlsError, provider, text_of};
+use crate::material::{Certificate, Files, Material, TlsError, provider, read_pem_file};
 use crate::mode::{Callers, Mode, Oldest};
-use crate::verify::OfAuthority;
-use crate::verify::unrevoked::Unrevoked;
+use crate::verify::AuthorityVerifier;
+use crate::verify::unrevoked::RevocationVerifier;
 
 /// A port that accepts connections with TLS, and with [`Mode::Prefer`] also without.
 pub struct Port {
@@ -51,7 +51,7 @@ impl Port {
     ) -> Result<Arc<Self>, TlsError> {
         let material = Material::read(&files)?;
         let revoked = Arc::new(ArcSwap::from_pointee(material.revoked.clone()));
-        let current = CurrentConfig::of(material, oldest, callers, &files)?;
+        let current = CurrentConfig::new(material, oldest, callers, &files)?;
         let current = ArcSwap::from_pointee(current);
         let name = ArcSwapOption::empty();
         Ok(Arc::new(Self { mode, oldest, callers, files, current, revoked, name }))
@@ -66,14 +66,14 @@ impl Port {
         // Apply revocations even if other files can't be used.
         let authorities = &self.files.authorities;
         if !authorities.as_os_str().is_empty() {
-            let revoked = RevokedCertificates::read(authorities, &text_of(authorities)?)?;
+            let revoked = RevokedCertificates::read(authorities, &read_pem_file(authorities)?)?;
             self.revoked.store(Arc::new(revoked));
         }
         let material = Material::read(&self.files)?;
         if material.digest == self.current.load().digest {
             return Ok(false);
         }
-        let current = CurrentConfig::of(material, self.oldest, self.callers, &self.files)?;
+        let current = CurrentConfig::new(material, self.oldest, self.callers, &self.files)?;
         self.check_name_in(&current.certificate)?;
         self.current.store(Arc::new(current));
         Ok(true)
@@ -81,8 +81,8 @@ impl Port {
 
     /// Sets the name under which the other members know this node. From now on, [`Port::reload`]
     /// rejects certificates without it.
-    pub fn keep_name(&self, name: Option<&str>) {
-        if self.name.load().as_ref().map(|it| it.as_str()) != name {
+    pub fn set_required_name(&self, name: Option<&str>) {
+        if self.name.load().as_ref().map(|current| current.as_str()) != name {
             self.name.store(name.map(|name| Arc::new(name.to_owned())));
         }
     }
@@ -103,7 +103,7 @@ impl Port {
         let problem = format!(
             "is for {}, but this node is registered as {name}: issue one with that name, too, or \
              set peer_tls = \"prefer\" on all nodes while names change",
-            certificate.names.listed()
+            certificate.names.to_list_text()
         );
         Err(TlsError::Content { path: self.files.certificate.clone(), problem })
     }
@@ -122,15 +122,21 @@ impl Port {
 
     /// Wraps an incoming connection. The handshake runs at the first read.
     #[must_use]
-    pub fn accept(&self, stream: TcpStream) -> Accepted {
+    pub fn accept(&self, stream: TcpStream) -> IncomingConnection {
         let server = Arc::clone(&self.current.load().server);
         let required = self.mode == Mode::Require;
-        Accepted::undecided(stream, server, required, self.callers, Arc::clone(&self.revoked))
+        IncomingConnection::undecided(
+            stream,
+            server,
+            required,
+            self.callers,
+            Arc::clone(&self.revoked),
+        )
     }
 
     /// Whether a certificate was revoked.
-    pub(crate) fn has_revoked(&self, certificate: &Certificate) -> bool {
-        self.revoked.load().has(certificate)
+    pub(crate) fn is_revoked(&self, certificate: &Certificate) -> bool {
+        self.revoked.load().contains(certificate)
     }
 
     pub(crate) fn client(&self) -> Option<Arc<ClientConfig>> {
@@ -139,7 +145,7 @@ impl Port {
 }
 
 impl CurrentConfig {
-    fn of(
+    fn new(
         material: Material,
         oldest: Oldest,
         callers: Callers,
@@ -149,8 +155,9 @@ impl CurrentConfig {
             path: files.certificate.clone(),
             problem: format!("needs {what}, too"),
         };
-        let (own, certificate) = material.own.ok_or_else(|| missing("its private key"))?;
-        let resolver = Arc::new(SingleCertAndKey::from(own));
+        let (identity, certificate) =
+            material.identity.ok_or_else(|| missing("its private key"))?;
+        let resolver = Arc::new(SingleCertAndKey::from(identity));
         let server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(oldest.versions())?;
         let server = match (&material.authorities, callers) {
@@ -168,7 +175,7 @@ impl CurrentConfig {
                 let built = builder.build();
                 let verifier = built.map_err(|error| rustls::Error::General(error.to_string()))?;
                 let revoked = material.revoked;
-                server.with_client_cert_verifier(Arc::new(Unrevoked { verifier, revoked }))
+                server.with_client_cert_verifier(Arc::new(RevocationVerifier { verifier, revoked }))
             }
         };
         let mut server = server.with_cert_resolver(resolver.clone());
@@ -178,7 +185,7 @@ impl CurrentConfig {
         };
         let client = match (callers, material.authorities) {
             (Callers::Members, Some(authorities)) => {
-                let verifier = OfAuthority { authorities, provider: provider() };
+                let verifier = AuthorityVerifier { authorities, provider: provider() };
                 let client = ClientConfig::builder_with_provider(provider())
                     .with_protocol_versions(oldest.versions())?
                     .dangerous()

@@ -28,21 +28,21 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 /// Timeout for a caller to identify itself. It is long, because connection pools connect before
 /// they have a request.
-pub const IDENTIFY_WITHIN: Duration = Duration::from_secs(45);
+pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time for in-flight requests to finish after [`IDENTIFY_TIMEOUT`] has expired.
-const LEAVE_WITHIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes per connection that are exempt from the shared memory limit: enough for a typical request.
-const FREE_BYTES: usize = 4 * 1024;
+const EXEMPT_BYTES: usize = 4 * 1024;
 /// Minimum age at which an evicted connection is closed, if it has sent data.
-const REQUEST_TIME: Duration = Duration::from_millis(100);
+const REQUEST_GRACE: Duration = Duration::from_millis(100);
 /// Minimum age at which an evicted TLS connection is closed. A handshake takes several round trips.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(2);
 /// Delay that lets a connection read data that has already arrived, or write its closing message.
-const MOMENT: Duration = Duration::from_millis(2);
+const IO_DELAY: Duration = Duration::from_millis(2);
 
 /// The open connections of a port.
 pub struct OpenConnections {
-    room: usize,
+    capacity: usize,
     bytes_max: usize,
     /// A permit for each socket that may be open, including those that are being closed.
     sockets: Arc<Semaphore>,
@@ -57,14 +57,14 @@ struct Counts {
     accepted: u64,
     passed: usize,
     /// The connections on probation, oldest first.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, PendingConnection>,
     /// The number of connections on probation per address.
     addresses: BTreeMap<Option<IpAddr>, usize>,
     /// The total memory of connections on probation, beyond [`EXEMPT_BYTES`] each.
     bytes: usize,
 }
 
-struct Waiting {
+struct PendingConnection {
     probation: Arc<Probation>,
     address: Option<IpAddr>,
     bytes: usize,
@@ -83,7 +83,7 @@ enum Stage {
 pub struct Probation {
     port: Arc<OpenConnections>,
     number: u64,
-    opened: Instant,
+    opened_at: Instant,
     stage: watch::Sender<Stage>,
     /// Whether its stage was ever [`Stage::Passed`]; readable without a lock.
     has_passed: AtomicBool,
@@ -96,24 +96,24 @@ pub struct Probation {
     socket: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
-impl Waiting {
+impl PendingConnection {
     fn counted_bytes(&self) -> usize {
-        self.bytes.saturating_sub(FREE_BYTES)
+        self.bytes.saturating_sub(EXEMPT_BYTES)
     }
 }
 
 impl Counts {
-    fn open(&self) -> usize {
+    fn open_count(&self) -> usize {
         self.passed + self.waiting.len()
     }
 
-    fn insert(&mut self, waiting: Waiting) {
+    fn insert(&mut self, waiting: PendingConnection) {
         *self.addresses.entry(waiting.address).or_default() += 1;
         self.bytes += waiting.counted_bytes();
         self.waiting.insert(waiting.probation.number, waiting);
     }
 
-    fn remove(&mut self, number: u64) -> Option<Waiting> {
+    fn remove(&mut self, number: u64) -> Option<PendingConnection> {
         let waiting = self.waiting.remove(&number)?;
         self.bytes -= waiting.counted_bytes();
         match self.addresses.get_mut(&waiting.address) {
@@ -127,9 +127,11 @@ impl Counts {
     /// has more than half of the connections on probation, only its connections are candidates.
     fn evict_before(&mut self, number: u64) {
         let crowded = self.addresses.iter().find(|(_, count)| **count > self.waiting.len() / 2);
-        let is_due = |waiting: &Waiting| crowded.is_none_or(|(of, _)| *of == waiting.address);
-        let oldest = self.waiting.range(..number).find(|(_, waiting)| is_due(waiting));
-        if let Some(oldest) = oldest.map(|(number, _)| *number).and_then(|it| self.remove(it)) {
+        let is_candidate = |waiting: &PendingConnection| {
+            crowded.is_none_or(|(address, _)| *address == waiting.address)
+        };
+        let oldest = self.waiting.range(..number).find(|(_, waiting)| is_candidate(waiting));
+        if let Some(oldest) = oldest.map(|(number, _)| *number).and_then(|id| self.remove(id)) {
             oldest.probation.evicted.notify_one();
         }
     }
@@ -140,15 +142,15 @@ impl OpenConnections {
     /// sockets that are being closed. Connections on probation may use `bytes_max` of memory in
     /// total.
     #[must_use]
-    pub fn new(room: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
-        let sockets = Semaphore::new(room + closing);
+    pub fn new(capacity: usize, closing: usize, bytes_max: usize) -> Arc<Self> {
+        let sockets = Semaphore::new(capacity + closing);
         let handshakes = Semaphore::new(closing / 2);
         let counts = Mutex::default();
-        Arc::new(Self { room, bytes_max, sockets: Arc::new(sockets), handshakes, counts })
+        Arc::new(Self { capacity, bytes_max, sockets: Arc::new(sockets), handshakes, counts })
     }
 
     /// Waits for a permit to open another socket. The socket counts until the permit is dropped.
-    pub async fn socket(&self) -> Option<OwnedSemaphorePermit> {
+    pub async fn acquire_socket(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.sockets).acquire_owned().await.ok()
     }
 
@@ -160,12 +162,12 @@ impl OpenConnections {
 
     /// Number of open connections, without those that are being closed for newer ones.
     #[must_use]
-    pub fn open(&self) -> usize {
-        self.counts.lock().open()
+    pub fn open_count(&self) -> usize {
+        self.counts.lock().open_count()
     }
 
     /// Evicts a connection on probation, because the process has run out of file descriptors.
-    pub fn make_room(&self) {
+    pub fn evict_oldest(&self) {
         self.counts.lock().evict_before(u64::MAX);
     }
 
@@ -181,7 +183,7 @@ impl OpenConnections {
         let probation = Arc::new(Probation {
             port: Arc::clone(self),
             number: counts.accepted,
-            opened: Instant::now(),
+            opened_at: Instant::now(),
             stage: watch::Sender::new(Stage::Waiting),
             has_passed: AtomicBool::new(false),
             evicted: Notify::new(),
@@ -191,8 +193,8 @@ impl OpenConnections {
             received: AtomicUsize::new(0),
             socket: Mutex::new(socket),
         });
-        counts.insert(Waiting { probation: Arc::clone(&probation), address, bytes: 0 });
-        if counts.open() > self.room {
+        counts.insert(PendingConnection { probation: Arc::clone(&probation), address, bytes: 0 });
+        if counts.open_count() > self.capacity {
             counts.evict_before(u64::MAX);
         }
         drop(counts);
@@ -216,7 +218,7 @@ impl Probation {
             self.has_passed.store(true, Ordering::Release);
             counts.remove(self.number);
             counts.passed += 1;
-            if counts.open() > open_max {
+            if counts.open_count() > open_max {
                 counts.evict_before(self.number);
             }
         }
@@ -246,12 +248,12 @@ impl Probation {
     }
 
     /// Counts memory that the node holds for this connection.
-    pub fn hold(&self, bytes: usize) {
+    pub fn charge_memory(&self, bytes: usize) {
         self.change(|waiting| waiting.bytes += bytes);
     }
 
     /// Stops counting memory that [`Probation::charge_memory`] has counted.
-    pub fn give_back(&self, bytes: usize) {
+    pub fn release_memory(&self, bytes: usize) {
         self.change(|waiting| waiting.bytes = waiting.bytes.saturating_sub(bytes));
     }
 
@@ -264,35 +266,35 @@ impl Probation {
     /// How long ago the connection was accepted.
     #[must_use]
     pub fn age(&self) -> Duration {
-        self.opened.elapsed()
+        self.opened_at.elapsed()
     }
 
     /// Waits until the connection should shut down gracefully, or has ended.
-    pub async fn asked_to_leave(&self) {
-        self.reach(|stage| !matches!(stage, Stage::Waiting | Stage::Passed)).await;
+    pub async fn shutdown_requested(&self) {
+        self.wait_for_stage(|stage| !matches!(stage, Stage::Waiting | Stage::Passed)).await;
     }
 
     /// Waits until the connection must be dropped, or has ended.
     pub async fn closed(&self) {
-        self.reach(|stage| stage >= Stage::Closed).await;
+        self.wait_for_stage(|stage| stage >= Stage::Closed).await;
     }
 
     /// Waits until the probation is over. Returns `true` if the connection must be dropped.
     pub(crate) async fn fails(&self) -> bool {
-        self.reach(|stage| stage >= Stage::Passed).await == Stage::Closed
+        self.wait_for_stage(|stage| stage >= Stage::Passed).await == Stage::Closed
     }
 
     /// Records received bytes. They count as memory, since an unfinished request may buffer them.
-    pub(crate) fn receive(&self, bytes: usize) {
+    pub(crate) fn record_received(&self, bytes: usize) {
         self.received.fetch_add(bytes, Ordering::Relaxed);
-        self.hold(bytes);
+        self.charge_memory(bytes);
     }
 
     pub(crate) fn begin_tls(&self) {
         self.has_tls.store(true, Ordering::Relaxed);
     }
 
-    async fn reach(&self, is_reached: impl Fn(Stage) -> bool) -> Stage {
+    async fn wait_for_stage(&self, is_reached: impl Fn(Stage) -> bool) -> Stage {
         let mut stages = self.stage.subscribe();
         // The sender exists as long as `self`.
         stages.wait_for(|stage| is_reached(*stage)).await.map_or(Stage::Released, |stage| *stage)
@@ -311,15 +313,15 @@ impl Probation {
 
     /// Updates this connection's accounting. While the shared memory limit is exceeded, evicts the
     /// oldest connections that count towards it.
-    fn change(&self, change: impl FnOnce(&mut Waiting)) {
+    fn change(&self, change: impl FnOnce(&mut PendingConnection)) {
         let mut counts = self.port.counts.lock();
         let Some(mut waiting) = counts.remove(self.number) else { return };
         change(&mut waiting);
         counts.insert(waiting);
         while counts.bytes > self.port.bytes_max {
             let oldest = counts.waiting.iter().find(|(_, waiting)| waiting.counted_bytes() > 0);
-            let oldest = oldest.map(|(number, _)| *number).and_then(|it| counts.remove(it));
-            let Some(Waiting { probation, .. }) = oldest else { return };
+            let oldest = oldest.map(|(number, _)| *number).and_then(|id| counts.remove(id));
+            let Some(PendingConnection { probation, .. }) = oldest else { return };
             probation.is_too_large.store(true, Ordering::Relaxed);
             probation.evicted.notify_one();
         }
@@ -327,44 +329,44 @@ impl Probation {
 
     /// Closes the connection on timeout or eviction, unless it passes its probation first.
     async fn supervise(self: Arc<Self>) {
-        let late = async {
-            sleep_until(self.opened + IDENTIFY_WITHIN).await;
+        let timed_out = async {
+            sleep_until(self.opened_at + IDENTIFY_TIMEOUT).await;
             while self.is_idle.load(Ordering::Relaxed) {
-                sleep(IDENTIFY_WITHIN).await;
+                sleep(IDENTIFY_TIMEOUT).await;
             }
             self.advance(Stage::Leaving);
-            sleep(LEAVE_WITHIN).await;
+            sleep(DRAIN_TIMEOUT).await;
         };
         let evicted = async {
             self.evicted.notified().await;
-            sleep(MOMENT).await;
+            sleep(IO_DELAY).await;
             let has_tls = self.has_tls.load(Ordering::Relaxed);
             // Close a silent connection at once, so that a flood of them doesn't delay other
             // callers.
             if has_tls || self.received() > 0 {
                 let handshake = has_tls.then(|| self.port.handshakes.try_acquire().ok()).flatten();
-                let until =
-                    self.opened + handshake.as_ref().map_or(REQUEST_TIME, |_| HANDSHAKE_TIME);
+                let deadline =
+                    self.opened_at + handshake.as_ref().map_or(REQUEST_GRACE, |_| HANDSHAKE_GRACE);
                 // An evicted connection is no longer counted, so its grace lasts only while it is
                 // small.
-                while Instant::now() < until && self.is_small() {
-                    sleep_until(until.min(Instant::now() + REQUEST_TIME)).await;
+                while Instant::now() < deadline && self.is_small() {
+                    sleep_until(deadline.min(Instant::now() + REQUEST_GRACE)).await;
                 }
                 self.advance(Stage::Leaving);
-                sleep(MOMENT).await;
+                sleep(IO_DELAY).await;
             }
         };
         tokio::select! {
             biased;
             _ = self.fails() => return,
-            () = late => {}
+            () = timed_out => {}
             () = evicted => {}
         }
         self.advance(Stage::Closed);
     }
 
     fn is_small(&self) -> bool {
-        !self.is_too_large.load(Ordering::Relaxed) && self.received() <= 16 * FREE_BYTES
+        !self.is_too_large.load(Ordering::Relaxed) && self.received() <= 16 * EXEMPT_BYTES
     }
 }
 
@@ -372,79 +374,79 @@ impl Probation {
 mod tests {
     use super::*;
 
-    fn from(port: &Arc<OpenConnections>, host: u8) -> Arc<Probation> {
+    fn connect_from(port: &Arc<OpenConnections>, host: u8) -> Arc<Probation> {
         port.admit(Some([10, 0, 0, host].into()), None)
     }
 
     /// Returns whether each connection is closed, once all evictions have taken effect.
-    async fn closed(all: &[&Arc<Probation>]) -> Vec<bool> {
-        sleep(2 * HANDSHAKE_TIME).await;
-        all.iter().map(|it| *it.stage.borrow() == Stage::Closed).collect()
+    async fn closed(connections: &[&Arc<Probation>]) -> Vec<bool> {
+        sleep(2 * HANDSHAKE_GRACE).await;
+        connections.iter().map(|probation| *probation.stage.borrow() == Stage::Closed).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_has_its_time_to_identify_itself_and_sending_does_not_prolong_it() {
+    async fn unidentified_caller_times_out_even_if_it_sends_data() {
         let port = OpenConnections::new(9, 9, 1 << 20);
-        let begun = Instant::now();
-        let stranger = from(&port, 1);
-        let known = from(&port, 1);
-        sleep(IDENTIFY_WITHIN - MOMENT).await;
-        stranger.receive(1);
-        known.pass(9);
-        stranger.asked_to_leave().await;
-        assert_eq!(begun.elapsed(), IDENTIFY_WITHIN);
-        assert!(stranger.fails().await);
-        assert_eq!(begun.elapsed(), IDENTIFY_WITHIN + LEAVE_WITHIN);
-        stranger.pass(9);
-        assert!(!stranger.has_passed() && !known.fails().await);
-        stranger.release();
-        known.release();
-        assert_eq!(port.open(), 0);
+        let start = Instant::now();
+        let anonymous = connect_from(&port, 1);
+        let identified = connect_from(&port, 1);
+        sleep(IDENTIFY_TIMEOUT - IO_DELAY).await;
+        anonymous.record_received(1);
+        identified.pass(9);
+        anonymous.shutdown_requested().await;
+        assert_eq!(start.elapsed(), IDENTIFY_TIMEOUT);
+        assert!(anonymous.fails().await);
+        assert_eq!(start.elapsed(), IDENTIFY_TIMEOUT + DRAIN_TIMEOUT);
+        anonymous.pass(9);
+        assert!(!anonymous.has_passed() && !identified.fails().await);
+        anonymous.release();
+        identified.release();
+        assert_eq!(port.open_count(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_stranger_gives_way_and_an_address_with_most_of_them_first() {
+    async fn eviction_prefers_the_dominant_address_then_the_oldest_connection() {
         let port = OpenConnections::new(4, 9, 1 << 20);
-        let known = from(&port, 1);
-        known.pass(4);
-        let [a, b, c, d] = [2, 3, 4, 5].map(|host| from(&port, host));
-        assert_eq!(closed(&[&known, &a, &b]).await, [false, true, false]);
+        let identified = connect_from(&port, 1);
+        identified.pass(4);
+        let [a, b, c, d] = [2, 3, 4, 5].map(|host| connect_from(&port, host));
+        assert_eq!(closed(&[&identified, &a, &b]).await, [false, true, false]);
         d.set_address([10, 0, 0, 4].into());
-        let flood: Vec<_> = (0..100).map(|_| from(&port, 4)).collect();
+        let flood: Vec<_> = (0..100).map(|_| connect_from(&port, 4)).collect();
         assert_eq!(closed(&[&b, &c, &flood[97], &flood[99]]).await, [false, true, true, false]);
         flood[99].pass(3);
-        assert_eq!(closed(&[&known, &b, &flood[98]]).await, [false, true, false]);
+        assert_eq!(closed(&[&identified, &b, &flood[98]]).await, [false, true, false]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_evicted_caller_may_finish_its_first_request_or_its_handshake() {
         let port = OpenConnections::new(1, 2, 1 << 20);
-        let [silent, plain, tls, more_tls, _newest] = [1; 5].map(|host| from(&port, host));
-        plain.receive(1);
+        let [silent, plain, tls, more_tls, _newest] = [1; 5].map(|host| connect_from(&port, host));
+        plain.record_received(1);
         tls.begin_tls();
         more_tls.begin_tls();
-        sleep(REQUEST_TIME / 2).await;
+        sleep(REQUEST_GRACE / 2).await;
         silent.pass(9);
         plain.pass(9);
         assert!(!silent.has_passed() && plain.has_passed());
-        sleep(HANDSHAKE_TIME / 2).await;
+        sleep(HANDSHAKE_GRACE / 2).await;
         tls.pass(9);
         more_tls.pass(9);
         assert!(tls.has_passed() != more_tls.has_passed(), "only one handshake gets more time");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn strangers_share_a_limit_of_memory_and_the_oldest_that_takes_any_is_closed() {
+    async fn shared_memory_limit_evicts_the_oldest_large_connection() {
         let port = OpenConnections::new(9, 9, 1_000);
-        let [small, known, old, new] = [1; 4].map(|host| from(&port, host));
-        small.receive(FREE_BYTES);
-        known.receive(FREE_BYTES + 1_000);
-        known.pass(9);
-        old.hold(FREE_BYTES + 1_000);
-        old.give_back(400);
-        new.receive(FREE_BYTES + 400);
+        let [small, identified, old, new] = [1; 4].map(|host| connect_from(&port, host));
+        small.record_received(EXEMPT_BYTES);
+        identified.record_received(EXEMPT_BYTES + 1_000);
+        identified.pass(9);
+        old.charge_memory(EXEMPT_BYTES + 1_000);
+        old.release_memory(400);
+        new.record_received(EXEMPT_BYTES + 400);
         assert_eq!(closed(&[&old]).await, [false]);
-        new.receive(1);
-        assert_eq!(closed(&[&small, &known, &old, &new]).await, [false, false, true, false]);
+        new.record_received(1);
+        assert_eq!(closed(&[&small, &identified, &old, &new]).await, [false, false, true, false]);
     }
 }

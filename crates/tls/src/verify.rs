@@ -14,12 +14,12 @@ use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 /// Verifies only the authority. The caller checks the names after the handshake.
 #[derive(Debug)]
-pub(crate) struct OfAuthority {
+pub(crate) struct AuthorityVerifier {
     pub(crate) authorities: Arc<RootCertStore>,
     pub(crate) provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for OfAuthority {
+impl ServerCertVerifier for AuthorityVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 /// Seconds before a wait is first logged.
-const LOGGED_AFTER_S: u64 = 5;
+const FIRST_LOG_DELAY_S: u64 = 5;
 /// Seconds between further log messages about the same wait.
-const LOGGED_EVERY_S: u64 = 30;
+const LOG_INTERVAL_S: u64 = 30;
 /// Threads that may be stuck in the same kind of work. A newer attempt may succeed while an older
 /// one hangs.
 const THREADS_MAX: usize = 4;
@@ -31,9 +31,9 @@ static THREADS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::
 pub struct Wait(u64);
 
 struct Waits {
-    begun: u64,
+    last_id: u64,
     /// The description, advice and elapsed seconds of each active wait.
-    open: BTreeMap<u64, (String, &'static str, u64)>,
+    active: BTreeMap<u64, (String, &'static str, u64)>,
     has_thread: bool,
 }
 
@@ -43,7 +43,8 @@ impl Wait {
         let mut waits = WAITS.lock();
         if !waits.has_thread {
             // Without a thread this wait is not logged, and the next one tries again.
-            waits.has_thread = Builder::new().name("jeton-waits".to_owned()).spawn(log).is_ok();
+            waits.has_thread =
+                Builder::new().name("jeton-waits".to_owned()).spawn(log_waits).is_ok();
         }
         Self(waits.begin(what, advice))
     }
@@ -58,19 +59,19 @@ impl Wait {
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        WAITS.lock().open.remove(&self.0);
+        WAITS.lock().active.remove(&self.0);
     }
 }
 
 impl Waits {
     const fn new() -> Self {
-        Self { begun: 0, open: BTreeMap::new(), has_thread: false }
+        Self { last_id: 0, active: BTreeMap::new(), has_thread: false }
     }
 
     fn begin(&mut self, what: String, advice: &'static str) -> u64 {
-        self.begun += 1;
-        self.open.insert(self.begun, (what, advice, 0));
-        self.begun
+        self.last_id += 1;
+        self.active.insert(self.last_id, (what, advice, 0));
+        self.last_id
     }
 
     /// Advances all waits by a second, and returns the log lines that are due. Among waits with the
@@ -78,9 +79,9 @@ impl Waits {
     fn tick(&mut self) -> Vec<String> {
         let mut seen = BTreeSet::new();
         let mut lines = Vec::new();
-        for (what, advice, seconds) in self.open.values_mut() {
+        for (what, advice, seconds) in self.active.values_mut() {
             *seconds += 1;
-            if seen.insert(what.clone()) && *seconds % LOGGED_EVERY_S == LOGGED_AFTER_S {
+            if seen.insert(what.clone()) && *seconds % LOG_INTERVAL_S == FIRST_LOG_DELAY_S {
                 lines.push(format!("still waiting for {what} after {seconds} s: {advice}"));
             }
         }
@@ -96,11 +97,11 @@ pub fn print_with(print: fn(&str)) {
 }
 
 /// Logs the waits until none is left.
-fn log() {
+fn log_waits() {
     loop {
         sleep(Duration::from_secs(1));
         let mut waits = WAITS.lock();
-        if waits.open.is_empty() {
+        if waits.active.is_empty() {
             waits.has_thread = false;
             return;
         }
@@ -121,7 +122,7 @@ fn log() {
 ///
 /// # Errors
 /// If no thread can be started, or the work panicked.
-pub async fn aside<T: Send + 'static>(
+pub async fn run_detached<T: Send + 'static>(
     kind: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
@@ -132,7 +133,7 @@ pub async fn aside<T: Send + 'static>(
 }
 
 async fn start(kind: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
-    let permit = threads_of(kind).acquire_owned().await.map_err(io::Error::other)?;
+    let permit = thread_permits(kind).acquire_owned().await.map_err(io::Error::other)?;
     let thread = Builder::new().name("jeton-aside".to_owned()).spawn(move || {
         work();
         drop(permit);
@@ -140,12 +141,12 @@ async fn start(kind: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
     thread.map(drop)
 }
 
-fn threads_of(kind: &str) -> Arc<Semaphore> {
-    let mut all = THREADS.lock();
-    all.get(kind).and_then(Weak::upgrade).unwrap_or_else(|| {
-        all.retain(|_, threads| threads.strong_count() > 0);
+fn thread_permits(kind: &str) -> Arc<Semaphore> {
+    let mut by_kind = THREADS.lock();
+    by_kind.get(kind).and_then(Weak::upgrade).unwrap_or_else(|| {
+        by_kind.retain(|_, threads| threads.strong_count() > 0);
         let threads = Arc::new(Semaphore::new(THREADS_MAX));
-        all.insert(kind.to_owned(), Arc::downgrade(&threads));
+        by_kind.insert(kind.to_owned(), Arc::downgrade(&threads));
         threads
     })
 }
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_that_lasts_is_logged_again_and_again_and_equal_ones_once() {
+    fn long_waits_are_logged_periodically_without_duplicates() {
         let mut waits = Waits::new();
         waits.begin("a key".to_owned(), "ask");
         waits.begin("a key".to_owned(), "ask");
@@ -169,17 +170,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stuck_work_takes_few_threads_and_holds_up_no_other_kind() {
+    async fn stuck_work_uses_bounded_threads_and_does_not_block_other_kinds() {
         let mut stuck = Vec::new();
         for _ in 0..3 * THREADS_MAX {
             let (release, released) = mpsc::channel::<()>();
-            let given_up = timeout(Duration::ZERO, aside("stuck", move || released.recv())).await;
-            assert!(given_up.is_err());
+            let timed_out =
+                timeout(Duration::ZERO, run_detached("stuck", move || released.recv())).await;
+            assert!(timed_out.is_err());
             stuck.push(release);
         }
-        assert_eq!(aside("other", || 7).await.unwrap(), 7);
+        assert_eq!(run_detached("other", || 7).await.unwrap(), 7);
         let running = stuck.iter().filter(|release| release.send(()).is_ok()).count();
         assert_eq!(running, THREADS_MAX);
-        assert_eq!(aside("stuck", || 8).await.unwrap(), 8);
+        assert_eq!(run_detached("stuck", || 8).await.unwrap(), 8);
     }
 }

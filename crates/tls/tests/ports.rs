@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jeton_pki::{Authority, Purpose};
 use jeton_tls::{
-    Callers, ClientTls, Dial, Files, Handshake, Mode, Names, Oldest, PeerVerifier, Port,
+    Callers, ClientTls, Dialer, Files, Handshake, Mode, Names, Oldest, PeerVerifier, Port,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -25,12 +25,12 @@ use tonic::codegen::http::Uri;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// A test CA, and the directory of the files that it has issued.
-struct Office {
+struct TestCa {
     authority: Authority,
     dir: TempDir,
 }
 
-impl Office {
+impl TestCa {
     fn new() -> Self {
         let (authority, _) = Authority::new("test", DAY).unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -38,12 +38,12 @@ impl Office {
     }
 
     /// Creates a CA whose certificate and key are also written to its directory.
-    fn kept() -> Self {
+    fn persisted() -> Self {
         let (authority, issued) = Authority::new("test", DAY).unwrap();
-        let office = Self { authority, dir: tempfile::tempdir().unwrap() };
-        office.write(jeton_pki::AUTHORITY, &issued.certificate);
-        office.write(jeton_pki::AUTHORITY_KEY, &issued.key);
-        office
+        let ca = Self { authority, dir: tempfile::tempdir().unwrap() };
+        ca.write(jeton_pki::CA_CERTIFICATE_FILE, &issued.certificate);
+        ca.write(jeton_pki::CA_KEY_FILE, &issued.key);
+        ca
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
@@ -52,18 +52,18 @@ impl Office {
         path
     }
 
-    fn files(&self, who: &str, purpose: Purpose, names: &[&str]) -> Files {
+    fn files(&self, holder: &str, purpose: Purpose, names: &[&str]) -> Files {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let issued = self.authority.issue(purpose, &names, DAY).unwrap();
         Files {
-            certificate: self.write(&format!("{who}.pem"), &issued.certificate),
-            key: self.write(&format!("{who}-key.pem"), &issued.key),
+            certificate: self.write(&format!("{holder}.pem"), &issued.certificate),
+            key: self.write(&format!("{holder}-key.pem"), &issued.key),
             authorities: self.authorities(),
         }
     }
 
     fn authorities(&self) -> PathBuf {
-        let path = self.dir.path().join(jeton_pki::AUTHORITY);
+        let path = self.dir.path().join(jeton_pki::CA_CERTIFICATE_FILE);
         if path.exists() { path } else { self.write("ca.pem", self.authority.certificate()) }
     }
 
@@ -74,9 +74,9 @@ impl Office {
 
 /// Web servers announce HTTP/1.1 by ALPN, and may support only TLS 1.2.
 #[tokio::test]
-async fn a_web_server_is_called_as_it_wants_to_be() {
-    let office = Office::new();
-    let files = office.node(&["127.0.0.1"]);
+async fn client_connects_to_http1_server_with_tls_1_2() {
+    let ca = TestCa::new();
+    let files = ca.node(&["127.0.0.1"]);
     let certificate = CertificateDer::from_pem_file(&files.certificate).unwrap();
     let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -105,10 +105,10 @@ async fn a_web_server_is_called_as_it_wants_to_be() {
         ClientTls::new(Files { authorities, ..Files::default() }, None).oldest(Oldest::V1_2)
     };
     let call = async |tls: ClientTls| {
-        let mut stream = Dial::servers(Arc::new(tls)).call(uri.clone()).await?.into_inner();
-        let mut said = String::new();
-        stream.read_to_string(&mut said).await?;
-        std::io::Result::Ok(said)
+        let mut stream = Dialer::servers(Arc::new(tls)).call(uri.clone()).await?.into_inner();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        std::io::Result::Ok(response)
     };
     assert_eq!(call(caller().http1()).await.unwrap(), "HTTP/1.1 200");
     assert!(call(caller()).await.is_err(), "it speaks no HTTP/2");
@@ -117,9 +117,9 @@ async fn a_web_server_is_called_as_it_wants_to_be() {
 
 /// Receivers that poll for events may know no later TLS than 1.2 (RFC 8936 §4.3).
 #[tokio::test]
-async fn a_port_accepts_tls_1_2_only_if_it_is_set() {
-    let office = Office::new();
-    let files = office.node(&["127.0.0.1"]);
+async fn port_accepts_tls_1_2_only_if_configured() {
+    let ca = TestCa::new();
+    let files = ca.node(&["127.0.0.1"]);
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&files.authorities).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -131,16 +131,16 @@ async fn a_port_accepts_tls_1_2_only_if_it_is_set() {
     let caller = TlsConnector::from(Arc::new(caller));
     for (oldest, is_accepted) in [(Oldest::V1_2, true), (Oldest::V1_3, false)] {
         let port = Port::open(Mode::Require, oldest, Callers::Clients, files.clone()).unwrap();
-        let (uri, _answers) = answer(&port).await;
+        let (uri, _server) = spawn_server(&port).await;
         let address = uri.authority().unwrap().as_str();
         let stream = TcpStream::connect(address).await.unwrap();
         let name = ServerName::try_from("127.0.0.1").unwrap();
         let call = async {
             let mut stream = caller.connect(name, stream).await?;
             stream.write_all(b"ping").await?;
-            let mut said = [0; 4];
-            stream.read_exact(&mut said).await?;
-            std::io::Result::Ok(said)
+            let mut response = [0; 4];
+            stream.read_exact(&mut response).await?;
+            std::io::Result::Ok(response)
         };
         assert_eq!(call.await.ok(), is_accepted.then_some(*b"pong"), "{oldest}");
     }
@@ -151,7 +151,7 @@ fn port(mode: Mode, callers: Callers, files: Files) -> Arc<Port> {
 }
 
 /// Spawns a server that responds to one `ping` with `pong`, and returns the handshake result.
-async fn answer(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
+async fn spawn_server(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handshake>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let port = Arc::clone(port);
@@ -159,20 +159,20 @@ async fn answer(port: &Arc<Port>) -> (Uri, JoinHandle<std::io::Result<Arc<Handsh
         loop {
             let (stream, _) = listener.accept().await?;
             let mut accepted = port.accept(stream);
-            let mut asked = [0; 4];
+            let mut request = [0; 4];
             // Keep accepting: a client whose handshake fails may reconnect without TLS.
-            if accepted.read_exact(&mut asked).await.is_err() && port.mode() != Mode::Require {
+            if accepted.read_exact(&mut request).await.is_err() && port.mode() != Mode::Require {
                 continue;
             }
             accepted.write_all(b"pong").await?;
             accepted.flush().await?;
-            return Ok(accepted.shown());
+            return Ok(accepted.handshake());
         }
     });
     (format!("http://{address}").parse().unwrap(), task)
 }
 
-async fn ask(mut dial: Dial, uri: &Uri) -> Result<(), String> {
+async fn ping(mut dial: Dialer, uri: &Uri) -> Result<(), String> {
     let stream = dial.call(uri.clone()).await.map_err(|error| error.to_string())?;
     let mut stream = stream.into_inner();
     stream.write_all(b"ping").await.map_err(|error| error.to_string())?;
@@ -182,37 +182,37 @@ async fn ask(mut dial: Dial, uri: &Uri) -> Result<(), String> {
     Ok(())
 }
 
-fn client(files: Files, name: Option<&str>) -> Dial {
-    Dial::servers(Arc::new(ClientTls::new(files, name.map(str::to_owned))))
+fn client(files: Files, name: Option<&str>) -> Dialer {
+    Dialer::servers(Arc::new(ClientTls::new(files, name.map(str::to_owned))))
 }
 
 #[tokio::test]
-async fn who_calls_is_known_by_its_certificate_and_need_not_have_one() {
-    let office = Office::new();
-    let port = port(Mode::Require, Callers::Clients, office.node(&["127.0.0.1", "node.example"]));
-    let own = office.files("web", Purpose::Client, &["web.example", "spiffe://example/web"]);
-    let (uri, served) = answer(&port).await;
-    ask(client(own.clone(), None), &uri).await.unwrap();
-    let shown = served.await.unwrap().unwrap();
-    let names = &shown.certificate().expect("it was shown").names;
+async fn optional_client_certificate_identifies_the_caller() {
+    let ca = TestCa::new();
+    let port = port(Mode::Require, Callers::Clients, ca.node(&["127.0.0.1", "node.example"]));
+    let identity = ca.files("web", Purpose::Client, &["web.example", "spiffe://example/web"]);
+    let (uri, served) = spawn_server(&port).await;
+    ping(client(identity.clone(), None), &uri).await.unwrap();
+    let handshake = served.await.unwrap().unwrap();
+    let names = &handshake.certificate().expect("it was shown").names;
     assert!(names.has("web.example") && names.has("spiffe://example/web"), "{names:?}");
-    let nobody = Files { authorities: own.authorities.clone(), ..Files::default() };
-    let (uri, served) = answer(&port).await;
-    ask(client(nobody.clone(), Some("node.example")), &uri).await.unwrap();
-    let shown = served.await.unwrap().unwrap();
-    assert!(shown.is_encrypted() && shown.certificate().is_none());
-    let (uri, _served) = answer(&port).await;
-    let error = ask(client(nobody, Some("other.example")), &uri).await.unwrap_err();
+    let anonymous = Files { authorities: identity.authorities.clone(), ..Files::default() };
+    let (uri, served) = spawn_server(&port).await;
+    ping(client(anonymous.clone(), Some("node.example")), &uri).await.unwrap();
+    let handshake = served.await.unwrap().unwrap();
+    assert!(handshake.is_encrypted() && handshake.certificate().is_none());
+    let (uri, _served) = spawn_server(&port).await;
+    let error = ping(client(anonymous, Some("other.example")), &uri).await.unwrap_err();
     assert!(error.contains("other.example"), "{error}");
 }
 
 /// A stolen certificate: callers that present it are refused, and their connections are cut.
 #[tokio::test]
-async fn a_certificate_that_was_taken_back_is_refused_at_once() {
-    let office = Office::kept();
-    let files = office.node(&["127.0.0.1"]);
+async fn revoked_certificate_is_refused_immediately() {
+    let ca = TestCa::persisted();
+    let files = ca.node(&["127.0.0.1"]);
     let port = port(Mode::Require, Callers::Clients, files.clone());
-    let stolen = office.files("web", Purpose::Client, &["web.example"]);
+    let stolen = ca.files("web", Purpose::Client, &["web.example"]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri: Uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
     let mut dial = client(stolen.clone(), None);
@@ -228,28 +228,28 @@ async fn a_certificate_that_was_taken_back_is_refused_at_once() {
     };
     let (_open, mut accepted) = tokio::join!(call, accept);
     accepted.write_all(b"data").await.unwrap();
-    jeton_pki::revoke(office.dir.path(), std::slice::from_ref(&stolen.certificate)).unwrap();
+    jeton_pki::revoke(ca.dir.path(), std::slice::from_ref(&stolen.certificate)).unwrap();
     assert!(port.reload().unwrap());
-    let cut = accepted.write_all(b"data").await.unwrap_err();
-    assert!(cut.to_string().contains("was revoked"), "{cut}");
-    let (uri, served) = answer(&port).await;
-    let error = ask(client(stolen.clone(), None), &uri).await.unwrap_err();
+    let write_error = accepted.write_all(b"data").await.unwrap_err();
+    assert!(write_error.to_string().contains("was revoked"), "{write_error}");
+    let (uri, served) = spawn_server(&port).await;
+    let error = ping(client(stolen.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("the caller's certificate, which was revoked"), "{error}");
     assert!(served.await.unwrap().is_err());
     // A renewed certificate is accepted. A node's revoked certificate is refused by its clients.
-    let renewed = office.files("web", Purpose::Client, &["web.example"]);
-    let (uri, _served) = answer(&port).await;
-    ask(client(renewed.clone(), None), &uri).await.unwrap();
-    jeton_pki::revoke(office.dir.path(), &[files.certificate]).unwrap();
-    let (uri, _served) = answer(&port).await;
-    let error = ask(client(renewed, None), &uri).await.unwrap_err();
+    let renewed = ca.files("web", Purpose::Client, &["web.example"]);
+    let (uri, _served) = spawn_server(&port).await;
+    ping(client(renewed.clone(), None), &uri).await.unwrap();
+    jeton_pki::revoke(ca.dir.path(), &[files.certificate]).unwrap();
+    let (uri, _served) = spawn_server(&port).await;
+    let error = ping(client(renewed, None), &uri).await.unwrap_err();
     assert!(error.contains("was revoked"), "{error}");
 }
 
 #[tokio::test]
 async fn callers_without_tls_are_served_or_refused_with_a_reason() {
-    let office = Office::new();
-    let files = office.node(&["127.0.0.1"]);
+    let ca = TestCa::new();
+    let files = ca.node(&["127.0.0.1"]);
     for mode in [Mode::Prefer, Mode::Require] {
         let port = port(mode, Callers::Clients, files.clone());
         for (call, expected) in [
@@ -258,19 +258,19 @@ async fn callers_without_tls_are_served_or_refused_with_a_reason() {
             ("GET", "400 Bad"),
             ("*1\r\n", "-ERR"),
         ] {
-            let (uri, served) = answer(&port).await;
+            let (uri, served) = spawn_server(&port).await;
             let mut stream = TcpStream::connect(uri.authority().unwrap().as_str()).await.unwrap();
             stream.write_all(call.as_bytes()).await.unwrap();
             stream.shutdown().await.unwrap();
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             if mode == Mode::Require {
-                stream.read_to_end(&mut answer).await.unwrap();
-                let answer = String::from_utf8_lossy(&answer);
-                assert!(call == "ping" || answer.contains(expected), "{answer}");
+                stream.read_to_end(&mut response).await.unwrap();
+                let response = String::from_utf8_lossy(&response);
+                assert!(call == "ping" || response.contains(expected), "{response}");
                 assert!(served.await.unwrap().is_err());
             } else if call == "ping" {
-                stream.read_to_end(&mut answer).await.unwrap();
-                assert_eq!(answer, b"pong");
+                stream.read_to_end(&mut response).await.unwrap();
+                assert_eq!(response, b"pong");
                 assert!(!served.await.unwrap().unwrap().is_encrypted());
             }
         }
@@ -278,120 +278,121 @@ async fn callers_without_tls_are_served_or_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn what_is_in_the_files_counts_for_new_connections_once_it_is_whole() {
-    let office = Office::new();
-    let files = office.node(&["127.0.0.1"]);
+async fn reload_applies_new_certificate_only_with_its_matching_key() {
+    let ca = TestCa::new();
+    let files = ca.node(&["127.0.0.1"]);
     let port = port(Mode::Require, Callers::Clients, files.clone());
     let first = port.certificate();
     assert!(!port.reload().unwrap(), "nothing has changed");
     let key = std::fs::read_to_string(&files.key).unwrap();
-    office.node(&["127.0.0.1", "renewed.example"]);
+    ca.node(&["127.0.0.1", "renewed.example"]);
     let new_key = std::fs::read_to_string(&files.key).unwrap();
-    office.write("node-key.pem", &key);
+    ca.write("node-key.pem", &key);
     let error = port.reload().unwrap_err().to_string();
     assert!(error.contains("is not the key of the certificate"), "{error}");
     assert_eq!(port.certificate(), first, "half of a pair changes nothing");
-    office.write("node-key.pem", &new_key);
+    ca.write("node-key.pem", &new_key);
     assert!(port.reload().unwrap());
     assert!(port.certificate().names.has("renewed.example"));
-    let (uri, served) = answer(&port).await;
+    let (uri, served) = spawn_server(&port).await;
     let caller = client(
         Files { authorities: files.authorities.clone(), ..Files::default() },
         Some("renewed.example"),
     );
-    ask(caller, &uri).await.unwrap();
+    ping(caller, &uri).await.unwrap();
     served.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_clients_certificate_is_no_nodes() {
-    let office = Office::new();
-    let port = port(Mode::Require, Callers::Members, office.node(&["127.0.0.1"]));
+async fn peer_port_refuses_a_client_certificate() {
+    let ca = TestCa::new();
+    let port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
     for (purpose, accepted) in [(Purpose::Client, false), (Purpose::Node, true)] {
-        let own = office.files("own", purpose, &["own.example"]);
-        let (uri, served) = answer(&port).await;
-        assert_eq!(ask(client(own, None), &uri).await.is_ok(), accepted, "{purpose:?}");
+        let identity = ca.files("own", purpose, &["own.example"]);
+        let (uri, served) = spawn_server(&port).await;
+        assert_eq!(ping(client(identity, None), &uri).await.is_ok(), accepted, "{purpose:?}");
         assert_eq!(served.await.unwrap().is_ok(), accepted, "{purpose:?}");
     }
 }
 
 #[tokio::test]
-async fn another_authority_is_not_believed_on_either_side() {
-    let office = Office::new();
-    let stranger = Office::new();
-    let port = port(Mode::Require, Callers::Members, office.node(&["127.0.0.1"]));
-    let foreign = stranger.files("web", Purpose::Client, &["web.example"]);
-    let (uri, _served) = answer(&port).await;
-    let error = ask(client(foreign.clone(), None), &uri).await.unwrap_err();
+async fn unknown_ca_is_refused_by_client_and_server() {
+    let ca = TestCa::new();
+    let other_ca = TestCa::new();
+    let port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
+    let foreign = other_ca.files("web", Purpose::Client, &["web.example"]);
+    let (uri, _served) = spawn_server(&port).await;
+    let error = ping(client(foreign.clone(), None), &uri).await.unwrap_err();
     assert!(error.contains("an authority that is not trusted here"), "{error}");
-    let believes = Files { authorities: office.node(&["127.0.0.1"]).authorities, ..foreign };
-    let (uri, served) = answer(&port).await;
-    assert!(ask(client(believes, None), &uri).await.is_err());
+    let trusting = Files { authorities: ca.node(&["127.0.0.1"]).authorities, ..foreign };
+    let (uri, served) = spawn_server(&port).await;
+    assert!(ping(client(trusting, None), &uri).await.is_err());
     assert!(served.await.unwrap().is_err());
 }
 
-struct Only(&'static str);
+struct NameVerifier(&'static str);
 
-impl PeerVerifier for Only {
+impl PeerVerifier for NameVerifier {
     fn admit(&self, _: Option<u64>, names: &Names) -> Result<(), String> {
         names.covers(self.0).then_some(()).ok_or_else(|| format!("not {}", self.0))
     }
 }
 
 #[tokio::test]
-async fn members_are_called_by_their_names_and_without_tls_while_it_is_only_preferred() {
-    let office = Office::new();
-    let files = office.node(&["node1.example"]);
+async fn member_dialer_checks_names_and_falls_back_to_plaintext_in_prefer_mode() {
+    let ca = TestCa::new();
+    let files = ca.node(&["node1.example"]);
     let required = port(Mode::Require, Callers::Members, files.clone());
-    let dial = |port: &Arc<Port>, name| Dial::members(Arc::clone(port), Arc::new(Only(name)));
-    let (uri, served) = answer(&required).await;
-    ask(dial(&required, "node1.example"), &uri).await.unwrap();
+    let dial =
+        |port: &Arc<Port>, name| Dialer::members(Arc::clone(port), Arc::new(NameVerifier(name)));
+    let (uri, served) = spawn_server(&required).await;
+    ping(dial(&required, "node1.example"), &uri).await.unwrap();
     assert!(served.await.unwrap().unwrap().certificate().is_some());
-    let (uri, _served) = answer(&required).await;
-    let error = ask(dial(&required, "node2.example"), &uri).await.unwrap_err();
+    let (uri, _served) = spawn_server(&required).await;
+    let error = ping(dial(&required, "node2.example"), &uri).await.unwrap_err();
     assert!(error.contains("not node2.example"), "{error}");
 
     let preferred = port(Mode::Prefer, Callers::Members, files);
-    for (own, served_without) in [(&preferred, true), (&required, false)] {
+    for (local_port, allows_plaintext) in [(&preferred, true), (&required, false)] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
         let older = tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut asked = [0; 4];
-                stream.read_exact(&mut asked).await.unwrap();
-                if &asked == b"ping" {
+                let mut request = [0; 4];
+                stream.read_exact(&mut request).await.unwrap();
+                if &request == b"ping" {
                     return stream.write_all(b"pong").await.unwrap();
                 }
             }
         });
-        let result = ask(dial(own, "node1.example"), &uri).await;
-        assert_eq!(result.is_ok(), served_without, "{result:?}");
+        let result = ping(dial(local_port, "node1.example"), &uri).await;
+        assert_eq!(result.is_ok(), allows_plaintext, "{result:?}");
         older.abort();
     }
 }
 
 #[tokio::test]
 async fn a_connection_to_a_member_ends_when_its_certificate_is_revoked() {
-    let office = Office::kept();
-    let own = port(Mode::Require, Callers::Members, office.node(&["127.0.0.1"]));
-    let stolen = office.files("stolen", Purpose::Node, &["127.0.0.1"]);
+    let ca = TestCa::persisted();
+    let local_port = port(Mode::Require, Callers::Members, ca.node(&["127.0.0.1"]));
+    let stolen = ca.files("stolen", Purpose::Node, &["127.0.0.1"]);
     let other = port(Mode::Require, Callers::Members, stolen.clone());
-    let (uri, _served) = answer(&other).await;
-    let mut dial = Dial::members(Arc::clone(&own), Arc::new(Only("127.0.0.1")));
+    let (uri, _served) = spawn_server(&other).await;
+    let mut dial = Dialer::members(Arc::clone(&local_port), Arc::new(NameVerifier("127.0.0.1")));
     let mut open = dial.call(uri).await.unwrap().into_inner();
     open.write_all(b"pi").await.unwrap();
-    jeton_pki::revoke(office.dir.path(), &[stolen.certificate]).unwrap();
-    own.reload().unwrap();
-    let cut = open.write_all(b"ng").await.unwrap_err();
-    assert!(cut.to_string().contains("was revoked"), "{cut}");
+    jeton_pki::revoke(ca.dir.path(), &[stolen.certificate]).unwrap();
+    local_port.reload().unwrap();
+    let write_error = open.write_all(b"ng").await.unwrap_err();
+    assert!(write_error.to_string().contains("was revoked"), "{write_error}");
 }
 
 /// Opens a port with these file contents. Returns the error message, or "fine".
-fn message_about(office: &Office, certificate: &[u8], key: &[u8]) -> String {
+fn open_result(ca: &TestCa, certificate: &[u8], key: &[u8]) -> String {
     let write = |name: &str, bytes: &[u8]| {
-        let path = office.dir.path().join(name);
-        let mut file = tempfile::NamedTempFile::new_in(office.dir.path()).unwrap();
+        let path = ca.dir.path().join(name);
+        let mut file = tempfile::NamedTempFile::new_in(ca.dir.path()).unwrap();
         file.write_all(bytes).unwrap();
         file.persist(&path).unwrap();
         path
@@ -408,36 +409,36 @@ fn message_about(office: &Office, certificate: &[u8], key: &[u8]) -> String {
 }
 
 #[test]
-fn files_as_people_save_them_work_or_are_refused_with_the_cause() {
-    let office = Office::new();
-    let files = office.node(&["127.0.0.1"]);
+fn common_certificate_file_variants_load_or_report_the_cause() {
+    let ca = TestCa::new();
+    let files = ca.node(&["127.0.0.1"]);
     let read = |path: &Path| std::fs::read_to_string(path).unwrap();
     let certificate = read(&files.certificate);
     let key = read(&files.key);
-    let marked = format!("\u{feff}{certificate}");
+    let with_bom = format!("\u{feff}{certificate}");
     let windows = certificate.replace('\n', "\r\n");
     let annotated = format!("subject=/CN=node\nissuer=/CN=test\n{certificate}");
-    for text in [&certificate, &marked, &windows, &annotated] {
-        assert_eq!(message_about(&office, text.as_bytes(), key.as_bytes()), "fine", "{text}");
+    for text in [&certificate, &with_bom, &windows, &annotated] {
+        assert_eq!(open_result(&ca, text.as_bytes(), key.as_bytes()), "fine", "{text}");
     }
-    let wide: Vec<u8> = std::iter::once(0xfeff)
+    let utf16: Vec<u8> = std::iter::once(0xfeff)
         .chain(certificate.encode_utf16())
         .flat_map(u16::to_le_bytes)
         .collect();
     let under_passphrase = key.replace("PRIVATE KEY", "ENCRYPTED PRIVATE KEY");
     let c = certificate.as_bytes();
     let k = key.as_bytes();
-    for (certificate, key, words) in [
+    for (certificate, key, expected) in [
         (k, c, "contains a private key and no certificate: are the two files mixed up?"),
         (c, c, "contains a certificate and no private key"),
         (c, under_passphrase.as_bytes(), "has a passphrase"),
-        (&wide, k, "is UTF-16 text"),
+        (&utf16, k, "is UTF-16 text"),
         (b"\x30\x82\x01\x02", k, "binary form (DER)"),
         (b"\n", k, "is empty"),
         (b"hello", k, "contains no certificate"),
         (c, b"hello", "contains no private key"),
     ] {
-        let message = message_about(&office, certificate, key);
-        assert!(message.contains(words), "{message}");
+        let message = open_result(&ca, certificate, key);
+        assert!(message.contains(expected), "{message}");
     }
 }

@@ -20,7 +20,7 @@
 
 use crate::ids::{FamilyId, Position, UnixMs};
 use crate::limits;
-use crate::mask::{MASKS, masked};
+use crate::mask::{MASK_COUNT, masked};
 use crate::reply::{RevocationCause, RevokedBy};
 
 pub use crate::command::access::{AccessClaims, Claims, StatusPlace};
@@ -87,7 +87,7 @@ impl From<&RevokedBy> for Mark {
 impl Mark {
     /// Returns the denial of a token that this revocation matched by `basis`.
     #[inline]
-    pub fn denies(self, basis: Basis) -> Access {
+    pub fn into_denial(self, basis: Basis) -> Access {
         let Self { cause, position, at } = self;
         Access::Denied(Denied { basis, cause, position, at })
     }
@@ -99,9 +99,9 @@ pub enum Lineage {
     /// The rows of the roots are not available here.
     Unknown,
     /// No root has been revoked since the family's origin.
-    Alive,
+    Active,
     /// One of the roots is revoked.
-    Dead(Basis, Mark),
+    Revoked(Basis, Mark),
 }
 
 /// The revocations in force, as [`check_claims`] queries them.
@@ -177,30 +177,30 @@ pub fn check_claims<F: RevocationFacts>(
     if let (Some(jti), Some(client)) = (claims.jti, claims.client)
         && let Some(mark) = facts.denial(jti, client)?
     {
-        return Ok(mark.denies(Basis::Jti));
+        return Ok(mark.into_denial(Basis::Jti));
     }
     if let Some(mark) = facts.suspension(claims.subject, claims.client)? {
-        return Ok(mark.denies(Basis::Suspension));
+        return Ok(mark.into_denial(Basis::Suspension));
     }
     if let Some(session) = claims.session
         && let Some(mark) = facts.session(session)?
     {
-        return Ok(mark.denies(Basis::Session));
+        return Ok(mark.into_denial(Basis::Session));
     }
     if let Some(family) = claims.family
         && let Some(mark) = facts.family(family)?
     {
-        return Ok(mark.denies(Basis::Family));
+        return Ok(mark.into_denial(Basis::Family));
     }
     if let Some(position) = claims.position
-        && let Some(mark) = first_cutoff(facts, claims, |cut| position < cut.position)?
+        && let Some(mark) = first_cutoff(facts, claims, |cutoff| position < cutoff.position)?
     {
-        return Ok(mark.denies(Basis::Position));
+        return Ok(mark.into_denial(Basis::Position));
     }
     match facts.lineage(claims)? {
-        Lineage::Dead(basis, mark) => return Ok(mark.denies(basis)),
+        Lineage::Revoked(basis, mark) => return Ok(mark.into_denial(basis)),
         // The state of its roots is more current than any claim.
-        Lineage::Alive => return Ok(Access::Active),
+        Lineage::Active => return Ok(Access::Active),
         Lineage::Unknown => {}
     }
     if claims.position.is_some() {
@@ -208,26 +208,26 @@ pub fn check_claims<F: RevocationFacts>(
     }
     // A token without `iat` may be older than any cutoff.
     let issued_at = claims.issued_at.unwrap_or(UnixMs(0));
-    let older = |cut: &Mark| issued_at <= cut.at.plus(limits::ACCESS_SKEW);
+    let older = |cutoff: &Mark| issued_at <= cutoff.at.plus(limits::ACCESS_SKEW);
     let first = first_cutoff(facts, claims, older)?;
-    Ok(first.map_or(Access::Active, |mark| mark.denies(Basis::IssuedAt)))
+    Ok(first.map_or(Access::Active, |mark| mark.into_denial(Basis::IssuedAt)))
 }
 
 /// Returns the first matching cutoff for which `applies` is true.
 fn first_cutoff<F: RevocationFacts>(
     facts: &F,
     claims: &Claims<'_>,
-    hits: impl Fn(&Mark) -> bool,
+    applies: impl Fn(&Mark) -> bool,
 ) -> Result<Option<Mark>, F::Error> {
     let masks = facts.cutoff_masks();
     let mut first: Option<Mark> = None;
     if let Some(subject) = claims.subject {
-        first = facts.reauthentication(subject)?.filter(&hits);
+        first = facts.reauthentication(subject)?.filter(&applies);
     }
-    for mask in (0..MASKS).filter(|mask| masks & (1 << mask) != 0) {
+    for mask in (0..MASK_COUNT).filter(|mask| masks & (1 << mask) != 0) {
         let Some(names) = masked(claims.names(), mask) else { continue };
         let Some(mark) = facts.cutoff(mask, names, claims)? else { continue };
-        if hits(&mark) && first.is_none_or(|first| mark.position < first.position) {
+        if applies(&mark) && first.is_none_or(|first| mark.position < first.position) {
             first = Some(mark);
         }
     }

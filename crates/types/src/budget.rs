@@ -89,15 +89,15 @@ impl Add for Work {
     type Output = Self;
 
     #[inline]
-    fn add(self, more: Self) -> Self {
-        Self(self.0.saturating_add(more.0))
+    fn add(self, other: Self) -> Self {
+        Self(self.0.saturating_add(other.0))
     }
 }
 
 impl AddAssign for Work {
     #[inline]
-    fn add_assign(&mut self, more: Self) {
-        *self = *self + more;
+    fn add_assign(&mut self, other: Self) {
+        *self = *self + other;
     }
 }
 
@@ -106,8 +106,8 @@ impl Sub for Work {
 
     /// Subtracts, saturating at zero.
     #[inline]
-    fn sub(self, less: Self) -> Self {
-        Self(self.0.saturating_sub(less.0))
+    fn sub(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
     }
 }
 
@@ -148,7 +148,7 @@ impl Budget {
     /// Returns the remaining budget.
     #[inline]
     #[must_use]
-    pub fn left(&self) -> Work {
+    pub fn remaining(&self) -> Work {
         self.max - self.spent()
     }
 

@@ -4,7 +4,7 @@
 
 /// Implements `Serialize` and `Debug` for a secret. Binary formats store the bytes unchanged, while
 /// human-readable output is redacted.
-macro_rules! never_shown {
+macro_rules! impl_redacted {
     ($name:ident) => {
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -84,7 +84,7 @@ pub use signals::issuer::SetIssuer;
 pub use signals::signal::Signal;
 pub use signals::stream::{AcknowledgeEvents, SetStream};
 pub use transact::ROTATED_TWICE;
-pub use transact::{Comparison, NoPart, Part, Transact};
+pub use transact::{Comparison, NotTransactional, Part, Transact};
 
 /// One entry of the Raft log: a batch of commands with one timestamp.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -139,9 +139,9 @@ pub struct Command {
 impl Command {
     /// Adds the time that a node held the command to its age.
     #[inline]
-    pub fn grow_older(&mut self, held: DurationMs) {
+    pub fn add_age(&mut self, elapsed: DurationMs) {
         if let Some(request) = &mut self.request {
-            request.age = DurationMs(request.age.0.saturating_add(held.0));
+            request.age = DurationMs(request.age.0.saturating_add(elapsed.0));
         }
     }
 }
@@ -355,7 +355,7 @@ pub struct MarkKeyCompromised {
 #[derive(Clone, PartialEq, Eq, Deserialize, zeroize::ZeroizeOnDrop)]
 pub struct KeyMaterial(pub [u8; 32]);
 
-never_shown!(KeyMaterial);
+impl_redacted!(KeyMaterial);
 
 macro_rules! settings {
     ($($(#[$attribute:meta])* $setting:ident: $type:ty = $default:expr;)*) => {

@@ -95,20 +95,20 @@ impl FeedEntry {
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn ends_at(&self) -> UnixMs {
-        kept_until(self.at, self.until)
+        retention_end(self.at, self.until)
     }
 }
 
 /// Returns when an entry can be removed that was created `at` and is relevant until `until`.
 #[inline]
-pub fn kept_until(at: UnixMs, until: UnixMs) -> UnixMs {
-    until.max(at.plus(limits::FEED_KEPT))
+pub fn retention_end(at: UnixMs, until: UnixMs) -> UnixMs {
+    until.max(at.plus(limits::FEED_RETENTION))
 }
 
 impl Change {
     /// Converts an event to a change. Returns `None` if the event has no matching change.
     #[doc(hidden)] // Not part of the client's API.
-    pub fn of(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
+    pub fn from_event(family: Option<FamilyId>, kind: &EventKind) -> Option<Self> {
         Some(match kind {
             EventKind::FamilyRevoked { cause } => {
                 Self::FamilyRevoked { family: family?, cause: *cause }
@@ -162,7 +162,7 @@ impl Change {
     #[inline]
     #[must_use]
     pub fn is_in(family: Option<FamilyId>, kind: &EventKind) -> bool {
-        matches!(kind, EventKind::EndsReported) || Self::of(family, kind).is_some()
+        matches!(kind, EventKind::EndsReported) || Self::from_event(family, kind).is_some()
     }
 }
 

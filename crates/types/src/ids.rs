@@ -180,7 +180,7 @@ text_ids! {
 
 /// Returns the keys of a cutoff as strings, in the order of its mask's bits.
 #[inline]
-pub fn names<'a>(
+pub fn cutoff_keys<'a>(
     subject: Option<&'a SubjectId>,
     client: Option<&'a ClientId>,
     device: Option<&'a DeviceId>,
@@ -285,7 +285,7 @@ pub struct SecretDigest(pub [u8; 16]);
 #[derive(Clone, Copy, Eq)]
 pub struct Mac(pub [u8; 16]);
 
-macro_rules! hidden_bytes {
+macro_rules! secret_bytes {
     ($($name:ident),*) => {$(
         impl PartialEq for $name {
             /// Compares in constant time.
@@ -320,7 +320,7 @@ macro_rules! hidden_bytes {
         }
     )*};
 }
-hidden_bytes!(SecretDigest, Mac, KeyDigest);
+secret_bytes!(SecretDigest, Mac, KeyDigest);
 
 /// Number of a tenant's key. Keys are only added, never removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -339,7 +339,7 @@ impl Generation {
     }
 }
 
-macro_rules! shown_as_number {
+macro_rules! display_as_number {
     ($($name:ident),*) => {$(
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -351,7 +351,7 @@ macro_rules! shown_as_number {
     )*};
 }
 
-shown_as_number!(Position, Fence);
+display_as_number!(Position, Fence);
 
 /// Serializes counters in rows with a fixed size, so that a row does not grow with each rotation.
 macro_rules! fixed_counter {
@@ -397,9 +397,9 @@ impl Position {
     /// Returns the position of the command at `offset` in the log entry at `index`.
     #[inline]
     #[must_use]
-    pub fn new(base: u64, index: LogIndex, place: usize) -> Self {
-        debug_assert!(place < 1 << Self::PLACE_BITS);
-        Self((base.saturating_add(index.0) << Self::PLACE_BITS) | place as u64)
+    pub fn new(base: u64, index: LogIndex, offset: usize) -> Self {
+        debug_assert!(offset < 1 << Self::PLACE_BITS);
+        Self((base.saturating_add(index.0) << Self::PLACE_BITS) | offset as u64)
     }
 }
 

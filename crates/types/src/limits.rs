@@ -26,9 +26,9 @@ pub const REASON_BYTES_MAX: usize = 256;
 /// created. Until then the caller retries; it is never refused for good.
 pub const PREDICATES_MAX: usize = 64;
 /// The number of active predicates at which sweeps start to run at shorter intervals.
-pub const PREDICATES_CROWD: usize = PREDICATES_MAX / 2;
+pub const PREDICATES_HIGH_WATERMARK: usize = PREDICATES_MAX / 2;
 /// How long a caller waits before it retries because of [`PREDICATES_MAX`].
-pub const PREDICATE_PAUSE: DurationMs = DurationMs(250);
+pub const PREDICATE_RETRY_DELAY: DurationMs = DurationMs(250);
 /// Families and sessions, together, that a revocation may spare.
 pub const EXCEPTIONS_MAX: usize = 16;
 /// Commands in one log entry.
@@ -100,11 +100,11 @@ pub const PAGE_ROWS_MAX: u32 = 1_000;
 /// A request older than this is refused as `STALE_REQUEST`. Its reply is remembered twice as long.
 pub const REQUEST_TTL: DurationMs = DurationMs::from_secs(10 * 60);
 /// Once the successor has been in use for this long, its predecessor is no longer exchanged for it.
-pub const SETTLE: DurationMs = DurationMs::from_secs(5);
+pub const SUCCESSOR_SETTLE_TIME: DurationMs = DurationMs::from_secs(5);
 /// How long replies report the cause of an expiry or a revocation, before they become `NOT_FOUND`.
 pub const RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// The login history records a refresh only after at least this much idle time.
-pub const LOGIN_PAUSE: DurationMs = DurationMs::from_secs(4 * 60 * 60);
+pub const LOGIN_IDLE_THRESHOLD: DurationMs = DurationMs::from_secs(4 * 60 * 60);
 /// Longest grace window of a family.
 pub const GRACE_MAX: DurationMs = DurationMs::from_secs(60 * 60);
 /// Longest absolute lifetime of a family that a tenant may allow.
@@ -112,7 +112,7 @@ pub const FAMILY_LIFETIME_MAX: DurationMs = DurationMs::from_secs(400 * 24 * 60 
 /// Longest access-token lifetime that a tenant may declare.
 pub const ACCESS_TTL_MAX: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// How often the sweep visits the roster of a capped subject.
-pub const ROSTER_VISIT_EVERY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+pub const ROSTER_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// The largest clock difference between servers that check access tokens. A denial lasts this much
 /// longer than its token. A token that contains only its time of issue counts as older than a
 /// cutoff if it was issued up to this long after it.
@@ -121,11 +121,11 @@ pub const ACCESS_SKEW: DurationMs = DurationMs::from_secs(5);
 /// every bounded read.
 pub const BOUNDED_AGE_MAX: DurationMs = DurationMs::from_secs(60);
 /// How long a watcher of revocations may be disconnected and still continue where it stopped.
-pub const FEED_KEPT: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+pub const FEED_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// Access tokens in one `CheckAccess`.
 pub const ACCESS_CHECKS_MAX: usize = 256;
 /// How often the sweep visits a family that may have been rotated, to erase its seal.
-pub const SEAL_VISIT_EVERY: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+pub const SEAL_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// Callers that wait for one lock.
 pub const LOCK_WAITERS_MAX: u32 = 10_000;

@@ -9,19 +9,19 @@ pub const DEVICE: u8 = 4;
 /// The cutoff names a session.
 pub const SESSION: u8 = 8;
 /// The name of each bit of a mask, in the order of the names in a key.
-pub const NAMED: [(u8, &str); 4] =
+pub const BIT_NAMES: [(u8, &str); 4] =
     [(SUBJECT, "subject"), (CLIENT, "client"), (DEVICE, "device"), (SESSION, "session")];
 /// The number of masks.
-pub const MASKS: u8 = 16;
+pub const MASK_COUNT: u8 = 16;
 
 /// Returns the names that a mask selects; `None` if one of them is missing.
 #[inline]
 pub fn masked(names: [Option<&str>; 4], mask: u8) -> Option<[Option<&str>; 4]> {
-    let mut chosen = [None; 4];
-    for (place, bit) in [SUBJECT, CLIENT, DEVICE, SESSION].into_iter().enumerate() {
+    let mut selected = [None; 4];
+    for (index, bit) in [SUBJECT, CLIENT, DEVICE, SESSION].into_iter().enumerate() {
         if mask & bit != 0 {
-            chosen[place] = Some(names[place]?);
+            selected[index] = Some(names[index]?);
         }
     }
-    Some(chosen)
+    Some(selected)
 }

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::command::Binding;
 use crate::ids::{
     ClientId, DeviceId, DurationMs, FamilyId, Generation, GrantId, Position, SessionId, SubjectId,
-    TenantId, UnixMs, names,
+    TenantId, UnixMs, cutoff_keys,
 };
 #[cfg(doc)]
 use crate::limits;
@@ -101,7 +101,9 @@ impl FamilyQuery {
         let Self { subject, client, device, session, attributes, include_dead, grant } = self;
         let mut bytes = vec![FORM];
         push_text(&mut bytes, tenant.as_str());
-        for name in names(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref()) {
+        for name in
+            cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref())
+        {
             bytes.push(u8::from(name.is_some()));
             if let Some(name) = name {
                 push_text(&mut bytes, name);

@@ -32,7 +32,7 @@ use crate::limits;
 pub use lock::{Flight, Granted, HeldView, LeaseNotice, LockView};
 pub use login::{LoginEvent, LoginEventKind};
 pub use record::{CodeRefusal, ConsumedRecord, RecordPage, RecordView};
-pub use redis::{KeyNotice, KeysRan, RedisAnswer, float_text};
+pub use redis::{KeyNotice, KeysRan, RedisAnswer, format_float};
 pub use revocation::{MatchCount, RevocationView, RevokedWhere, SweepProgress};
 pub use rotation::{Adopted, FamilyCreated, OriginMatch, Replayed, Rotated};
 pub use session::{SessionCreated, SessionEnded, SessionTouched, SessionView};
@@ -379,8 +379,8 @@ impl Refusal {
 
     /// Fails with [`Self::VersionMismatch`] if `expected` is set and differs from `found`.
     #[doc(hidden)] // Not part of the client's API.
-    pub fn check_version(named: Option<u64>, found: u64) -> Result<(), Self> {
-        if named.is_some_and(|named| named != found) {
+    pub fn check_version(expected: Option<u64>, found: u64) -> Result<(), Self> {
+        if expected.is_some_and(|expected| expected != found) {
             return Err(Self::VersionMismatch { version: found });
         }
         Ok(())
@@ -389,8 +389,8 @@ impl Refusal {
 
 impl From<Violation> for Refusal {
     #[inline]
-    fn from(wrong: Violation) -> Self {
-        Self::invalid(&wrong.field, &wrong.description)
+    fn from(violation: Violation) -> Self {
+        Self::invalid(&violation.field, &violation.description)
     }
 }
 
@@ -412,20 +412,20 @@ impl RevokedBy {
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
     pub fn refusal(self) -> Refusal {
-        if self.is_for_ever() { Refusal::Revoked(self) } else { Refusal::Suspended(self) }
+        if self.is_permanent() { Refusal::Revoked(self) } else { Refusal::Suspended(self) }
     }
 
     /// Returns whether this is a permanent revocation rather than a suspension.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
-    pub fn is_for_ever(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         self.cause != RevocationCause::Suspension
     }
 
     /// Returns whether the root expired rather than being revoked.
     #[inline]
     #[doc(hidden)] // Not part of the client's API.
-    pub fn is_by_clock(&self) -> bool {
+    pub fn is_expiry(&self) -> bool {
         self.position == Position::default()
     }
 }
@@ -503,22 +503,22 @@ impl std::fmt::Display for StateDigest {
 /// are built.
 pub trait Replies {
     /// Returns whether the state machine should build replies.
-    fn wanted(&self) -> bool;
+    fn wants_replies(&self) -> bool;
 
     /// Called on every node before the command at `index` of the entry is applied, so that the node
     /// can identify a command that hangs.
-    fn begin_command(&mut self, place: usize) {
-        let _ = place;
+    fn begin_command(&mut self, index: usize) {
+        let _ = index;
     }
 
     /// Receives the reply to the command at `index` of the entry. Called once for each applied
     /// command, in order, if [`Replies::wants_replies`].
-    fn reply(&mut self, place: usize, reply: Reply);
+    fn reply(&mut self, index: usize, reply: Reply);
 
     /// Receives the work of the command at `index`, if it exceeds [`Work::ORDINARY`]. Only called
     /// if [`Replies::wants_replies`].
-    fn costly(&mut self, place: usize, work: Work) {
-        let _ = (place, work);
+    fn report_work(&mut self, index: usize, work: Work) {
+        let _ = (index, work);
     }
 
     /// Receives the digest that [`crate::command::Operation::DigestAt`] requested. Called on every

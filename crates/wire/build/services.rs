@@ -9,12 +9,12 @@ use prost_types::FileDescriptorProto;
 
 /// Generates a client for each service. Also generates a trait and a server for all methods except
 /// the operations, which `src/operation.rs` dispatches.
-pub struct Services {
+pub struct GrpcGenerator {
     /// The protobuf type names of the operations' requests.
     operations: BTreeSet<String>,
 }
 
-impl Services {
+impl GrpcGenerator {
     pub fn new(files: &[FileDescriptorProto]) -> Self {
         let messages = files.iter().filter(|file| file.package() == "jeton.v1");
         let operation = messages
@@ -26,20 +26,25 @@ impl Services {
     }
 }
 
-impl ServiceGenerator for Services {
+impl ServiceGenerator for GrpcGenerator {
     fn generate(&mut self, service: Service, out: &mut String) {
         let full_name = format!("{}.{}", service.package, service.proto_name);
-        let written = client(&service, &full_name, out).and_then(|()| {
-            let others = service.methods.iter();
-            let others = others.filter(|it| !self.operations.contains(&it.input_proto_type));
-            let others: Vec<&Method> = others.collect();
-            if others.is_empty() { Ok(()) } else { server(&service, &full_name, &others, out) }
+        let result = write_client(&service, &full_name, out).and_then(|()| {
+            let methods = service.methods.iter();
+            let methods =
+                methods.filter(|method| !self.operations.contains(&method.input_proto_type));
+            let methods: Vec<&Method> = methods.collect();
+            if methods.is_empty() {
+                Ok(())
+            } else {
+                write_server(&service, &full_name, &methods, out)
+            }
         });
-        written.expect("writing to a String cannot fail");
+        result.expect("writing to a String cannot fail");
     }
 }
 
-fn module(service: &Service) -> String {
+fn module_name(service: &Service) -> String {
     let mut name = String::new();
     for letter in service.name.chars() {
         if letter.is_ascii_uppercase() && !name.is_empty() {
@@ -51,7 +56,7 @@ fn module(service: &Service) -> String {
 }
 
 /// Returns the name of the function in `src/rpc` that performs this kind of call.
-fn way(method: &Method) -> &'static str {
+fn call_kind(method: &Method) -> &'static str {
     match (method.client_streaming, method.server_streaming) {
         (false, false) => "unary",
         (false, true) => "server_streaming",
@@ -59,8 +64,8 @@ fn way(method: &Method) -> &'static str {
     }
 }
 
-fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Result {
-    let module = module(service);
+fn write_client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Result {
+    let module = module_name(service);
     let name = &service.name;
     write!(
         out,
@@ -82,25 +87,25 @@ fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Res
         } else {
             ("IntoRequest<", "into_request")
         };
-        let answer = if method.server_streaming {
+        let response_type = if method.server_streaming {
             format!("Streaming<super::{output_type}>")
         } else {
             format!("super::{output_type}")
         };
-        let way = way(method);
+        let call_kind = call_kind(method);
         write!(
             out,
             "
                 pub fn {name}(
                     &mut self,
                     request: impl {request}super::{input_type}>,
-                ) -> ResponseFuture<{answer}> {{
-                    self.0.{way}(\"/{full_name}/{proto_name}\", request.{into}())
+                ) -> ResponseFuture<{response_type}> {{
+                    self.0.{call_kind}(\"/{full_name}/{proto_name}\", request.{into}())
                 }}"
         )?;
     }
     out.push_str("}}\n");
-    for method in service.methods.iter().filter(|method| way(method) == "unary") {
+    for method in service.methods.iter().filter(|method| call_kind(method) == "unary") {
         let Method { proto_name, input_type, output_type, .. } = method;
         writeln!(
             out,
@@ -113,41 +118,42 @@ fn client(service: &Service, full_name: &str, out: &mut String) -> std::fmt::Res
     Ok(())
 }
 
-fn server(
+fn write_server(
     service: &Service,
     full_name: &str,
     methods: &[&Method],
     out: &mut String,
 ) -> std::fmt::Result {
-    let module = module(service);
+    let module = module_name(service);
     let name = &service.name;
-    let mut declared = String::new();
-    let mut served = String::new();
+    let mut trait_items = String::new();
+    let mut match_arms = String::new();
     for method in methods {
         let Method { name, proto_name, input_type, output_type, .. } = method;
-        let mut answer = format!("super::{output_type}");
+        let mut response_type = format!("super::{output_type}");
         if method.server_streaming {
             write!(
-                declared,
-                "type {proto_name}Stream: Stream<Item = Result<{answer}, Status>> + Send + 'static;"
+                trait_items,
+                "type {proto_name}Stream: Stream<Item = Result<{response_type}, Status>> + Send + \
+                 'static;"
             )?;
-            answer = format!("Self::{proto_name}Stream");
+            response_type = format!("Self::{proto_name}Stream");
         }
         let request = if method.client_streaming {
             format!("Streaming<super::{input_type}>")
         } else {
             format!("super::{input_type}")
         };
-        let way = way(method);
+        let call_kind = call_kind(method);
         write!(
-            declared,
+            trait_items,
             "async fn {name}(&self, request: Request<{request}>)
-                -> Result<Response<{answer}>, Status>;"
+                -> Result<Response<{response_type}>, Status>;"
         )?;
         write!(
-            served,
+            match_arms,
             "\"/{full_name}/{proto_name}\" => {{
-                self.limits.{way}(request, move |it| async move {{ inner.{name}(it).await }})
+                self.limits.{call_kind}(request, move |it| async move {{ inner.{name}(it).await }})
             }}"
         )?;
     }
@@ -157,7 +163,7 @@ fn server(
             use crate::rpc::server::*;
             /// Answers `{full_name}`.
             #[async_trait]
-            pub trait {name}: Send + Sync + 'static {{ {declared} }}
+            pub trait {name}: Send + Sync + 'static {{ {trait_items} }}
             /// Takes its calls.
             #[derive(Debug)]
             pub struct {name}Server<T> {{ inner: Arc<T>, limits: Limits }}
@@ -184,7 +190,7 @@ fn server(
                 }}
                 fn call(&mut self, request: http::Request<Body>) -> Self::Future {{
                     let inner = Arc::clone(&self.inner);
-                    match request.uri().path() {{ {served} _ => unknown_method() }}
+                    match request.uri().path() {{ {match_arms} _ => unknown_method() }}
                 }}
             }}
             impl<T> NamedService for {name}Server<T> {{

@@ -16,21 +16,24 @@ use crate::pb::admin_v1 as pb;
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn create_tenant(r: &pb::CreateTenantRequest, key: KeyMaterial) -> Result<Command, Violation> {
-    let settings = r.settings.as_ref().map(settings).transpose()?.unwrap_or_default();
-    let reuse_name = r.reuse_name;
+pub fn create_tenant(
+    request: &pb::CreateTenantRequest,
+    key: KeyMaterial,
+) -> Result<Command, Violation> {
+    let settings = request.settings.as_ref().map(settings_from_pb).transpose()?.unwrap_or_default();
+    let reuse_name = request.reuse_name;
     let operation = Operation::CreateTenant(CreateTenant { settings, key, reuse_name });
-    command(&r.tenant, &r.request_id, r.age_ms, operation)
+    checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
 }
 
 /// Decodes `SetTenant`.
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn set_tenant(r: &pb::SetTenantRequest) -> Result<Command, Violation> {
-    let changes = settings_change(check::required("settings", r.settings.as_ref())?)?;
-    let operation = Operation::SetTenant(SetTenant { changes, version: r.version });
-    command(&r.tenant, &r.request_id, r.age_ms, operation)
+pub fn set_tenant(request: &pb::SetTenantRequest) -> Result<Command, Violation> {
+    let changes = settings_change(check::required("settings", request.settings.as_ref())?)?;
+    let operation = Operation::SetTenant(SetTenant { changes, version: request.version });
+    checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
 }
 
 /// Decodes `RotateTenantKey`. `key` is 32 random bytes from the node that received the request.
@@ -38,39 +41,39 @@ pub fn set_tenant(r: &pb::SetTenantRequest) -> Result<Command, Violation> {
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
 pub fn rotate_tenant_key(
-    r: &pb::RotateTenantKeyRequest,
+    request: &pb::RotateTenantKeyRequest,
     key: KeyMaterial,
 ) -> Result<Command, Violation> {
     let operation = Operation::RotateTenantKey(RotateTenantKey { key });
-    command(&r.tenant, &r.request_id, r.age_ms, operation)
+    checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
 }
 
 /// Decodes `MarkKeyCompromised`.
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn mark_key_compromised(r: &pb::MarkKeyCompromisedRequest) -> Result<Command, Violation> {
-    let kid = u16::try_from(r.kid).map_err(|_| {
-        Violation::new("kid", format!("is {}: keys have numbers up to 65535", r.kid))
+pub fn mark_key_compromised(request: &pb::MarkKeyCompromisedRequest) -> Result<Command, Violation> {
+    let kid = u16::try_from(request.kid).map_err(|_| {
+        Violation::new("kid", format!("is {}: keys have numbers up to 65535", request.kid))
     })?;
     let operation = Operation::MarkKeyCompromised(MarkKeyCompromised { kid: Kid(kid) });
-    command(&r.tenant, &r.request_id, r.age_ms, operation)
+    checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
 }
 
 /// Decodes `SetRecordKind`.
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn set_record_kind(r: &pb::SetRecordKindRequest) -> Result<Command, Violation> {
-    let pb = check::required("kind", r.kind.as_ref())?;
-    let (kind, settings) = record_kind_from(pb)?;
+pub fn set_record_kind(request: &pb::SetRecordKindRequest) -> Result<Command, Violation> {
+    let pb = check::required("kind", request.kind.as_ref())?;
+    let (kind, settings) = record_kind_from_pb(pb)?;
     let operation = Operation::SetRecordKind(SetRecordKind { kind, settings, logins: pb.logins });
-    command(&r.tenant, &r.request_id, r.age_ms, operation)
+    checked_command(&request.tenant, &request.request_id, request.age_ms, operation)
 }
 
 /// Encodes the settings of a kind of records.
 #[must_use]
-pub fn record_kind(
+pub fn record_kind_to_pb(
     kind: &RecordKind,
     settings: &RecordKindSettings,
     logins: Option<bool>,
@@ -79,10 +82,10 @@ pub fn record_kind(
         logins,
         kind: kind.as_str().to_owned(),
         keep_expired: settings.on_expiry == OnExpiry::Keep,
-        attempts: settings.attempts.map(|it| pb::AttemptLimits {
-            misses_per_guesser: it.misses_per_guesser,
-            misses_per_tenant: it.misses_per_tenant,
-            window_ms: it.window.0,
+        attempts: settings.attempts.map(|limits| pb::AttemptLimits {
+            misses_per_guesser: limits.misses_per_guesser,
+            misses_per_tenant: limits.misses_per_tenant,
+            window_ms: limits.window.0,
         }),
     }
 }
@@ -91,20 +94,20 @@ pub fn record_kind(
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn record_kind_from(
+pub fn record_kind_from_pb(
     pb: &pb::RecordKind,
 ) -> Result<(RecordKind, RecordKindSettings), Violation> {
     let kind = read("kind.kind", pb.kind.clone())?;
-    let attempts = pb.attempts.as_ref().map(|it| AttemptLimits {
-        misses_per_guesser: it.misses_per_guesser,
-        misses_per_tenant: it.misses_per_tenant,
-        window: DurationMs(it.window_ms),
+    let attempts = pb.attempts.as_ref().map(|limits| AttemptLimits {
+        misses_per_guesser: limits.misses_per_guesser,
+        misses_per_tenant: limits.misses_per_tenant,
+        window: DurationMs(limits.window_ms),
     });
     let on_expiry = if pb.keep_expired { OnExpiry::Keep } else { OnExpiry::Hide };
     Ok((kind, RecordKindSettings { on_expiry, attempts }))
 }
 
-fn command(
+fn checked_command(
     tenant: &str,
     request_id: &[u8],
     age_ms: u64,
@@ -139,8 +142,8 @@ pub fn settings_change(changes: &pb::TenantSettings) -> Result<SettingsChange, V
 }
 
 /// Decodes settings. Missing ones get their defaults.
-fn settings(set: &pb::TenantSettings) -> Result<TenantSettings, Violation> {
-    Ok(settings_change(set)?.over(&TenantSettings::default()))
+fn settings_from_pb(pb_settings: &pb::TenantSettings) -> Result<TenantSettings, Violation> {
+    Ok(settings_change(pb_settings)?.over(&TenantSettings::default()))
 }
 
 /// Encodes all settings.
@@ -162,7 +165,7 @@ pub fn settings_to_pb(settings: &TenantSettings) -> pb::TenantSettings {
 
 /// Encodes a tenant.
 #[must_use]
-pub fn tenant(view: &TenantView) -> pb::Tenant {
+pub fn tenant_to_pb(view: &TenantView) -> pb::Tenant {
     pb::Tenant {
         tenant: view.tenant.as_str().to_owned(),
         settings: Some(settings_to_pb(&view.settings)),
@@ -189,8 +192,8 @@ fn logins_to_pb(logins: &ActiveLogins) -> pb::ActiveLogins {
     }
 }
 
-fn logins(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
-    let client = |it: &pb::ClientLogins| Ok((check::client(&it.client)?, it.families));
+fn logins_from_pb(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
+    let client = |entry: &pb::ClientLogins| Ok((check::client(&entry.client)?, entry.families));
     Ok(ActiveLogins {
         families: pb.families,
         sessions: pb.sessions,
@@ -204,18 +207,18 @@ fn logins(pb: &pb::ActiveLogins) -> Result<ActiveLogins, Violation> {
 ///
 /// # Errors
 /// [`Violation`] if the message violates the protocol.
-pub fn tenant_view(tenant: &pb::Tenant) -> Result<TenantView, Violation> {
+pub fn tenant_from_pb(tenant: &pb::Tenant) -> Result<TenantView, Violation> {
     let kid = |kid: u32| {
         u16::try_from(kid).map(Kid).map_err(|_| Violation::new("tenant.kid", "is above 65535"))
     };
-    let shown = check::required("tenant.settings", tenant.settings.as_ref())?;
+    let pb_settings = check::required("tenant.settings", tenant.settings.as_ref())?;
     Ok(TenantView {
         tenant: read("tenant.tenant", tenant.tenant.clone())?,
-        settings: settings(shown)?,
+        settings: settings_from_pb(pb_settings)?,
         version: tenant.version,
         kid: kid(tenant.kid)?,
         compromised: tenant.compromised_kids.iter().copied().map(kid).collect::<Result<_, _>>()?,
         created_at: UnixMs(tenant.created_at_unix_ms),
-        logins: tenant.logins.as_ref().map(logins).transpose()?,
+        logins: tenant.logins.as_ref().map(logins_from_pb).transpose()?,
     })
 }

@@ -6,7 +6,7 @@ use jeton_types::ids::{FamilyId, Generation, Kid, Mac, Position, UnixMs};
 use jeton_types::reply::Refusal;
 
 use crate::check::{self, Violation};
-use crate::field::{choice, read, unknown_here};
+use crate::field::{choice, read, unknown_enum_value};
 use crate::pb::v1;
 use crate::refusal;
 
@@ -20,7 +20,7 @@ pub struct WriteOutcome<T> {
 }
 
 impl<T> WriteOutcome<T> {
-    pub(crate) fn of(position: u64, outcome: Result<T, Refusal>) -> Result<Self, Violation> {
+    pub(crate) fn new(position: u64, outcome: Result<T, Refusal>) -> Result<Self, Violation> {
         Ok(Self { position: Position(position), outcome })
     }
 }
@@ -37,7 +37,7 @@ pub struct ReadOutcome<T> {
 }
 
 impl<T> ReadOutcome<T> {
-    pub(crate) fn of(
+    pub(crate) fn new(
         read: Option<v1::ReadMark>,
         outcome: Result<T, Refusal>,
     ) -> Result<Self, Violation> {
@@ -58,7 +58,7 @@ pub struct Page<T> {
 
 /// The data that the store adds to a secret to form a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedTokenParts {
     /// The token's family.
     pub family: FamilyId,
     /// The token's number within its family.
@@ -95,7 +95,7 @@ pub enum Revocation {
 ///
 /// # Errors
 /// [`Violation`] if the message violates the protocol.
-pub fn issued(field: &str, token: &v1::IssuedToken) -> Result<Issued, Violation> {
+pub fn decode_issued(field: &str, token: &v1::IssuedToken) -> Result<IssuedTokenParts, Violation> {
     let kid = u16::try_from(token.kid)
         .map_err(|_| Violation::new(&format!("{field}.kid"), "is above 65535"))?;
     // No key has the number 0.
@@ -106,7 +106,7 @@ pub fn issued(field: &str, token: &v1::IssuedToken) -> Result<Issued, Violation>
             Some(MacKey { kid: Kid(kid), mac })
         }
     };
-    Ok(Issued {
+    Ok(IssuedTokenParts {
         family: check::family(&format!("{field}.family_id"), &token.family_id)?,
         generation: Generation(token.generation),
         key,
@@ -117,11 +117,11 @@ pub fn issued(field: &str, token: &v1::IssuedToken) -> Result<Issued, Violation>
 
 choice!(
     Revocation = v1::RevocationResult { Revoked: Revoked, Already: Already, Unknown: Unknown },
-    unknown_here
+    unknown_enum_value
 );
 
 /// Decodes a response with a separate field for a refusal.
-pub(crate) fn unless_refused<T>(
+pub(crate) fn decode_write_outcome<T>(
     position: u64,
     refusal: Option<v1::Refusal>,
     done: T,
@@ -132,20 +132,20 @@ pub(crate) fn unless_refused<T>(
         None => Ok(done),
         Some(pb) => Err(refusal::decode(pb)?),
     };
-    WriteOutcome::of(position, outcome)
+    WriteOutcome::new(position, outcome)
 }
 
 /// Returns the token of the next page; `None` on the last one.
-pub(crate) fn next(token: String) -> Option<String> {
+pub(crate) fn decode_page_token(token: String) -> Option<String> {
     Some(token).filter(|token| !token.is_empty())
 }
 
 /// Decodes a page, applying `decode_row` to each row.
-pub(crate) fn page<P, T>(
+pub(crate) fn decode_page<P, T>(
     rows: Vec<P>,
     next_page_token: String,
-    row: impl Fn(P) -> Result<T, Violation>,
+    decode_row: impl Fn(P) -> Result<T, Violation>,
 ) -> Result<Page<T>, Violation> {
-    let rows = rows.into_iter().map(row).collect::<Result<_, _>>()?;
-    Ok(Page { rows, next: next(next_page_token) })
+    let rows = rows.into_iter().map(decode_row).collect::<Result<_, _>>()?;
+    Ok(Page { rows, next: decode_page_token(next_page_token) })
 }

@@ -9,9 +9,9 @@ pub type RevocationScope<'a> = (&'a Criteria, &'a Except);
 /// Describes a revocation in a clause that can follow "because". A `scope` makes the description
 /// more specific.
 #[must_use]
-pub fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> String {
-    let cause = of_cause(by, scope.map(|(matching, _)| matching));
-    match scope.map(|(_, kept)| (kept.sessions.len(), kept.families.len())) {
+pub fn describe_revocation(revoked_by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> String {
+    let cause = describe_cause(revoked_by, scope.map(|(matching, _)| matching));
+    match scope.map(|(_, except)| (except.sessions.len(), except.families.len())) {
         None | Some((0, 0)) => cause.to_owned(),
         Some((1, 0)) => format!("{cause}, except for one session"),
         Some((0, 1)) => format!("{cause}, except for one login"),
@@ -19,14 +19,14 @@ pub fn revocation(by: &RevokedBy, scope: Option<RevocationScope<'_>>) -> String 
     }
 }
 
-fn of_cause(by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
-    match by.cause {
-        _ if by.position.0 == 0 => "what it belongs to has expired",
+fn describe_cause(revoked_by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
+    match revoked_by.cause {
+        _ if revoked_by.position.0 == 0 => "what it belongs to has expired",
         RevocationCause::Family => "the login was revoked",
         RevocationCause::Token => "its token was revoked, as apps do when their user logs out",
         RevocationCause::Reuse => "a spent refresh token was presented again",
         RevocationCause::Cutoff | RevocationCause::Predicate => {
-            matching.map_or("it was revoked together with other logins", of_criteria)
+            matching.map_or("it was revoked together with other logins", describe_criteria)
         }
         RevocationCause::Reauthentication => "an operator or app required the user to log in again",
         RevocationCause::CodeReplay => {
@@ -47,11 +47,11 @@ fn of_cause(by: &RevokedBy, matching: Option<&Criteria>) -> &'static str {
 
 /// Describes an expiry in a clause that can follow "because".
 #[must_use]
-pub fn expiry(was_idle: bool) -> &'static str {
+pub fn describe_expiry(was_idle: bool) -> &'static str {
     if was_idle { "it was not used in time" } else { "its lifetime was over" }
 }
 
-fn of_criteria(matching: &Criteria) -> &'static str {
+fn describe_criteria(matching: &Criteria) -> &'static str {
     let Criteria { subject, client, device, session, .. } = matching;
     match (subject, client, device, session) {
         _ if !matching.is_exact() => "all logins that matched a search were revoked",

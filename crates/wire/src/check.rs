@@ -9,7 +9,7 @@ use jeton_types::ids::{ClientId, FamilyId, IdError, RequestId, TenantId};
 
 pub use jeton_types::command::Violation;
 
-fn id(field: &str, error: &IdError) -> Violation {
+fn id_violation(field: &str, error: &IdError) -> Violation {
     Violation::new(field, error.to_string())
 }
 
@@ -18,7 +18,7 @@ fn id(field: &str, error: &IdError) -> Violation {
 /// # Errors
 /// Returns a [`Violation`] if `tenant` is invalid.
 pub fn tenant(text: &str) -> Result<TenantId, Violation> {
-    TenantId::new(text).map_err(|e| id("tenant", &e))
+    TenantId::new(text).map_err(|e| id_violation("tenant", &e))
 }
 
 /// Decodes a client's name, which must be present.
@@ -26,16 +26,17 @@ pub fn tenant(text: &str) -> Result<TenantId, Violation> {
 /// # Errors
 /// Returns a [`Violation`] if `client` is invalid.
 pub fn client(text: &str) -> Result<ClientId, Violation> {
-    ClientId::new(text).map_err(|e| id("client", &e))
+    ClientId::new(text).map_err(|e| id_violation("client", &e))
 }
 
 /// Returns whether a token has surrounding quotes or whitespace, or a `Bearer` prefix. Such
 /// copy-and-paste leftovers would make a valid token look unknown.
 #[must_use]
-pub fn is_pasted(token: &str) -> bool {
+pub fn has_paste_artifacts(token: &str) -> bool {
     const QUOTES: [char; 3] = ['"', '\'', '`'];
-    let scheme = token.as_bytes().get(..7).is_some_and(|it| it.eq_ignore_ascii_case(b"bearer "));
-    scheme || token.trim() != token || token.starts_with(QUOTES) || token.ends_with(QUOTES)
+    let has_scheme =
+        token.as_bytes().get(..7).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"bearer "));
+    has_scheme || token.trim() != token || token.starts_with(QUOTES) || token.ends_with(QUOTES)
 }
 
 /// Decodes a family's id.
@@ -43,7 +44,7 @@ pub fn is_pasted(token: &str) -> bool {
 /// # Errors
 /// Returns a [`Violation`] if `field` is invalid.
 pub fn family(field: &str, bytes: &[u8]) -> Result<FamilyId, Violation> {
-    FamilyId::from_slice(bytes).map_err(|e| id(field, &e))
+    FamilyId::from_slice(bytes).map_err(|e| id_violation(field, &e))
 }
 
 /// Decodes a request id.
@@ -51,7 +52,7 @@ pub fn family(field: &str, bytes: &[u8]) -> Result<FamilyId, Violation> {
 /// # Errors
 /// Returns a [`Violation`] if `field` is invalid.
 pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
-    RequestId::from_slice(bytes).map_err(|e| id(field, &e))
+    RequestId::from_slice(bytes).map_err(|e| id_violation(field, &e))
 }
 
 /// Decodes text without control characters. Empty text means none.
@@ -59,8 +60,8 @@ pub fn request_id(field: &str, bytes: &[u8]) -> Result<RequestId, Violation> {
 /// # Errors
 /// Returns a [`Violation`] if `field` is invalid.
 pub fn text_opt(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> {
-    if let Some((at, _)) = text.char_indices().find(|(_, c)| c.is_control()) {
-        let problem = format!("contains a control character at byte {at}: remove it");
+    if let Some((index, _)) = text.char_indices().find(|(_, c)| c.is_control()) {
+        let problem = format!("contains a control character at byte {index}: remove it");
         return Err(Violation::new(field, problem));
     }
     Ok((!text.is_empty()).then(|| Arc::from(text)))
@@ -68,9 +69,10 @@ pub fn text_opt(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> 
 
 pub(crate) fn thumbprint(field: &str, text: &str) -> Result<Option<Arc<str>>, Violation> {
     let text = text_opt(field, text)?;
-    let fits = |t: &str| t.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+    let is_base64url =
+        |t: &str| t.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
     match text {
-        Some(text) if !fits(&text) => Err(Violation::new(
+        Some(text) if !is_base64url(&text) => Err(Violation::new(
             field,
             "is not base64url: send the SHA-256 thumbprint in base64url without padding",
         )),
@@ -85,9 +87,9 @@ pub type Attributes = Vec<(Arc<str>, Arc<str>)>;
 ///
 /// # Errors
 /// [`Violation`] of `field` if a name has a control character.
-pub fn attributes(field: &str, all: BTreeMap<String, String>) -> Result<Attributes, Violation> {
-    let entries = all.into_iter().enumerate().map(|(at, (name, value))| {
-        let name = text_opt(&format!("{field}[{at}]"), &name)?.unwrap_or_default();
+pub fn attributes(field: &str, map: BTreeMap<String, String>) -> Result<Attributes, Violation> {
+    let entries = map.into_iter().enumerate().map(|(index, (name, value))| {
+        let name = text_opt(&format!("{field}[{index}]"), &name)?.unwrap_or_default();
         Ok((name, Arc::from(value)))
     });
     entries.collect()

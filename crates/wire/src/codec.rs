@@ -81,10 +81,10 @@ pub fn encoded_len(message: &impl Message) -> usize {
 /// `TOO_LARGE` for a request with more than [`PARTS_MAX`] parts.
 pub fn decode_message<U: Message + Name + Default>(mut buf: impl bytes::Buf) -> Result<U, Failure> {
     let bytes = buf.copy_to_bytes(buf.remaining());
-    if !is_response(U::NAME) && !parts::are_few(U::PACKAGE, U::NAME, &bytes) {
+    if !is_response(U::NAME) && !parts::is_within_limit(U::PACKAGE, U::NAME, &bytes) {
         return Err(too_many_parts());
     }
-    U::decode(bytes).map_err(|error| undecodable(U::PACKAGE, U::NAME, &error))
+    U::decode(bytes).map_err(|error| decode_failure(U::PACKAGE, U::NAME, &error))
 }
 
 fn is_response(name: &str) -> bool {
@@ -92,23 +92,23 @@ fn is_response(name: &str) -> bool {
 }
 
 fn too_many_parts() -> Failure {
-    let words = format!(
+    let message = format!(
         "the request has too many entries in all its lists: {PARTS_MAX} is the limit, and \
          operations count eight times"
     );
-    Failure::new(Code::InvalidArgument, reason::TOO_LARGE, words).not_executed()
+    Failure::new(Code::InvalidArgument, reason::TOO_LARGE, message).not_executed()
 }
 
-fn undecodable(package: &str, name: &str, error: &DecodeError) -> Failure {
+fn decode_failure(package: &str, name: &str, error: &DecodeError) -> Failure {
     let code = if is_response(name) { Code::Internal } else { Code::InvalidArgument };
     let cause = error.to_string();
     // prost's prefix adds nothing to this message.
     let cause = cause.trim_start_matches("failed to decode Protobuf message: ");
-    let words = format!(
+    let message = format!(
         "this is not a valid {name} of {package}: {cause}; encode it with the .proto files of this \
          version"
     );
-    let mut failure = Failure::new(code, reason::UNDECODABLE_MESSAGE, words);
+    let mut failure = Failure::new(code, reason::UNDECODABLE_MESSAGE, message);
     failure.not_executed = code == Code::InvalidArgument;
     failure
 }

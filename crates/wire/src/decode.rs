@@ -37,12 +37,12 @@ pub struct Write {
 }
 
 impl Write {
-    pub(crate) fn of(operation: impl Into<Operation>, mac: Option<Mac>) -> Self {
+    pub(crate) fn new(operation: impl Into<Operation>, mac: Option<Mac>) -> Self {
         let command = Command { tenant: None, request: None, operation: operation.into() };
         Self { command, mac, part_macs: Vec::new() }
     }
 
-    pub(crate) fn named(mut self, tenant: TenantId, name: RequestName) -> Self {
+    pub(crate) fn with_header(mut self, tenant: TenantId, name: RequestName) -> Self {
         self.command.tenant = Some(tenant);
         self.command.request = Some(name);
         self
@@ -58,7 +58,7 @@ impl Write {
             Operation::Transact(command) => (None, Some(command.parts().zip(&self.part_macs))),
             _ => (None, None),
         };
-        let inside = parts.into_iter().flatten().filter_map(|(part, mac)| {
+        let part_tokens = parts.into_iter().flatten().filter_map(|(part, mac)| {
             let token = match part {
                 Part::Rotate(rotate) => &rotate.token,
                 Part::Touch(touch) => &touch.token,
@@ -66,7 +66,7 @@ impl Write {
             };
             matches!(token, Presented::Native(_)).then_some((token, mac.as_ref()))
         });
-        token.map(|token| (token, self.mac.as_ref())).into_iter().chain(inside)
+        token.map(|token| (token, self.mac.as_ref())).into_iter().chain(part_tokens)
     }
 }
 
@@ -107,13 +107,13 @@ pub(crate) fn name(name: Option<v1::RequestName>) -> Result<RequestName, Violati
 pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option<Mac>), Violation> {
     let token = check::required("token", token)?;
     if !token.text.is_empty() {
-        return shown_whole(&token);
+        return decode_token_text(&token);
     }
     if !token.opaque_digest.is_empty() {
-        let native = token.kid != 0
+        let has_native_fields = token.kid != 0
             || token.generation != 0
             || [&token.family_id, &token.secret_digest, &token.mac].iter().any(|b| !b.is_empty());
-        if native {
+        if has_native_fields {
             let problem = "is set beside fields of a native token: send only one kind";
             return Err(Violation::new("token.opaque_digest", problem));
         }
@@ -135,14 +135,14 @@ pub fn presented(token: Option<v1::PresentedToken>) -> Result<(Presented, Option
 /// Decodes a token that was sent as text. Text that can't be a token counts as an unknown opaque
 /// one. So a caller that checks a client's input gets a refusal, and not an error about its own
 /// request.
-fn shown_whole(token: &v1::PresentedToken) -> Result<(Presented, Option<Mac>), Violation> {
+fn decode_token_text(token: &v1::PresentedToken) -> Result<(Presented, Option<Mac>), Violation> {
     let text = &*token.text;
-    let alone = v1::PresentedToken { text: text.to_owned(), ..v1::PresentedToken::default() };
-    if *token != alone {
+    let text_only = v1::PresentedToken { text: text.to_owned(), ..v1::PresentedToken::default() };
+    if *token != text_only {
         let problem = "is set beside other fields: send the text alone";
         return Err(Violation::new("token.text", problem));
     }
-    if check::is_pasted(text) {
+    if check::has_paste_artifacts(text) {
         let problem =
             "has quotes, spaces, a line end or \"Bearer\" around it: send the token alone";
         return Err(Violation::new("token.text", problem));
@@ -180,15 +180,15 @@ pub fn consistency(consistency: Option<v1::Consistency>) -> Result<Consistency, 
 }
 
 /// Rows per page, if the request doesn't name a size.
-pub const PAGE_DEFAULT: u32 = 100;
+pub const PAGE_SIZE_DEFAULT: u32 = 100;
 
 /// Checks the number of rows per page.
 ///
 /// # Errors
 /// Returns a [`Violation`] if the size exceeds [`limits::PAGE_ROWS_MAX`].
-pub fn page_size(asked: u32) -> Result<u32, Violation> {
-    match asked {
-        0 => Ok(PAGE_DEFAULT),
+pub fn page_size(requested: u32) -> Result<u32, Violation> {
+    match requested {
+        0 => Ok(PAGE_SIZE_DEFAULT),
         size if size > limits::PAGE_ROWS_MAX => {
             let max = limits::PAGE_ROWS_MAX;
             Err(Violation::new("page_size", format!("is {size}: the limit is {max}")))

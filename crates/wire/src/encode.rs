@@ -11,7 +11,7 @@ use crate::pb::v1;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Header<'a> {
     /// The tenant and the request id. `None` inside a transaction, which has its own.
-    named: Option<(&'a TenantId, RequestName)>,
+    tenant_and_request: Option<(&'a TenantId, RequestName)>,
     /// The mac of the presented native token, if any.
     mac: Option<&'a Mac>,
     /// For a transaction, the MAC of each operation's token, if any.
@@ -22,7 +22,7 @@ impl<'a> Header<'a> {
     /// Creates a header without MACs.
     #[must_use]
     pub fn new(tenant: &'a TenantId, name: RequestName) -> Self {
-        Self { named: Some((tenant, name)), ..Self::default() }
+        Self { tenant_and_request: Some((tenant, name)), ..Self::default() }
     }
 
     /// Adds the mac of the presented token, if it is native.
@@ -38,11 +38,11 @@ impl<'a> Header<'a> {
     }
 
     pub(crate) fn tenant(&self) -> String {
-        self.named.map(|(tenant, _)| tenant.to_wire()).unwrap_or_default()
+        self.tenant_and_request.map(|(tenant, _)| tenant.to_wire()).unwrap_or_default()
     }
 
     pub(crate) fn request(&self) -> Option<v1::RequestName> {
-        let (_, name) = self.named?;
+        let (_, name) = self.tenant_and_request?;
         Some(v1::RequestName { id: name.id.to_wire(), age_ms: name.age.0 })
     }
 

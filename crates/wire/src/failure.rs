@@ -169,7 +169,7 @@ impl From<Failure> for v1::Failure {
             code: failure.code as i32,
             message: failure.message.into_owned(),
             reason: failure.reason.into_owned(),
-            retry_after_ms: failure.retry_after.map(millis),
+            retry_after_ms: failure.retry_after.map(millis_rounded_up),
             not_executed: failure.not_executed,
             violations: failure
                 .violations
@@ -200,6 +200,6 @@ impl From<v1::Failure> for Failure {
 }
 
 /// Returns whole milliseconds, rounded up: a retry must not come too early.
-fn millis(duration: Duration) -> u64 {
+fn millis_rounded_up(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }

@@ -30,30 +30,32 @@ pub(crate) trait Wire<P>: Sized {
 
 /// Adds `field` to the path of a violation, unless `field` is empty. The choices of a `oneof` are
 /// fields of the same message: their paths begin with `/` and replace `field`.
-pub(crate) fn inside(field: &str, wrong: Violation) -> Violation {
-    let path = match wrong.field.as_bytes().first() {
-        _ if field.is_empty() => return wrong,
+pub(crate) fn prefix_path(field: &str, violation: Violation) -> Violation {
+    let path = match violation.field.as_bytes().first() {
+        _ if field.is_empty() => return violation,
         None => field.to_owned(),
-        Some(b'[') => format!("{field}{}", wrong.field),
-        Some(b'/') => wrong.field[1..].to_owned(),
-        Some(_) => format!("{field}.{}", wrong.field),
+        Some(b'[') => format!("{field}{}", violation.field),
+        Some(b'/') => violation.field[1..].to_owned(),
+        Some(_) => format!("{field}.{}", violation.field),
     };
-    Violation { field: path, ..wrong }
+    Violation { field: path, ..violation }
 }
 
 /// Decodes the value of the field with this name.
 pub(crate) fn read<P, T: Wire<P>>(field: &str, pb: P) -> Result<T, Violation> {
-    T::from_wire(pb).map_err(|wrong| inside(field, wrong))
+    T::from_wire(pb).map_err(|violation| prefix_path(field, violation))
 }
 
-fn wrong(problem: impl ToString) -> Violation {
+fn invalid(problem: impl ToString) -> Violation {
     Violation::new("", problem.to_string())
 }
 
 /// Decodes each value of a list, in order.
-pub(crate) fn each<P, T: Wire<P>>(all: Vec<P>) -> Result<Vec<T>, Violation> {
-    let read = |(at, one)| T::from_wire(one).map_err(|wrong| inside(&format!("[{at}]"), wrong));
-    all.into_iter().enumerate().map(read).collect()
+pub(crate) fn read_list<P, T: Wire<P>>(values: Vec<P>) -> Result<Vec<T>, Violation> {
+    let read = |(index, item)| {
+        T::from_wire(item).map_err(|violation| prefix_path(&format!("[{index}]"), violation))
+    };
+    values.into_iter().enumerate().map(read).collect()
 }
 
 /// An optional value, for messages that can represent a missing one.
@@ -77,7 +79,7 @@ impl<P, T: Wire<P>> Wire<P> for Box<T> {
     }
 }
 
-macro_rules! the_same {
+macro_rules! impl_identity {
     ($($type:ty),*) => {$(
         impl Wire<$type> for $type {
             fn to_wire(&self) -> $type {
@@ -90,9 +92,9 @@ macro_rules! the_same {
         }
     )*};
 }
-the_same!(bool, u32, u64, Bytes);
+impl_identity!(bool, u32, u64, Bytes);
 
-macro_rules! numbers {
+macro_rules! impl_numbers {
     ($($type:ident),*) => {$(
         impl Wire<u64> for $type {
             fn to_wire(&self) -> u64 {
@@ -105,7 +107,7 @@ macro_rules! numbers {
         }
     )*};
 }
-numbers!(DurationMs, Fence, Generation, Position, UnixMs);
+impl_numbers!(DurationMs, Fence, Generation, Position, UnixMs);
 
 /// Defines optional values that are empty in the message if they are missing.
 macro_rules! unless_empty {
@@ -122,7 +124,7 @@ macro_rules! unless_empty {
     )*};
 }
 
-macro_rules! names {
+macro_rules! impl_text_ids {
     ($($type:ident),*) => {$(
         impl Wire<String> for $type {
             fn to_wire(&self) -> String {
@@ -136,12 +138,12 @@ macro_rules! names {
         unless_empty!($type = String);
     )*};
 }
-names!(
+impl_text_ids!(
     ClientId, DeviceId, GrantId, HolderId, IssuerId, Jti, LockName, RecordKind, SessionId,
     StreamId, SubjectId, TenantId
 );
 
-macro_rules! sixteen_bytes {
+macro_rules! impl_byte_ids {
     ($($type:ident $what:literal),* $(,)?) => {$(
         impl Wire<Bytes> for $type {
             fn to_wire(&self) -> Bytes {
@@ -158,7 +160,7 @@ macro_rules! sixteen_bytes {
         unless_empty!($type = Bytes);
     )*};
 }
-sixteen_bytes!(
+impl_byte_ids!(
     FamilyId "family id",
     KeyDigest "digest",
     Mac "mac",
@@ -172,7 +174,7 @@ impl Wire<String> for IpRange {
     }
 
     fn from_wire(pb: String) -> Result<Self, Violation> {
-        pb.parse().map_err(|error: IpRangeError| wrong(error))
+        pb.parse().map_err(|error: IpRangeError| invalid(error))
     }
 }
 unless_empty!(IpRange = String);
@@ -205,7 +207,7 @@ macro_rules! choice {
 pub(crate) use choice;
 
 /// Returns a client's error message for an unknown enum value.
-pub(crate) fn unknown_here(choice: i32) -> String {
+pub(crate) fn unknown_enum_value(choice: i32) -> String {
     format!("{choice} is unknown to this client")
 }
 
@@ -240,13 +242,13 @@ impl Wire<BTreeMap<String, String>> for check::Attributes {
 }
 
 /// Converts text in a response without validating it. Only requests are validated.
-pub(crate) fn stored(text: String) -> Option<Arc<str>> {
+pub(crate) fn stored_text(text: String) -> Option<Arc<str>> {
     (!text.is_empty()).then(|| text.into())
 }
 
 /// Converts attributes in a response without validating them. Only requests are validated.
-pub(crate) fn stored_attributes(all: BTreeMap<String, String>) -> check::Attributes {
-    all.into_iter().map(|(name, value)| (name.into(), value.into())).collect()
+pub(crate) fn stored_attributes(values: BTreeMap<String, String>) -> check::Attributes {
+    values.into_iter().map(|(name, value)| (name.into(), value.into())).collect()
 }
 
 impl Wire<v1::Attributes> for check::Attributes {
@@ -290,17 +292,17 @@ impl Wire<Option<v1::Origin>> for Origin {
 /// The grace period, and whether it lasts until the successor is used.
 impl Wire<(Option<u64>, bool)> for Option<Grace> {
     fn to_wire(&self) -> (Option<u64>, bool) {
-        (self.map(|it| it.time().0), self.is_some_and(Grace::is_until_used))
+        (self.map(|grace| grace.time().0), self.is_some_and(Grace::is_until_used))
     }
 
     fn from_wire(fields: (Option<u64>, bool)) -> Result<Self, Violation> {
         let (time, until_used) = fields;
-        Ok(Grace::of(time.map(DurationMs), until_used))
+        Ok(Grace::from_fields(time.map(DurationMs), until_used))
     }
 }
 
 /// Implements [`Wire`] for lists. Lists whose order has no meaning are sorted when decoded.
-macro_rules! lists {
+macro_rules! impl_lists {
     ($($type:ty = $pb:ty $(, sorted by $key:expr)?;)*) => {$(
         impl Wire<Vec<$pb>> for Vec<$type> {
             fn to_wire(&self) -> Vec<$pb> {
@@ -316,7 +318,7 @@ macro_rules! lists {
         }
     )*};
 }
-lists! {
+impl_lists! {
     KeyDigest = Bytes, sorted by |key| *key;
     LeaseName = v1::LeaseName;
     Precondition = v1::Precondition, sorted by |precondition| precondition.name.clone();
@@ -329,7 +331,7 @@ impl Wire<v1::Precondition> for Precondition {
 
     fn from_wire(pb: v1::Precondition) -> Result<Self, Violation> {
         let name = check::text_opt("name", &pb.name)?;
-        let name = name.ok_or_else(|| wrong("has no name: give it one"))?;
+        let name = name.ok_or_else(|| invalid("has no name: give it one"))?;
         Ok(Self { name, digest: read("digest", pb.digest)? })
     }
 }

@@ -28,7 +28,7 @@ pub struct RequestedIdentity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestedKey {
     /// An existing key.
-    Kept {
+    Existing {
         /// The key's number.
         number: u32,
         /// When the key expires.
@@ -55,11 +55,15 @@ pub fn name(field: &str, name: &str) -> Result<IdentityName, Violation> {
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn asked(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Violation> {
+pub fn from_pb(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Violation> {
     let identity = crate::check::required("identity", identity)?;
     Ok(RequestedIdentity {
         name: name("identity.name", &identity.name)?,
-        certificates: identity.certificates.iter().map(|name| certificate(name)).collect(),
+        certificates: identity
+            .certificates
+            .iter()
+            .map(|name| normalize_certificate_name(name))
+            .collect(),
         keys: keys("identity.keys", &identity.keys)?,
         grants: grants(&identity.grants)?,
         version: identity.version,
@@ -71,24 +75,24 @@ pub fn asked(identity: Option<&pb::Identity>) -> Result<RequestedIdentity, Viola
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
 pub fn keys(field: &str, keys: &[pb::ApiKey]) -> Result<Vec<RequestedKey>, Violation> {
-    let keys = keys.iter().enumerate().map(|(place, key)| {
-        let wrong = |problem: &str| Violation::new(&format!("{field}[{place}]"), problem);
+    let keys = keys.iter().enumerate().map(|(index, key)| {
+        let invalid = |problem: &str| Violation::new(&format!("{field}[{index}]"), problem);
         let ends_at = key.ends_at_unix_ms.map(UnixMs);
         match (key.number, &key.sha256[..]) {
             (0, hash) => {
                 let hash = hash.try_into().map(KeyHash);
-                let hash = hash.map_err(|_| wrong("is new: its sha256 must have 32 bytes"))?;
+                let hash = hash.map_err(|_| invalid("is new: its sha256 must have 32 bytes"))?;
                 Ok(RequestedKey::New { hash, ends_at })
             }
-            (number, []) => Ok(RequestedKey::Kept { number, ends_at }),
-            _ => Err(wrong("has a number and a hash: new ones have no number")),
+            (number, []) => Ok(RequestedKey::Existing { number, ends_at }),
+            _ => Err(invalid("has a number and a hash: new ones have no number")),
         }
     });
     keys.collect()
 }
 
 /// Normalizes a certificate name: DNS names become lower case, and URIs stay unchanged.
-fn certificate(name: &str) -> Arc<str> {
+fn normalize_certificate_name(name: &str) -> Arc<str> {
     if name.contains(':') { Arc::from(name) } else { name.to_ascii_lowercase().into() }
 }
 
@@ -109,8 +113,8 @@ choice!(
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
 pub fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Violation> {
-    let grant = |(place, grant): (usize, &pb::Grant)| {
-        let field = |name: &str| format!("identity.grants[{place}].{name}");
+    let grant = |(index, grant): (usize, &pb::Grant)| {
+        let field = |name: &str| format!("identity.grants[{index}].{name}");
         let role = read(&field("role"), grant.role)?;
         Ok(Grant { role, tenant: read(&field("tenant"), grant.tenant.clone())? })
     };
@@ -145,8 +149,8 @@ pub fn keys_to_pb(keys: &[ApiKey]) -> Vec<pb::ApiKey> {
 
 /// Encodes an identity, without the hashes of its keys.
 #[must_use]
-pub fn to_pb(name: &IdentityName, kept: &KeptIdentity) -> pb::Identity {
-    let KeptIdentity { identity: Identity { certificates, keys, grants }, version } = kept;
+pub fn to_pb(name: &IdentityName, stored: &KeptIdentity) -> pb::Identity {
+    let KeptIdentity { identity: Identity { certificates, keys, grants }, version } = stored;
     pb::Identity {
         name: name.to_string(),
         certificates: certificates.iter().map(ToString::to_string).collect(),

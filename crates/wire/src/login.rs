@@ -23,8 +23,8 @@ message!(
 impl Wire<Option<Kind>> for LoginEventKind {
     fn to_wire(&self) -> Option<Kind> {
         Some(match self {
-            Self::SignedIn(until) => Kind::SignedInUntilUnixMs(until.to_wire()),
-            Self::Refreshed(pause) => Kind::RefreshedAfterMs(pause.to_wire()),
+            Self::SignedIn(expires_at) => Kind::SignedInUntilUnixMs(expires_at.to_wire()),
+            Self::Refreshed(idle_time) => Kind::RefreshedAfterMs(idle_time.to_wire()),
             Self::Reused(reuse) => Kind::Reused(reuse.to_wire()),
             Self::Revoked(by) => Kind::Revoked(by.to_wire()),
         })
@@ -32,8 +32,10 @@ impl Wire<Option<Kind>> for LoginEventKind {
 
     fn from_wire(pb: Option<Kind>) -> Result<Self, Violation> {
         Ok(match pb {
-            Some(Kind::SignedInUntilUnixMs(until)) => Self::SignedIn(Wire::from_wire(until)?),
-            Some(Kind::RefreshedAfterMs(pause)) => Self::Refreshed(Wire::from_wire(pause)?),
+            Some(Kind::SignedInUntilUnixMs(expires_at)) => {
+                Self::SignedIn(Wire::from_wire(expires_at)?)
+            }
+            Some(Kind::RefreshedAfterMs(idle_time)) => Self::Refreshed(Wire::from_wire(idle_time)?),
             Some(Kind::Reused(reuse)) => Self::Reused(read("reused", reuse)?),
             Some(Kind::Revoked(by)) => Self::Revoked(read("revoked", by)?),
             None => return Err(Violation::new("", "is unknown to this client")),

@@ -29,7 +29,7 @@ pub struct RequestedClient {
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn asked(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violation> {
+pub fn from_pb(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violation> {
     let client = check::required("client", client)?;
     let kind = match pb::OauthClientKind::try_from(client.kind) {
         Ok(pb::OauthClientKind::ResourceServer) => {
@@ -43,7 +43,7 @@ pub fn asked(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violat
         Ok(pb::OauthClientKind::Public) => OauthKind::Public,
         Err(_) => return Err(Violation::new("client.kind", "is unknown")),
     };
-    let (tenant, id) = named(&client.tenant, &client.id, "client.")?;
+    let (tenant, id) = decode_ids(&client.tenant, &client.id, "client.")?;
     Ok(RequestedClient {
         tenant,
         id,
@@ -63,9 +63,9 @@ pub fn asked(client: Option<&pb::OauthClient>) -> Result<RequestedClient, Violat
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn named(tenant: &str, id: &str, within: &str) -> Result<(TenantId, ClientId), Violation> {
-    let tenant = read(&format!("{within}tenant"), tenant.to_owned())?;
-    Ok((tenant, read(&format!("{within}id"), id.to_owned())?))
+pub fn decode_ids(tenant: &str, id: &str, prefix: &str) -> Result<(TenantId, ClientId), Violation> {
+    let tenant = read(&format!("{prefix}tenant"), tenant.to_owned())?;
+    Ok((tenant, read(&format!("{prefix}id"), id.to_owned())?))
 }
 
 /// Encodes the type of a client, and its audience if it has one.
@@ -88,8 +88,8 @@ pub fn reach_to_pb(reach: Reach) -> i32 {
 
 /// Encodes a client, without the hashes of its secrets.
 #[must_use]
-pub fn to_pb(tenant: &TenantId, id: &ClientId, kept: &KeptOauthClient) -> pb::OauthClient {
-    let KeptOauthClient { client, version } = kept;
+pub fn to_pb(tenant: &TenantId, id: &ClientId, stored: &KeptOauthClient) -> pb::OauthClient {
+    let KeptOauthClient { client, version } = stored;
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets } = client;
     let (kind, audience) = kind_to_pb(kind);
     pb::OauthClient {

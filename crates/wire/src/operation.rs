@@ -20,7 +20,7 @@ use crate::pb::v1;
 use crate::pb::v1::operation::Request;
 use crate::pb::v1::operation_result::Response;
 use crate::refusal;
-use crate::reply::bug;
+use crate::reply::internal_error;
 
 /// The commands of all mutations, under the mutations' names.
 mod command {
@@ -207,10 +207,10 @@ pub trait Mutation {
     type Answer;
 
     /// Builds the request.
-    fn request(&self, header: Header<'_>) -> Request;
+    fn encode_request(&self, header: Header<'_>) -> Request;
 
     /// Decodes a response. Returns `None` if it belongs to another operation.
-    fn answer(response: Response) -> Option<Result<Self::Answer, Violation>>;
+    fn decode_response(response: Response) -> Option<Result<Self::Answer, Violation>>;
 }
 
 macro_rules! mutation {
@@ -412,10 +412,10 @@ operations!(table);
 /// Encodes a refusal with a message that fits the operation: for a record, a message about tokens
 /// or signing in would be wrong.
 fn encode_refusal(kind: Kind, refusal: Refusal) -> Result<v1::Refusal, Failure> {
-    let words = refusal_message(kind, &refusal);
+    let message = refusal_message(kind, &refusal);
     let mut pb = refusal::encode(refusal)?;
-    if let Some(words) = words {
-        pb.message = words.to_owned();
+    if let Some(message) = message {
+        pb.message = message.to_owned();
     }
     Ok(pb)
 }

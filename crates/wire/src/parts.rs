@@ -29,19 +29,24 @@ include!(concat!(env!("OUT_DIR"), "/parts.rs"));
 
 /// Returns whether a request of this type has few enough parts. Accepts a request that can't be
 /// decoded: the decoder then reports the error.
-pub(crate) fn are_few(package: &str, name: &str, request: &[u8]) -> bool {
+pub(crate) fn is_within_limit(package: &str, name: &str, request: &[u8]) -> bool {
     let name = || package.bytes().chain([b'.']).chain(name.bytes());
-    let place = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(name()));
-    let mut left = Some(PARTS_MAX);
-    if let Ok(at) = place {
-        count(at, request, DEPTH_MAX, &mut left);
+    let found = MESSAGES.binary_search_by(|(known, _)| known.bytes().cmp(name()));
+    let mut remaining = Some(PARTS_MAX);
+    if let Ok(index) = found {
+        count_parts(index, request, DEPTH_MAX, &mut remaining);
     }
-    left.is_some()
+    remaining.is_some()
 }
 
 /// Subtracts the parts of a message from `remaining`. Returns `None` if the message is malformed or
 /// exceeds the limit. Exceeding the limit also sets `remaining` to `None`.
-fn count(message: usize, mut bytes: &[u8], depth: usize, left: &mut Option<usize>) -> Option<()> {
+fn count_parts(
+    message: usize,
+    mut bytes: &[u8],
+    depth: usize,
+    remaining: &mut Option<usize>,
+) -> Option<()> {
     let fields = MESSAGES[message].1;
     while bytes.has_remaining() {
         let (number, wire_type) = decode_key(&mut bytes).ok()?;
@@ -53,12 +58,12 @@ fn count(message: usize, mut bytes: &[u8], depth: usize, left: &mut Option<usize
         let len = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
         let (part, rest) = bytes.split_at_checked(len)?;
         bytes = rest;
-        *left = left.and_then(|left| left.checked_sub(field.weight));
-        (*left)?;
+        *remaining = remaining.and_then(|remaining| remaining.checked_sub(field.weight));
+        (*remaining)?;
         if let Some(nested) = field.nested
             && depth > 0
         {
-            count(nested, part, depth - 1, left)?;
+            count_parts(nested, part, depth - 1, remaining)?;
         }
     }
     Some(())

@@ -25,7 +25,7 @@ pub enum Query {
     /// A family, whether it is active, revoked or expired.
     Family(FamilyId),
     /// The family of a token.
-    FamilyOf {
+    FamilyByToken {
         /// The token, which may be the newest or an old one.
         token: Presented,
         /// The mac of a native token. It must be verified first.

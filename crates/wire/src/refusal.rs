@@ -20,7 +20,7 @@ use tonic::Code;
 
 use crate::check::{self, Violation};
 use crate::failure::{Failure, reason};
-use crate::field::{Wire as _, choice, message as fields, read, stored, unknown_here};
+use crate::field::{Wire as _, choice, message as fields, read, stored_text, unknown_enum_value};
 use crate::pb::v1;
 use v1::refusal::Code as Pb;
 
@@ -33,11 +33,11 @@ pub fn encode(refusal: Refusal) -> Result<v1::Refusal, Failure> {
         Refusal::RateLimited { .. } | Refusal::SweepsPending { .. } | Refusal::Invalid { .. } => {
             Err(failure(refusal))
         }
-        refusal => Ok(data(refusal)),
+        refusal => Ok(encode_as_data(refusal)),
     }
 }
 
-fn data(refusal: Refusal) -> v1::Refusal {
+fn encode_as_data(refusal: Refusal) -> v1::Refusal {
     let mut pb = v1::Refusal { message: message(&refusal), ..v1::Refusal::default() };
     let code = match refusal {
         Refusal::Revoked(by) => {
@@ -96,7 +96,7 @@ fn data(refusal: Refusal) -> v1::Refusal {
         Refusal::Lost => Pb::Lost,
         Refusal::PreconditionFailed => Pb::PreconditionFailed,
         Refusal::Already { at, family } => {
-            pb.already = Some(already(at, family));
+            pb.already = Some(encode_already(at, family));
             Pb::Already
         }
         Refusal::AttemptsExceeded { retry_after } => {
@@ -113,7 +113,7 @@ fn data(refusal: Refusal) -> v1::Refusal {
     pb
 }
 
-fn already(at: UnixMs, family: Option<FamilyId>) -> v1::Already {
+fn encode_already(at: UnixMs, family: Option<FamilyId>) -> v1::Already {
     v1::Already { at_unix_ms: at.0, family_id: family.to_wire() }
 }
 
@@ -122,7 +122,7 @@ fn encode_code_refusal(pb: &mut v1::Refusal, code: CodeRefusal) -> Pb {
         CodeRefusal::NotFound => Pb::CodeNotFound,
         CodeRefusal::PreconditionFailed => Pb::CodePreconditionFailed,
         CodeRefusal::Already { at, family } => {
-            pb.already = Some(already(at, family));
+            pb.already = Some(encode_already(at, family));
             Pb::CodeAlready
         }
         CodeRefusal::Expired { at } => {
@@ -147,7 +147,7 @@ choice!(
         AccessToken: AccessToken,
         Predicate: Predicate,
     },
-    unknown_here
+    unknown_enum_value
 );
 fields!(
     Reuse = Reused {
@@ -161,13 +161,13 @@ fields!(
 );
 choice!(
     ReuseClass = v1::reused::Class { Predecessor: Predecessor, Recent: Recent, Ancestor: Ancestor },
-    unknown_here
+    unknown_enum_value
 );
 
 /// Returns a human-readable description of the refusal and its remedy.
 #[must_use]
 pub fn message(refusal: &Refusal) -> String {
-    let words = match refusal {
+    let text = match refusal {
         Refusal::NotFound => {
             "there is no such thing, its token is not genuine, or it is past its retention: the \
              user must sign in again"
@@ -278,7 +278,7 @@ pub fn message(refusal: &Refusal) -> String {
         Refusal::Code(CodeRefusal::Expired { .. }) => "the code has expired",
         _ => "refused by a rule that is newer than this node: upgrade it",
     };
-    words.to_owned()
+    text.to_owned()
 }
 
 /// Returns the failure that an admin call returns for a refusal, according to the table above.
@@ -319,9 +319,11 @@ pub fn failure(refusal: Refusal) -> Failure {
 pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
     Ok(match Pb::try_from(pb.code) {
         Ok(Pb::NotFound) => Refusal::NotFound,
-        Ok(Pb::Revoked) => Refusal::Revoked(revoked(given("refusal.revoked", pb.revoked)?)?),
+        Ok(Pb::Revoked) => {
+            Refusal::Revoked(decode_revoked(require_field("refusal.revoked", pb.revoked)?)?)
+        }
         Ok(Pb::Expired) => {
-            let expired = given("refusal.expired", pb.expired)?;
+            let expired = require_field("refusal.expired", pb.expired)?;
             Refusal::Expired {
                 absolute: UnixMs(expired.absolute_unix_ms),
                 idle: UnixMs(expired.idle_unix_ms),
@@ -331,7 +333,7 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
         Ok(Pb::BindingMismatch) => Refusal::BindingMismatch,
         Ok(Pb::Integrity) => Refusal::Integrity { head: Generation(pb.head_generation) },
         Ok(Pb::Reused) => {
-            Refusal::Reused(read("refusal.reused", given("refusal.reused", pb.reused)?)?)
+            Refusal::Reused(read("refusal.reused", require_field("refusal.reused", pb.reused)?)?)
         }
         Ok(Pb::StaleRequest) => Refusal::StaleRequest,
         Ok(Pb::NameReused) => Refusal::NameReused,
@@ -341,20 +343,24 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
         Ok(Pb::LimitReached) => Refusal::LimitReached { limit: pb.limit.into(), max: pb.limit_max },
         Ok(Pb::Spent) => Refusal::Spent { head: Generation(pb.head_generation) },
         Ok(Pb::DigestInUse) => Refusal::DigestInUse,
-        Ok(Pb::CapReached) => {
-            Refusal::CapReached { max: given("refusal.limit_max", pb.limit_max.try_into().ok())? }
+        Ok(Pb::CapReached) => Refusal::CapReached {
+            max: require_field("refusal.limit_max", pb.limit_max.try_into().ok())?,
+        },
+        Ok(Pb::SessionDead) => {
+            Refusal::SessionDead { by: pb.revoked.map(decode_revoked).transpose()? }
         }
-        Ok(Pb::SessionDead) => Refusal::SessionDead { by: pb.revoked.map(revoked).transpose()? },
-        Ok(Pb::Suspended) => Refusal::Suspended(revoked(given("refusal.revoked", pb.revoked)?)?),
+        Ok(Pb::Suspended) => {
+            Refusal::Suspended(decode_revoked(require_field("refusal.revoked", pb.revoked)?)?)
+        }
         Ok(Pb::Held) => {
-            let held = given("refusal.held", pb.held)?;
+            let held = require_field("refusal.held", pb.held)?;
             let remaining = DurationMs(held.remaining_ms);
             Refusal::Held { holder: read("refusal.held.holder", held.holder)?, remaining }
         }
         Ok(Pb::Lost) => Refusal::Lost,
         Ok(Pb::PreconditionFailed) => Refusal::PreconditionFailed,
         Ok(Pb::Already) => {
-            let (at, family) = already_from(pb.already)?;
+            let (at, family) = decode_already(pb.already)?;
             Refusal::Already { at, family }
         }
         Ok(Pb::AttemptsExceeded) => {
@@ -364,11 +370,11 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
         Ok(Pb::CodeNotFound) => Refusal::Code(CodeRefusal::NotFound),
         Ok(Pb::CodePreconditionFailed) => Refusal::Code(CodeRefusal::PreconditionFailed),
         Ok(Pb::CodeAlready) => {
-            let (at, family) = already_from(pb.already)?;
+            let (at, family) = decode_already(pb.already)?;
             Refusal::Code(CodeRefusal::Already { at, family })
         }
         Ok(Pb::CodeExpired) => {
-            let expired = given("refusal.expired", pb.expired)?;
+            let expired = require_field("refusal.expired", pb.expired)?;
             Refusal::Code(CodeRefusal::Expired { at: UnixMs(expired.absolute_unix_ms) })
         }
         Ok(Pb::Unspecified) | Err(_) => {
@@ -378,16 +384,16 @@ pub fn decode(pb: v1::Refusal) -> Result<Refusal, Violation> {
     })
 }
 
-fn given<T>(field: &str, part: Option<T>) -> Result<T, Violation> {
+fn require_field<T>(field: &str, part: Option<T>) -> Result<T, Violation> {
     part.ok_or_else(|| Violation::new(field, "is missing in the answer"))
 }
 
-fn revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
-    let reason = stored(std::mem::take(&mut by.reason));
+fn decode_revoked(mut by: v1::Revoked) -> Result<RevokedBy, Violation> {
+    let reason = stored_text(std::mem::take(&mut by.reason));
     Ok(RevokedBy { reason, ..read("refusal.revoked", by)? })
 }
 
-fn already_from(pb: Option<v1::Already>) -> Result<(UnixMs, Option<FamilyId>), Violation> {
+fn decode_already(pb: Option<v1::Already>) -> Result<(UnixMs, Option<FamilyId>), Violation> {
     let pb = check::required("refusal.already", pb)?;
     Ok((UnixMs(pb.at_unix_ms), read("refusal.already.family_id", pb.family_id)?))
 }

@@ -10,22 +10,25 @@ use crate::pb::v1;
 
 /// Creates the failure for an error that no input should be able to cause.
 #[must_use]
-pub fn bug(what: &'static str) -> Failure {
-    Failure::new(Code::Internal, reason::INTERNAL, what)
+pub fn internal_error(message: &'static str) -> Failure {
+    Failure::new(Code::Internal, reason::INTERNAL, message)
 }
 
 /// Creates the failure for a reply of the state machine that belongs to another operation.
-pub(crate) fn misfit() -> Failure {
-    bug("the reply does not fit the request")
+pub(crate) fn reply_mismatch() -> Failure {
+    internal_error("the reply does not fit the request")
 }
 
 /// Encodes an issued token, with the mac of a native one.
-pub(crate) fn issued(rotated: &Rotated, mac: Option<&Mac>) -> Result<v1::IssuedToken, Failure> {
+pub(crate) fn encode_issued(
+    rotated: &Rotated,
+    mac: Option<&Mac>,
+) -> Result<v1::IssuedToken, Failure> {
     let (kid, mac) = match (rotated.kid, mac) {
         (Some(kid), Some(mac)) => (kid.0, Bytes::copy_from_slice(&mac.0)),
         (None, None) => (0, Bytes::new()),
-        (Some(_), None) => return Err(bug("an issued token has no mac")),
-        (None, Some(_)) => return Err(bug("an opaque token has a mac")),
+        (Some(_), None) => return Err(internal_error("an issued token has no mac")),
+        (None, Some(_)) => return Err(internal_error("an opaque token has a mac")),
     };
     Ok(v1::IssuedToken {
         family_id: Bytes::copy_from_slice(&rotated.family.0),

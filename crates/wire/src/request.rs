@@ -39,7 +39,7 @@ macro_rules! request {
 pub(crate) use request;
 
 /// Defines `encode_request` and `decode_request` for a read whose query is a single field.
-macro_rules! question {
+macro_rules! read_request {
     ($pb:ident { $field:ident: $about:ty } => $query:path) => {
         /// Encodes the request.
         #[must_use]
@@ -62,4 +62,4 @@ macro_rules! question {
         }
     };
 }
-pub(crate) use question;
+pub(crate) use read_request;

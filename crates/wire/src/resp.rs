@@ -10,145 +10,149 @@
 //! connection stays usable.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use jeton_types::reply::{RedisAnswer, float_text};
+use jeton_types::reply::{RedisAnswer, format_float};
 
 /// Maximum total size of a request's arguments. A command of this size fits into the Raft log.
 pub const REQUEST_BYTES_MAX: usize = 480 * 1024;
 /// Maximum number of arguments in a request, including the command name.
 pub const REQUEST_WORDS_MAX: usize = 10_000;
 /// Maximum number of arguments that Redis accepts.
-const WORDS_MAX: usize = 1_024 * 1_024;
+const ARRAY_LEN_MAX: usize = 1_024 * 1_024;
 /// Maximum length of the header line of an array or bulk string.
 const LINE_BYTES_MAX: usize = 64;
 /// Maximum length of an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 * 1024;
 /// Commands whose arguments are all keys, so that they can be split into batches.
-pub const MANY_KEYS: [&str; 5] = ["del", "unlink", "exists", "touch", "mget"];
+pub const MULTI_KEY_COMMANDS: [&str; 5] = ["del", "unlink", "exists", "touch", "mget"];
 /// Maximum total size of the arguments of one of the [`MULTI_KEY_COMMANDS`].
-const MANY_KEYS_BYTES_MAX: usize = 64 << 20;
+const MULTI_KEY_BYTES_MAX: usize = 64 << 20;
 /// Maximum length of a bulk string that Redis accepts.
-const WORD_BYTES_MAX: usize = 512 * 1024 * 1024;
+const BULK_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// A protocol violation, after which the connection must be closed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     /// The array length is missing or too large.
     #[error("Protocol error: invalid multibulk length")]
-    Words,
+    InvalidArrayLength,
     /// The length of a bulk string is missing or too large.
     #[error("Protocol error: invalid bulk length")]
-    Length,
+    InvalidBulkLength,
     /// A bulk string doesn't begin with `$`.
     #[error("Protocol error: expected '$', got '{}'", .0.escape_ascii())]
-    NoLength(u8),
+    ExpectedBulk(u8),
     /// A bulk string is longer than its declared length.
     #[error("Protocol error: a word is longer than announced")]
-    NoEnd,
+    MissingCrlf,
     /// A line is too long.
     #[error("Protocol error: too big inline request")]
-    Line,
+    LineTooLong,
     /// An inline command has unbalanced quotes.
     #[error("Protocol error: unbalanced quotes in request")]
-    Quotes,
+    UnbalancedQuotes,
 }
 
 /// A request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// The command's name and its arguments.
-    Words(Vec<Bytes>),
+    Command(Vec<Bytes>),
     /// The name and arguments of a multi-key command that exceeds the normal request limits.
     ManyKeys(Vec<Bytes>),
     /// The request was skipped because it has too many arguments or bytes.
-    TooLarge { words: usize, bytes: usize },
+    TooLarge { arg_count: usize, bytes: usize },
 }
 
 /// An incremental parser of RESP requests.
 #[derive(Debug, Default)]
-pub struct Requests {
-    words: Vec<Bytes>,
+pub struct RequestParser {
+    args: Vec<Bytes>,
     /// The declared number of arguments of the current request.
-    count: usize,
+    arg_count: usize,
     /// The number of arguments still to be read.
-    left: usize,
+    args_remaining: usize,
     /// The unread bytes of the current argument, including CRLF, once its length is known.
-    word: Option<usize>,
+    arg_bytes_remaining: Option<usize>,
     /// The total declared size of the arguments so far.
-    bytes: usize,
+    total_bytes: usize,
 }
 
-impl Requests {
+impl RequestParser {
     /// Consumes the next request from `input`. Returns `None` if the request is incomplete.
     ///
     /// # Errors
     /// Returns a [`ProtocolError`] for invalid RESP. The connection must then be closed.
-    pub fn next(&mut self, arrived: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
+    pub fn next(&mut self, input: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
         loop {
-            if self.left == 0 {
-                match arrived.first() {
+            if self.args_remaining == 0 {
+                match input.first() {
                     None => return Ok(None),
                     Some(b'*') => {}
-                    Some(_) => match inline(arrived)? {
-                        Some(words) if words.is_empty() => continue,
-                        Some(words) if words.len() > REQUEST_WORDS_MAX => {
-                            let bytes = words.iter().map(Bytes::len).sum();
-                            return Ok(Some(Request::TooLarge { words: words.len(), bytes }));
+                    Some(_) => match read_inline(input)? {
+                        Some(args) if args.is_empty() => continue,
+                        Some(args) if args.len() > REQUEST_WORDS_MAX => {
+                            let bytes = args.iter().map(Bytes::len).sum();
+                            return Ok(Some(Request::TooLarge { arg_count: args.len(), bytes }));
                         }
-                        words => return Ok(words.map(Request::Words)),
+                        args => return Ok(args.map(Request::Command)),
                     },
                 }
-                let Some(line) = line(arrived, LINE_BYTES_MAX)? else { return Ok(None) };
-                let count = number(&line[1..]).ok_or(ProtocolError::Words)?;
+                let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
+                let count = parse_integer(&line[1..]).ok_or(ProtocolError::InvalidArrayLength)?;
                 // Redis ignores empty requests.
-                self.count = usize::try_from(count).unwrap_or_default();
-                if self.count > WORDS_MAX {
-                    return Err(ProtocolError::Words);
+                self.arg_count = usize::try_from(count).unwrap_or_default();
+                if self.arg_count > ARRAY_LEN_MAX {
+                    return Err(ProtocolError::InvalidArrayLength);
                 }
-                self.left = self.count;
-                self.words = Vec::with_capacity(self.left.min(16));
-                self.bytes = 0;
+                self.args_remaining = self.arg_count;
+                self.args = Vec::with_capacity(self.args_remaining.min(16));
+                self.total_bytes = 0;
                 continue;
             }
-            let Some(missing) = self.word else {
-                let Some(first) = arrived.first() else { return Ok(None) };
+            let Some(missing) = self.arg_bytes_remaining else {
+                let Some(first) = input.first() else { return Ok(None) };
                 if *first != b'$' {
-                    return Err(ProtocolError::NoLength(*first));
+                    return Err(ProtocolError::ExpectedBulk(*first));
                 }
-                let Some(line) = line(arrived, LINE_BYTES_MAX)? else { return Ok(None) };
-                let len = number(&line[1..]).and_then(|len| usize::try_from(len).ok());
-                let len = len.filter(|len| *len <= WORD_BYTES_MAX).ok_or(ProtocolError::Length)?;
-                self.bytes += len;
+                let Some(line) = read_line(input, LINE_BYTES_MAX)? else { return Ok(None) };
+                let len = parse_integer(&line[1..]).and_then(|len| usize::try_from(len).ok());
+                let len = len
+                    .filter(|len| *len <= BULK_BYTES_MAX)
+                    .ok_or(ProtocolError::InvalidBulkLength)?;
+                self.total_bytes += len;
                 if self.is_too_large() {
-                    self.words = Vec::new();
+                    self.args = Vec::new();
                 }
-                self.word = Some(len + 2);
+                self.arg_bytes_remaining = Some(len + 2);
                 continue;
             };
             if self.is_too_large() {
-                let skipped = missing.min(arrived.len());
-                arrived.advance(skipped);
-                self.word = Some(missing - skipped);
+                let skipped = missing.min(input.len());
+                input.advance(skipped);
+                self.arg_bytes_remaining = Some(missing - skipped);
                 if skipped < missing {
                     return Ok(None);
                 }
             } else {
-                if arrived.len() < missing {
+                if input.len() < missing {
                     return Ok(None);
                 }
-                let word = arrived.split_to(missing - 2).freeze();
-                if !arrived.starts_with(b"\r\n") {
-                    return Err(ProtocolError::NoEnd);
+                let word = input.split_to(missing - 2).freeze();
+                if !input.starts_with(b"\r\n") {
+                    return Err(ProtocolError::MissingCrlf);
                 }
-                arrived.advance(2);
-                self.words.push(word);
+                input.advance(2);
+                self.args.push(word);
             }
-            self.word = None;
-            self.left -= 1;
-            if self.left == 0 {
-                return Ok(Some(match (self.is_too_large(), std::mem::take(&mut self.words)) {
-                    (true, _) => Request::TooLarge { words: self.count, bytes: self.bytes },
-                    (false, words) if self.is_large() => Request::ManyKeys(words),
-                    (false, words) => Request::Words(words),
+            self.arg_bytes_remaining = None;
+            self.args_remaining -= 1;
+            if self.args_remaining == 0 {
+                return Ok(Some(match (self.is_too_large(), std::mem::take(&mut self.args)) {
+                    (true, _) => {
+                        Request::TooLarge { arg_count: self.arg_count, bytes: self.total_bytes }
+                    }
+                    (false, args) if self.is_large() => Request::ManyKeys(args),
+                    (false, args) => Request::Command(args),
                 }));
             }
         }
@@ -156,52 +160,54 @@ impl Requests {
 
     /// Returns the approximate memory that the arguments of an incomplete request occupy.
     #[must_use]
-    pub fn kept_bytes(&self) -> usize {
-        if self.words.is_empty() {
+    pub fn buffered_bytes(&self) -> usize {
+        if self.args.is_empty() {
             return 0;
         }
-        let arrived = self.bytes - self.word.map_or(0, |missing| missing - 2);
-        arrived + self.words.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
+        let received = self.total_bytes - self.arg_bytes_remaining.map_or(0, |missing| missing - 2);
+        received + self.args.len() * (LINE_BYTES_MAX + size_of::<Bytes>())
     }
 
     fn is_too_large(&self) -> bool {
-        let may_be_large = || match self.words.first() {
-            Some(name) => MANY_KEYS.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())),
+        let may_be_large = || match self.args.first() {
+            Some(name) => MULTI_KEY_COMMANDS
+                .iter()
+                .any(|command| name.eq_ignore_ascii_case(command.as_bytes())),
             // The command name has not been read yet.
-            None => self.left == self.count && self.bytes <= LINE_BYTES_MAX,
+            None => self.args_remaining == self.arg_count && self.total_bytes <= LINE_BYTES_MAX,
         };
-        self.is_large() && (self.bytes > MANY_KEYS_BYTES_MAX || !may_be_large())
+        self.is_large() && (self.total_bytes > MULTI_KEY_BYTES_MAX || !may_be_large())
     }
 
     fn is_large(&self) -> bool {
-        self.bytes > REQUEST_BYTES_MAX || self.count > REQUEST_WORDS_MAX
+        self.total_bytes > REQUEST_BYTES_MAX || self.arg_count > REQUEST_WORDS_MAX
     }
 }
 
 /// Consumes a line, and returns it without its terminator. Returns `None` if it is incomplete.
-fn line(arrived: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, ProtocolError> {
-    let Some(end) = arrived.iter().take(bytes_max).position(|byte| *byte == b'\n') else {
-        return if arrived.len() < bytes_max { Ok(None) } else { Err(ProtocolError::Line) };
+fn read_line(input: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, ProtocolError> {
+    let Some(end) = input.iter().take(bytes_max).position(|byte| *byte == b'\n') else {
+        return if input.len() < bytes_max { Ok(None) } else { Err(ProtocolError::LineTooLong) };
     };
-    let line = arrived.split_to(end + 1).freeze();
+    let line = input.split_to(end + 1).freeze();
     let text = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]).len();
     Ok(Some(line.slice(..text)))
 }
 
 /// Consumes an inline command: one line of space-separated arguments.
-fn inline(arrived: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
-    let Some(line) = line(arrived, INLINE_BYTES_MAX)? else { return Ok(None) };
-    let mut words = Vec::new();
+fn read_inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+    let Some(line) = read_line(input, INLINE_BYTES_MAX)? else { return Ok(None) };
+    let mut args = Vec::new();
     let mut rest = line.trim_ascii();
     while !rest.is_empty() {
-        words.push(inline_word(&mut rest).ok_or(ProtocolError::Quotes)?.into());
+        args.push(read_inline_arg(&mut rest).ok_or(ProtocolError::UnbalancedQuotes)?.into());
         rest = rest.trim_ascii_start();
     }
-    Ok(Some(words))
+    Ok(Some(args))
 }
 
 /// Consumes one argument of an inline command, with quotes and escapes as in `redis-cli`.
-fn inline_word(rest: &mut &[u8]) -> Option<Vec<u8>> {
+fn read_inline_arg(rest: &mut &[u8]) -> Option<Vec<u8>> {
     let mut word = Vec::new();
     let mut quote = None;
     while let Some(&byte) = rest.split_off_first() {
@@ -232,7 +238,7 @@ fn unescape(rest: &mut &[u8]) -> Option<u8> {
     rest.split_off(..len).map(|_| byte)
 }
 
-fn number(digits: &[u8]) -> Option<i64> {
+fn parse_integer(digits: &[u8]) -> Option<i64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
@@ -254,35 +260,37 @@ impl Version {
     }
 
     /// Appends an encoded reply to `out`.
-    pub fn write(self, answer: &RedisAnswer, out: &mut Vec<u8>) {
-        let is_three = self == Self::Three;
-        match answer {
+    pub fn write(self, reply: &RedisAnswer, out: &mut Vec<u8>) {
+        let is_resp3 = self == Self::Three;
+        match reply {
             RedisAnswer::Ok => out.extend_from_slice(b"+OK\r\n"),
-            RedisAnswer::Nil | RedisAnswer::NilList if is_three => out.extend_from_slice(b"_\r\n"),
+            RedisAnswer::Nil | RedisAnswer::NilList if is_resp3 => out.extend_from_slice(b"_\r\n"),
             RedisAnswer::Nil => out.extend_from_slice(b"$-1\r\n"),
             RedisAnswer::NilList => out.extend_from_slice(b"*-1\r\n"),
-            RedisAnswer::Int(number) => head(out, b':', *number),
-            RedisAnswer::Text(text) => bulk(out, text),
-            RedisAnswer::Word(word) => plain(out, b'+', word),
-            RedisAnswer::Error(error) => plain(out, b'-', &error.to_string()),
-            RedisAnswer::Float(number) if is_three => plain(out, b',', &float_text(*number)),
-            RedisAnswer::Float(number) => bulk(out, float_text(*number).as_bytes()),
-            RedisAnswer::List(answers) => self.all(out, b'*', answers),
-            RedisAnswer::Set(answers) => self.all(out, if is_three { b'~' } else { b'*' }, answers),
-            RedisAnswer::Map(pairs) if is_three => {
-                head(out, b'%', pairs.len() as i64);
+            RedisAnswer::Int(number) => write_header(out, b':', *number),
+            RedisAnswer::Text(text) => write_bulk(out, text),
+            RedisAnswer::Word(word) => write_line(out, b'+', word),
+            RedisAnswer::Error(error) => write_line(out, b'-', &error.to_string()),
+            RedisAnswer::Float(number) if is_resp3 => write_line(out, b',', &format_float(*number)),
+            RedisAnswer::Float(number) => write_bulk(out, format_float(*number).as_bytes()),
+            RedisAnswer::List(replies) => self.write_aggregate(out, b'*', replies),
+            RedisAnswer::Set(replies) => {
+                self.write_aggregate(out, if is_resp3 { b'~' } else { b'*' }, replies)
+            }
+            RedisAnswer::Map(pairs) if is_resp3 => {
+                write_header(out, b'%', pairs.len() as i64);
                 self.write_pairs(out, pairs);
             }
-            RedisAnswer::Pairs(pairs) if is_three => {
-                head(out, b'*', pairs.len() as i64);
-                for (one, other) in pairs {
-                    head(out, b'*', 2);
-                    self.write(one, out);
-                    self.write(other, out);
+            RedisAnswer::Pairs(pairs) if is_resp3 => {
+                write_header(out, b'*', pairs.len() as i64);
+                for (first, second) in pairs {
+                    write_header(out, b'*', 2);
+                    self.write(first, out);
+                    self.write(second, out);
                 }
             }
             RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
-                head(out, b'*', 2 * pairs.len() as i64);
+                write_header(out, b'*', 2 * pairs.len() as i64);
                 self.write_pairs(out, pairs);
             }
         }
@@ -290,36 +298,36 @@ impl Version {
 
     /// Appends an out-of-band push message to `out`.
     pub fn push(self, parts: &[RedisAnswer], out: &mut Vec<u8>) {
-        self.all(out, if self == Self::Three { b'>' } else { b'*' }, parts);
+        self.write_aggregate(out, if self == Self::Three { b'>' } else { b'*' }, parts);
     }
 
-    fn all(self, out: &mut Vec<u8>, kind: u8, answers: &[RedisAnswer]) {
-        head(out, kind, answers.len() as i64);
-        answers.iter().for_each(|answer| self.write(answer, out));
+    fn write_aggregate(self, out: &mut Vec<u8>, kind: u8, replies: &[RedisAnswer]) {
+        write_header(out, kind, replies.len() as i64);
+        replies.iter().for_each(|reply| self.write(reply, out));
     }
 
     fn write_pairs(self, out: &mut Vec<u8>, pairs: &[(RedisAnswer, RedisAnswer)]) {
-        for (one, other) in pairs {
-            self.write(one, out);
-            self.write(other, out);
+        for (first, second) in pairs {
+            self.write(first, out);
+            self.write(second, out);
         }
     }
 }
 
-fn head(out: &mut Vec<u8>, kind: u8, number: i64) {
+fn write_header(out: &mut Vec<u8>, kind: u8, number: i64) {
     out.push(kind);
     out.extend_from_slice(number.to_string().as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 
-fn bulk(out: &mut Vec<u8>, text: &[u8]) {
-    head(out, b'$', text.len() as i64);
+fn write_bulk(out: &mut Vec<u8>, text: &[u8]) {
+    write_header(out, b'$', text.len() as i64);
     out.extend_from_slice(text);
     out.extend_from_slice(b"\r\n");
 }
 
 /// Writes one line. Control characters become spaces, so untrusted text can't end the line early.
-fn plain(out: &mut Vec<u8>, kind: u8, text: &str) {
+fn write_line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.push(kind);
     out.extend(text.bytes().map(|byte| if byte.is_ascii_control() { b' ' } else { byte }));
     out.extend_from_slice(b"\r\n");
@@ -334,29 +342,29 @@ mod tests {
 
     fn encode(requests: &[Vec<Vec<u8>>]) -> Vec<u8> {
         let mut out = Vec::new();
-        for words in requests {
-            head(&mut out, b'*', words.len() as i64);
-            words.iter().for_each(|word| bulk(&mut out, word));
+        for args in requests {
+            write_header(&mut out, b'*', args.len() as i64);
+            args.iter().for_each(|word| write_bulk(&mut out, word));
         }
         out
     }
 
     /// Feeds `bytes` to the parser in chunks of the given sizes, and returns the parsed requests.
     fn parse(bytes: &[u8], pieces: &[usize]) -> Result<Vec<Request>, ProtocolError> {
-        let mut requests = Requests::default();
-        let mut arrived = BytesMut::new();
-        let mut found = Vec::new();
+        let mut requests = RequestParser::default();
+        let mut input = BytesMut::new();
+        let mut parsed = Vec::new();
         let mut rest = bytes;
         let mut pieces = pieces.iter().cycle();
         while !rest.is_empty() {
             let piece = pieces.next().map_or(rest.len(), |piece| (*piece).clamp(1, rest.len()));
-            arrived.extend_from_slice(&rest[..piece]);
+            input.extend_from_slice(&rest[..piece]);
             rest = &rest[piece..];
-            while let Some(request) = requests.next(&mut arrived)? {
-                found.push(request);
+            while let Some(request) = requests.next(&mut input)? {
+                parsed.push(request);
             }
         }
-        Ok(found)
+        Ok(parsed)
     }
 
     fn words() -> impl Strategy<Value = Vec<Vec<u8>>> {
@@ -365,15 +373,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn requests_arrive_whole_in_whatever_pieces(
+        fn parsing_is_independent_of_chunk_boundaries(
             all in prop::collection::vec(words(), 1..8),
             pieces in prop::collection::vec(1_usize..30, 1..20),
         ) {
-            let found = parse(&encode(&all), &pieces).unwrap();
+            let parsed = parse(&encode(&all), &pieces).unwrap();
             let sent = all.into_iter().map(|words| {
-                Request::Words(words.into_iter().map(Bytes::from).collect())
+                Request::Command(words.into_iter().map(Bytes::from).collect())
             });
-            prop_assert_eq!(found, sent.collect::<Vec<_>>());
+            prop_assert_eq!(parsed, sent.collect::<Vec<_>>());
         }
 
         /// Arbitrary input must not cause a panic, or an allocation for a declared length.
@@ -398,58 +406,58 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_skipped_and_the_next_request_is_read() {
+    fn oversized_request_is_skipped() {
         let large = vec![b'x'; REQUEST_BYTES_MAX];
         let many = vec![b"SET".to_vec(); REQUEST_WORDS_MAX + 1];
         let all = [vec![b"SET".to_vec(), b"a".to_vec(), large], many, vec![b"PING".to_vec()]];
-        let found = parse(&encode(&all), &[10_000]).unwrap();
-        let large = Request::TooLarge { words: 3, bytes: REQUEST_BYTES_MAX + 4 };
-        let many = Request::TooLarge { words: 10_001, bytes: 30_003 };
-        let next = Request::Words(vec![Bytes::from_static(b"PING")]);
-        assert_eq!(found, [large, many, next]);
+        let parsed = parse(&encode(&all), &[10_000]).unwrap();
+        let large = Request::TooLarge { arg_count: 3, bytes: REQUEST_BYTES_MAX + 4 };
+        let many = Request::TooLarge { arg_count: 10_001, bytes: 30_003 };
+        let next = Request::Command(vec![Bytes::from_static(b"PING")]);
+        assert_eq!(parsed, [large, many, next]);
         let keys = parse(&encode(&[vec![b"DEL".to_vec(); 20_000]]), &[7, 999]).unwrap();
         assert_eq!(keys, [Request::ManyKeys(vec!["DEL".into(); 20_000])]);
     }
 
     #[test]
-    fn lengths_that_nobody_could_mean_end_the_connection() {
+    fn invalid_lengths_are_protocol_errors() {
         let error = |text: &str| parse(text.as_bytes(), &[]).unwrap_err();
-        assert_eq!(error("*1048577\r\n"), ProtocolError::Words);
-        assert_eq!(error("*x\r\n"), ProtocolError::Words);
-        assert_eq!(error("*1\r\n$-1\r\n"), ProtocolError::Length);
-        assert_eq!(error("*1\r\n$999999999999\r\n"), ProtocolError::Length);
-        assert_eq!(error("*1\r\nGET\r\n"), ProtocolError::NoLength(b'G'));
-        assert_eq!(error("*1\r\n$3\r\nGETS\r\n"), ProtocolError::NoEnd);
-        assert_eq!(error(&"*".repeat(LINE_BYTES_MAX)), ProtocolError::Line);
+        assert_eq!(error("*1048577\r\n"), ProtocolError::InvalidArrayLength);
+        assert_eq!(error("*x\r\n"), ProtocolError::InvalidArrayLength);
+        assert_eq!(error("*1\r\n$-1\r\n"), ProtocolError::InvalidBulkLength);
+        assert_eq!(error("*1\r\n$999999999999\r\n"), ProtocolError::InvalidBulkLength);
+        assert_eq!(error("*1\r\nGET\r\n"), ProtocolError::ExpectedBulk(b'G'));
+        assert_eq!(error("*1\r\n$3\r\nGETS\r\n"), ProtocolError::MissingCrlf);
+        assert_eq!(error(&"*".repeat(LINE_BYTES_MAX)), ProtocolError::LineTooLong);
         let none: Vec<Request> = Vec::new();
         assert_eq!(parse(b"*0\r\n*-1\r\n\r\n", &[]).unwrap(), none);
     }
 
     #[test]
-    fn a_line_by_hand_is_a_request() {
-        let found = parse(b"SET a  1\r\nPING\n", &[3]).unwrap();
+    fn inline_commands_are_parsed() {
+        let parsed = parse(b"SET a  1\r\nPING\n", &[3]).unwrap();
         let words = |words: &[&'static str]| {
-            Request::Words(words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect())
+            Request::Command(words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect())
         };
-        assert_eq!(found, [words(&["SET", "a", "1"]), words(&["PING"])]);
+        assert_eq!(parsed, [words(&["SET", "a", "1"]), words(&["PING"])]);
         let quoted = parse(b"SET \"a \\x41\\n\\\"\" 'it\\'s\\n' \"\"\n", &[]).unwrap();
         assert_eq!(quoted, [words(&["SET", "a A\n\"", "it's\\n", ""])]);
         for open in ["GET \"a\n", "GET 'a'b\n"] {
-            assert_eq!(parse(open.as_bytes(), &[]), Err(ProtocolError::Quotes));
+            assert_eq!(parse(open.as_bytes(), &[]), Err(ProtocolError::UnbalancedQuotes));
         }
     }
 
     #[test]
-    fn both_versions_get_what_they_know() {
+    fn replies_are_encoded_for_resp2_and_resp3() {
         let text = |text: &'static str| RedisAnswer::Text(Bytes::from_static(text.as_bytes()));
-        let write = |version: Version, answer: &RedisAnswer| {
+        let write = |version: Version, reply: &RedisAnswer| {
             let mut out = Vec::new();
-            version.write(answer, &mut out);
+            version.write(reply, &mut out);
             String::from_utf8(out).unwrap()
         };
         let map = RedisAnswer::Map(vec![(text("a"), RedisAnswer::Float(1.5))]);
         let pairs = RedisAnswer::Pairs(vec![(text("a"), RedisAnswer::Float(1.0))]);
-        for (answer, two, three) in [
+        for (reply, two, three) in [
             (RedisAnswer::Ok, "+OK\r\n", "+OK\r\n"),
             (RedisAnswer::Nil, "$-1\r\n", "_\r\n"),
             (RedisAnswer::NilList, "*-1\r\n", "_\r\n"),
@@ -459,8 +467,8 @@ mod tests {
             (RedisAnswer::Set(vec![text("")]), "*1\r\n$0\r\n\r\n", "~1\r\n$0\r\n\r\n"),
             (RedisError::new("ERR a\r\n+OK").into(), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
         ] {
-            assert_eq!(write(Version::Two, &answer), two);
-            assert_eq!(write(Version::Three, &answer), three);
+            assert_eq!(write(Version::Two, &reply), two);
+            assert_eq!(write(Version::Three, &reply), three);
         }
     }
 }

@@ -4,7 +4,7 @@
 
 /// Defines how a client decodes a response with an `outcome`: as a refusal, or as the value of the
 /// matching pattern.
-macro_rules! answer {
+macro_rules! response_decoder {
     ($(#[$doc:meta])* ($r:ident: $pb:ident, $mark:ident) -> $answer:ty {
         $($outcome:pat => $value:expr),* $(,)?
     }) => {
@@ -24,7 +24,7 @@ macro_rules! answer {
         }
     };
 }
-pub(crate) use answer;
+pub(crate) use response_decoder;
 
 /// Defines the response to a mutation with a single value as its result. The value is a field
 /// beside the refusal, or one of the outcomes.
@@ -75,7 +75,7 @@ macro_rules! response {
 pub(crate) use response;
 
 /// Defines the response to a read with a single value.
-macro_rules! shown {
+macro_rules! read_response {
     ($(#[$doc:meta])* $pb:ident::$outcome:ident($view:ty) $(, in $field:literal)?) => {
         /// Encodes the response.
         #[must_use]
@@ -96,4 +96,4 @@ macro_rules! shown {
         );
     };
 }
-pub(crate) use shown;
+pub(crate) use read_response;

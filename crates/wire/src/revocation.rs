@@ -9,7 +9,7 @@ use crate::answer::Revocation;
 use crate::check::{self, Violation};
 use crate::field::{Wire, message, read};
 use crate::pb::v1;
-use crate::reply::misfit;
+use crate::reply::reply_mismatch;
 
 pub mod check_access;
 pub mod get_revocation;
@@ -24,12 +24,12 @@ pub mod suspend;
 pub mod track_access_token;
 
 /// Converts the reply to the revocation of a single target.
-fn revoked(done: &Done) -> Result<Revocation, Failure> {
+fn to_revocation(done: &Done) -> Result<Revocation, Failure> {
     Ok(match done {
         Done::Revoked { already: false } => Revocation::Revoked,
         Done::Revoked { already: true } => Revocation::Already,
         Done::NothingToRevoke => Revocation::Unknown,
-        _ => return Err(misfit()),
+        _ => return Err(reply_mismatch()),
     })
 }
 
@@ -51,12 +51,16 @@ message!(
 
 /// Encodes criteria only. Without any criteria they select the whole tenant, and the message states
 /// that explicitly.
-fn criteria_of(matching: &Criteria) -> v1::RevokeWhereRequest {
+fn encode_criteria(matching: &Criteria) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest { whole_tenant: !matching.names_any(), ..matching.to_wire() }
 }
 
 /// Decodes the exceptions of a revocation, in `field`.
-fn except(families: &[Bytes], sessions: &[String], field: &str) -> Result<Except, Violation> {
+fn decode_except(
+    families: &[Bytes],
+    sessions: &[String],
+    field: &str,
+) -> Result<Except, Violation> {
     let families = families.iter().map(|family| check::family(field, family));
     let sessions = sessions.iter().map(|session| read("session", session.clone()));
     Ok(Except {
@@ -66,12 +70,12 @@ fn except(families: &[Bytes], sessions: &[String], field: &str) -> Result<Except
 }
 
 /// Decodes the exceptions in a response.
-pub(crate) fn kept(families: &[Bytes], sessions: &[String]) -> Result<Except, Violation> {
-    except(families, sessions, "kept_family_ids")
+pub(crate) fn decode_spared(families: &[Bytes], sessions: &[String]) -> Result<Except, Violation> {
+    decode_except(families, sessions, "kept_family_ids")
 }
 
 /// Encodes the exceptions.
-pub(crate) fn excepted(except: &Except) -> (Vec<Bytes>, Vec<String>) {
+pub(crate) fn encode_except(except: &Except) -> (Vec<Bytes>, Vec<String>) {
     let families = except.families.iter().map(Wire::to_wire);
     let sessions = except.sessions.iter().map(Wire::to_wire);
     (families.collect(), sessions.collect())

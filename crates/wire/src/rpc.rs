@@ -21,7 +21,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Response, Status};
 
 /// The future that resolves to a call's response.
-pub type Answering<R> = Pin<Box<dyn Future<Output = Result<Response<R>, Status>> + Send>>;
+pub type ResponseFuture<R> = Pin<Box<dyn Future<Output = Result<Response<R>, Status>> + Send>>;
 
 /// A codec for messages that are already encoded.
 #[derive(Debug, Clone, Copy)]

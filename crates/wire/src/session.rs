@@ -21,27 +21,30 @@ use crate::pb::v1;
 
 /// Returns the token of the page after `last`.
 #[must_use]
-pub fn token(last: &str) -> String {
+pub fn encode_page_token(last: &str) -> String {
     hex::encode(last.as_bytes())
 }
 
-fn after<T, E>(token: &str, id: impl Fn(&str) -> Result<T, E>) -> Result<Option<T>, Violation> {
+fn parse_page_token<T, E>(
+    token: &str,
+    parse_id: impl Fn(&str) -> Result<T, E>,
+) -> Result<Option<T>, Violation> {
     if token.is_empty() {
         return Ok(None);
     }
     let text = hex::decode(token).and_then(|bytes| String::from_utf8(bytes).ok());
-    let last = text.and_then(|text| id(&text).ok());
+    let last = text.and_then(|text| parse_id(&text).ok());
     last.map(Some).ok_or_else(|| {
         Violation::new("page_token", "is invalid: send the last page's next_page_token")
     })
 }
 
-fn client(name: String) -> Result<ClientId, Violation> {
+fn decode_client(name: String) -> Result<ClientId, Violation> {
     read("client", name)
 }
 
-fn clients(names: Vec<String>) -> Result<Vec<ClientId>, Violation> {
-    names.into_iter().map(client).collect()
+fn decode_clients(names: Vec<String>) -> Result<Vec<ClientId>, Violation> {
+    names.into_iter().map(decode_client).collect()
 }
 
 /// The authorization server chooses the values, and Jeton doesn't interpret them.

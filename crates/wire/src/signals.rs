@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use jeton_types::ids::{StreamId, TenantId, UnixMs};
-use jeton_types::issuer::{Hidden, KeptIssuer};
-use jeton_types::stream::{Acknowledged, Delivery, KeptStream, Status, Stream};
+use jeton_types::issuer::{Hidden, StoredIssuer};
+use jeton_types::stream::{Acknowledged, Delivery, Status, StoredStream, Stream};
 
 use crate::check::{self, Violation};
 use crate::field::{Wire as _, choice, read};
@@ -12,18 +12,18 @@ use crate::pb::admin_v1 as pb;
 
 /// Encodes an issuer, without its private keys.
 #[must_use]
-pub fn issuer_to_pb(tenant: &TenantId, kept: &KeptIssuer) -> pb::Issuer {
-    let keys = kept.issuer.keys.iter().map(|key| pb::SigningKey {
+pub fn issuer_to_pb(tenant: &TenantId, stored: &StoredIssuer) -> pb::Issuer {
+    let keys = stored.issuer.keys.iter().map(|key| pb::SigningKey {
         id: key.id.to_string(),
         signs_from_unix_ms: key.signs_from.0,
         ends_at_unix_ms: key.ends_at.map(|at| at.0),
     });
     pb::Issuer {
         tenant: tenant.to_string(),
-        url: kept.issuer.url.to_string(),
-        endpoints: kept.issuer.endpoints.to_string(),
+        url: stored.issuer.url.to_string(),
+        endpoints: stored.issuer.endpoints.to_string(),
         keys: keys.collect(),
-        version: kept.version,
+        version: stored.version,
     }
 }
 
@@ -37,12 +37,12 @@ choice!(
 pub fn stream_to_pb(
     tenant: &TenantId,
     id: &StreamId,
-    kept: &KeptStream,
+    stored: &StoredStream,
     acknowledged: &Acknowledged,
     behind_since: Option<UnixMs>,
     problem: Option<pb::DeliveryProblem>,
 ) -> pb::Stream {
-    let stream = &kept.stream;
+    let stream = &stored.stream;
     let delivery = match &stream.delivery {
         Delivery::Poll => pb::stream::Delivery::Poll(true),
         Delivery::Push { url, .. } => pb::stream::Delivery::PushUrl(url.to_string()),
@@ -57,7 +57,7 @@ pub fn stream_to_pb(
         description: stream.description.to_string(),
         status: stream.status.to_wire(),
         owner: stream.owner.to_string(),
-        version: kept.version,
+        version: stored.version,
         heard_position: acknowledged.through.position.0,
         heard_at_unix_ms: acknowledged.at.0,
         behind_since_unix_ms: behind_since.map(|at| at.0),
@@ -70,7 +70,7 @@ pub fn stream_to_pb(
 /// The change to a stream that a request contains.
 #[derive(Debug)]
 pub struct StreamChange {
-    asked: pb::Stream,
+    requested: pb::Stream,
     delivery: Option<Delivery>,
     /// The value of the `Authorization` header for the receiver.
     authorization: Option<Hidden>,
@@ -81,15 +81,15 @@ pub struct StreamChange {
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn stream_asked(
+pub fn decode_stream_change(
     request: pb::SetStreamRequest,
 ) -> Result<(TenantId, StreamId, StreamChange), Violation> {
     let pb::SetStreamRequest { stream, authorization } = request;
-    let asked = check::required("stream", stream)?;
-    let (tenant, id) = stream_named(&asked.tenant, &asked.id, "stream.")?;
+    let requested = check::required("stream", stream)?;
+    let (tenant, id) = decode_stream_ids(&requested.tenant, &requested.id, "stream.")?;
     let authorization = authorization.trim_ascii();
     let authorization = (!authorization.is_empty()).then(|| Hidden(authorization.to_vec()));
-    let delivery = match asked.delivery.clone() {
+    let delivery = match requested.delivery.clone() {
         None => None,
         Some(pb::stream::Delivery::Poll(true)) => Some(Delivery::Poll),
         Some(pb::stream::Delivery::Poll(false)) => {
@@ -101,9 +101,9 @@ pub fn stream_asked(
         }
         Some(pb::stream::Delivery::LogoutUrl(url)) => Some(Delivery::Logout { url: url.into() }),
     };
-    let unsaid = asked.status == i32::from(pb::StreamStatus::Unspecified);
-    let status = if unsaid { None } else { Some(read("stream.status", asked.status)?) };
-    Ok((tenant, id, StreamChange { asked, delivery, authorization, status }))
+    let is_unspecified = requested.status == i32::from(pb::StreamStatus::Unspecified);
+    let status = if is_unspecified { None } else { Some(read("stream.status", requested.status)?) };
+    Ok((tenant, id, StreamChange { requested, delivery, authorization, status }))
 }
 
 impl StreamChange {
@@ -112,12 +112,13 @@ impl StreamChange {
     /// # Errors
     /// Returns a [`Violation`] if a new stream has no delivery method, or if an authorization is
     /// set for a stream that doesn't push.
-    pub fn over(self, before: Option<Stream>) -> Result<Stream, Violation> {
-        let Self { asked, delivery, authorization, status } = self;
+    pub fn apply_to(self, before: Option<Stream>) -> Result<Stream, Violation> {
+        let Self { requested, delivery, authorization, status } = self;
         let is_new = before.is_none();
-        let new = || Stream { audience: asked.id.as_str().into(), ..Stream::default() };
+        let new = || Stream { audience: requested.id.as_str().into(), ..Stream::default() };
         let before = before.unwrap_or_else(new);
-        let text = |said: String, had| if said.is_empty() { had } else { Arc::from(said) };
+        let or_current =
+            |value: String, current| if value.is_empty() { current } else { Arc::from(value) };
         // An operator who sets the delivery method takes over the stream.
         let redirected = before.redirected && delivery.is_none();
         let mut delivery = match (delivery, before.delivery) {
@@ -125,7 +126,7 @@ impl StreamChange {
                 let problem = "is missing: set a delivery method for a new stream";
                 return Err(Violation::new("stream.delivery", problem));
             }
-            (None, had) => had,
+            (None, current) => current,
             // The credentials for the old address must not be sent to another one.
             (
                 Some(Delivery::Push { url, authorization: None }),
@@ -134,27 +135,27 @@ impl StreamChange {
             (Some(delivery), _) => delivery,
         };
         if authorization.is_some() {
-            let Delivery::Push { authorization: shown, .. } = &mut delivery else {
+            let Delivery::Push { authorization: header, .. } = &mut delivery else {
                 let problem = "is only for streams that push events: leave it out";
                 return Err(Violation::new("authorization", problem));
             };
-            *shown = authorization;
+            *header = authorization;
         }
-        let events = match &asked.events[..] {
+        let events = match &requested.events[..] {
             [] => before.events,
             [all] if all == "all" => Vec::new(),
-            some => some.iter().map(|event| Arc::from(event.as_str())).collect(),
+            event_types => event_types.iter().map(|event| Arc::from(event.as_str())).collect(),
         };
         Ok(Stream {
-            owner: text(asked.owner, before.owner),
-            audience: text(asked.audience, before.audience),
+            owner: or_current(requested.owner, before.owner),
+            audience: or_current(requested.audience, before.audience),
             delivery,
             events,
-            description: text(asked.description, before.description),
+            description: or_current(requested.description, before.description),
             status: status.unwrap_or(before.status),
             reason: "".into(),
-            pairwise: asked.pairwise.unwrap_or(before.pairwise),
-            opaque_subjects: asked.opaque_subjects.unwrap_or(before.opaque_subjects),
+            pairwise: requested.pairwise.unwrap_or(before.pairwise),
+            opaque_subjects: requested.opaque_subjects.unwrap_or(before.opaque_subjects),
             redirected,
         })
     }
@@ -164,11 +165,11 @@ impl StreamChange {
 ///
 /// # Errors
 /// Returns a [`Violation`] that names the invalid field.
-pub fn stream_named(
+pub fn decode_stream_ids(
     tenant: &str,
     id: &str,
-    within: &str,
+    prefix: &str,
 ) -> Result<(TenantId, StreamId), Violation> {
-    let tenant = read(&format!("{within}tenant"), tenant.to_owned())?;
-    Ok((tenant, read(&format!("{within}id"), id.to_owned())?))
+    let tenant = read(&format!("{prefix}tenant"), tenant.to_owned())?;
+    Ok((tenant, read(&format!("{prefix}id"), id.to_owned())?))
 }

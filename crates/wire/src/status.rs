@@ -22,7 +22,7 @@ const NOT_EXECUTED: &str = "not_executed";
 /// Longest text in the header `grpc-message`. The details contain the whole text.
 const MESSAGE_BYTES_MAX: usize = 1_024;
 
-fn any(type_url: &str, message: &impl Message) -> Any {
+fn pack_any(type_url: &str, message: &impl Message) -> Any {
     Any { type_url: type_url.to_owned(), value: message.encode_to_vec() }
 }
 
@@ -35,10 +35,10 @@ impl From<Failure> for Status {
             domain: DOMAIN.to_owned(),
             metadata,
         };
-        let mut details = vec![any(ERROR_INFO, &info)];
+        let mut details = vec![pack_any(ERROR_INFO, &info)];
         if let Some(after) = failure.retry_after {
             let retry_delay = prost_types::Duration::try_from(after).ok();
-            details.push(any(RETRY_INFO, &rpc::RetryInfo { retry_delay }));
+            details.push(pack_any(RETRY_INFO, &rpc::RetryInfo { retry_delay }));
         }
         if !failure.violations.is_empty() {
             let field_violations = failure
@@ -49,16 +49,16 @@ impl From<Failure> for Status {
                     description: v.description,
                 })
                 .collect();
-            details.push(any(BAD_REQUEST, &rpc::BadRequest { field_violations }));
+            details.push(pack_any(BAD_REQUEST, &rpc::BadRequest { field_violations }));
         }
         let code = failure.code;
         let message = failure.message.into_owned();
         let status = rpc::Status { code: code as i32, message: message.clone(), details };
-        Status::with_details(code, shorten(message), status.encode_to_vec().into())
+        Status::with_details(code, truncate_message(message), status.encode_to_vec().into())
     }
 }
 
-fn shorten(mut message: String) -> String {
+fn truncate_message(mut message: String) -> String {
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     message
 }
@@ -82,14 +82,14 @@ impl From<&Status> for Failure {
             failure.message = Cow::Owned(details.message);
         }
         for detail in details.details {
-            detail_into(&mut failure, &detail);
+            merge_detail(&mut failure, &detail);
         }
         failure
     }
 }
 
 /// Reads a detail of a known type, and ignores others.
-fn detail_into(failure: &mut Failure, detail: &Any) {
+fn merge_detail(failure: &mut Failure, detail: &Any) {
     match detail.type_url.as_str() {
         ERROR_INFO => {
             let Ok(mut info) = rpc::ErrorInfo::decode(&*detail.value) else { return };
@@ -105,8 +105,8 @@ fn detail_into(failure: &mut Failure, detail: &Any) {
             failure.retry_after = info.retry_delay.and_then(|d| Duration::try_from(d).ok());
         }
         BAD_REQUEST => {
-            let Ok(bad) = rpc::BadRequest::decode(&*detail.value) else { return };
-            failure.violations = bad
+            let Ok(bad_request) = rpc::BadRequest::decode(&*detail.value) else { return };
+            failure.violations = bad_request
                 .field_violations
                 .into_iter()
                 .map(|v| Violation { field: v.field, description: v.description })

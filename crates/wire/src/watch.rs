@@ -23,7 +23,7 @@ pub struct FeedPlace {
 
 /// Encodes a feed cursor.
 #[must_use]
-pub fn place(cursor: &FeedPlace) -> v1::FeedPosition {
+pub fn encode_cursor(cursor: &FeedPlace) -> v1::FeedPosition {
     v1::FeedPosition {
         cluster_id: Bytes::copy_from_slice(&cursor.cluster.0),
         position: cursor.position.0,
@@ -35,7 +35,7 @@ pub fn place(cursor: &FeedPlace) -> v1::FeedPosition {
 ///
 /// # Errors
 /// Returns a [`Violation`] if `cluster_id` is invalid.
-pub fn place_from(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Violation> {
+pub fn decode_cursor(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Violation> {
     let cluster = ClusterId::from_slice(&pb.cluster_id)
         .map_err(|error| Violation::new(&format!("{field}.cluster_id"), error.to_string()))?;
     Ok(FeedPlace { cluster, position: Position(pb.position), at: UnixMs(pb.at_unix_ms) })
@@ -43,12 +43,17 @@ pub fn place_from(field: &str, pb: &v1::FeedPosition) -> Result<FeedPlace, Viola
 
 /// Encodes the revocations of an entry.
 #[must_use]
-pub fn event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEvent {
+pub fn encode_event(cluster: ClusterId, entry: &FeedEntry) -> v1::RevocationEvent {
     let at = FeedPlace { cluster, position: entry.position, at: entry.at };
     v1::RevocationEvent {
-        at: Some(place(&at)),
+        at: Some(encode_cursor(&at)),
         until_unix_ms: (entry.until != UnixMs(u64::MAX)).then_some(entry.until.0),
-        changes: entry.changes.iter().filter(|change| change.is_revocation()).map(encode_change).collect(),
+        changes: entry
+            .changes
+            .iter()
+            .filter(|change| change.is_revocation())
+            .map(encode_change)
+            .collect(),
     }
 }
 
@@ -61,7 +66,7 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
         })),
         Change::SessionEnded { session } => Some(Pb::SessionEnded(session.to_wire())),
         Change::Cutoff { subject, client, device, session, except } => {
-            let (except_family_ids, except_sessions) = revocation::excepted(except);
+            let (except_family_ids, except_sessions) = revocation::encode_except(except);
             Some(Pb::Cutoff(v1::CutoffMade {
                 subject: subject.to_wire(),
                 client: client.to_wire(),
@@ -77,8 +82,8 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
             let client = client.to_wire();
             Some(Pb::AccessTokenRevoked(v1::AccessTokenRevoked { jti, client }))
         }
-        Change::Suspended { what } => Some(Pb::Suspended(root(what))),
-        Change::Resumed { what } => Some(Pb::Resumed(root(what))),
+        Change::Suspended { what } => Some(Pb::Suspended(encode_root(what))),
+        Change::Resumed { what } => Some(Pb::Resumed(encode_root(what))),
         // An unknown change is sent empty, so that the client fails to decode it instead of
         // silently missing it.
         _ => None,
@@ -86,7 +91,7 @@ fn encode_change(change: &Change) -> v1::RevocationChange {
     v1::RevocationChange { change: pb }
 }
 
-fn root(what: &Suspendable) -> v1::SuspendedRoot {
+fn encode_root(what: &Suspendable) -> v1::SuspendedRoot {
     use v1::suspended_root::Root;
     let root = match what {
         Suspendable::Subject(subject) => Root::Subject(subject.to_wire()),
@@ -101,41 +106,44 @@ fn root(what: &Suspendable) -> v1::SuspendedRoot {
 ///
 /// # Errors
 /// [`Violation`] if the message violates the protocol, or belongs to a newer version of it.
-pub fn event_from(pb: v1::RevocationEvent) -> Result<(ClusterId, FeedEntry), Violation> {
-    let at = place_from("at", &check::required("at", pb.at)?)?;
-    let changes = pb.changes.into_iter().map(change_from).collect::<Result<_, _>>()?;
+pub fn decode_event(pb: v1::RevocationEvent) -> Result<(ClusterId, FeedEntry), Violation> {
+    let at = decode_cursor("at", &check::required("at", pb.at)?)?;
+    let changes = pb.changes.into_iter().map(decode_change).collect::<Result<_, _>>()?;
     let until = UnixMs(pb.until_unix_ms.unwrap_or(u64::MAX));
     Ok((at.cluster, FeedEntry { position: at.position, at: at.at, until, changes }))
 }
 
-fn change_from(pb: v1::RevocationChange) -> Result<Change, Violation> {
+fn decode_change(pb: v1::RevocationChange) -> Result<Change, Violation> {
     use v1::revocation_change::Change as Pb;
     Ok(match check::required("changes.change", pb.change)? {
-        Pb::FamilyRevoked(it) => Change::FamilyRevoked {
-            family: read("family_id", it.family_id)?,
-            cause: read("cause", it.cause)?,
+        Pb::FamilyRevoked(message) => Change::FamilyRevoked {
+            family: read("family_id", message.family_id)?,
+            cause: read("cause", message.cause)?,
         },
         Pb::SessionEnded(session) => Change::SessionEnded { session: read("session", session)? },
-        Pb::Cutoff(it) => Change::Cutoff {
-            subject: read("subject", it.subject)?,
-            client: read("client", it.client)?,
-            device: read("device", it.device)?,
-            session: read("session", it.session)?,
-            except: revocation::kept(&it.except_family_ids, &it.except_sessions)?,
+        Pb::Cutoff(message) => Change::Cutoff {
+            subject: read("subject", message.subject)?,
+            client: read("client", message.client)?,
+            device: read("device", message.device)?,
+            session: read("session", message.session)?,
+            except: revocation::decode_spared(
+                &message.except_family_ids,
+                &message.except_sessions,
+            )?,
         },
         Pb::ReauthenticationOf(subject) => {
             Change::Reauthentication { subject: read("subject", subject)? }
         }
-        Pb::AccessTokenRevoked(it) => Change::AccessTokenRevoked {
-            jti: read("jti", it.jti)?,
-            client: read("client", it.client)?,
+        Pb::AccessTokenRevoked(message) => Change::AccessTokenRevoked {
+            jti: read("jti", message.jti)?,
+            client: read("client", message.client)?,
         },
-        Pb::Suspended(it) => Change::Suspended { what: root_from(it)? },
-        Pb::Resumed(it) => Change::Resumed { what: root_from(it)? },
+        Pb::Suspended(message) => Change::Suspended { what: decode_root(message)? },
+        Pb::Resumed(message) => Change::Resumed { what: decode_root(message)? },
     })
 }
 
-fn root_from(pb: v1::SuspendedRoot) -> Result<Suspendable, Violation> {
+fn decode_root(pb: v1::SuspendedRoot) -> Result<Suspendable, Violation> {
     use v1::suspended_root::Root;
     Ok(match check::required("root", pb.root)? {
         Root::Subject(subject) => Suspendable::Subject(read("subject", subject)?),
@@ -155,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_change_arrives_as_it_was_meant() {
+    fn every_change_round_trips() {
         let subject = SubjectId::new("alice").expect("a good id");
         let client = ClientId::new("web").expect("a good id");
         let session = SessionId::new("sid").expect("a good id");
@@ -195,19 +203,23 @@ mod tests {
             let changes = changes.clone();
             let entry = FeedEntry { position: Position(5), at: UnixMs(4), until, changes };
             let cluster = ClusterId([3; 16]);
-            assert_eq!(event_from(event(cluster, &entry)), Ok((cluster, entry.clone())));
+            assert_eq!(decode_event(encode_event(cluster, &entry)), Ok((cluster, entry.clone())));
             let mut more = entry.clone();
             more.changes.push(Change::Ended(Box::default()));
-            assert_eq!(event(cluster, &more), event(cluster, &entry), "those are for streams");
+            assert_eq!(
+                encode_event(cluster, &more),
+                encode_event(cluster, &entry),
+                "those are for streams"
+            );
         }
     }
 
     #[test]
-    fn a_change_that_can_not_be_read_is_an_error_and_never_skipped() {
+    fn unknown_change_is_an_error() {
         let at = FeedPlace { cluster: ClusterId([3; 16]), position: Position(1), at: UnixMs(1) };
         let unknown = v1::RevocationChange { change: None };
         let changes = vec![unknown];
-        let pb = v1::RevocationEvent { at: Some(place(&at)), until_unix_ms: None, changes };
-        assert!(event_from(pb).is_err());
+        let pb = v1::RevocationEvent { at: Some(encode_cursor(&at)), until_unix_ms: None, changes };
+        assert!(decode_event(pb).is_err());
     }
 }

@@ -21,20 +21,20 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::reports::{HolderReport, Writer};
-use super::{KIND, LOCKS, TTL, below, lock_name};
-use crate::world::{PATIENCE, TENANT};
+use super::{KIND, LEASE_TTL, LOCKS, lock_name, random_below};
+use crate::world::{CALL_TIMEOUT, TENANT};
 
 /// The environment variable that passes the seed and the cluster's endpoints to a holder.
-const HOLDER: &str = "JETON_TEST_HOLDER";
+const HOLDER_ENV: &str = "JETON_TEST_HOLDER";
 /// Tasks of one process, spread over the locks.
 const TASKS: usize = 8;
 /// How long a task waits in a lock's queue.
-const WAIT: Duration = Duration::from_secs(20);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The duration of a short hold, and the delay before each write of a long hold.
-const SHORT: Duration = Duration::from_millis(3);
-const WORK: Duration = Duration::from_millis(25);
+const SHORT_HOLD_DURATION: Duration = Duration::from_millis(3);
+const WRITE_DELAY: Duration = Duration::from_millis(25);
 /// The largest gap between two clock readings that count as simultaneous.
-const TOGETHER: Duration = Duration::from_millis(1);
+const CLOCK_READ_GAP_MAX: Duration = Duration::from_millis(1);
 
 /// Reads the machine's monotonic clock, on which every process's `Instant` is based.
 fn clock_ns() -> u128 {
@@ -49,7 +49,7 @@ fn instant_ns(instant: Instant) -> u128 {
         let clock = clock_ns();
         let after = Instant::now();
         // A larger gap means that the process was paused between the readings, so retry.
-        if after - before < TOGETHER {
+        if after - before < CLOCK_READ_GAP_MAX {
             let ahead = instant.saturating_duration_since(after).as_nanos();
             return clock + ahead - after.saturating_duration_since(instant).as_nanos();
         }
@@ -57,23 +57,24 @@ fn instant_ns(instant: Instant) -> u128 {
 }
 
 fn report(line: HolderReport) {
-    println!("{}", line.text());
+    println!("{}", line.to_line());
 }
 
 /// Competes for the locks until it is killed.
 #[tokio::test]
 #[ignore = "not a test: the process that another test starts and kills"]
 async fn child_process() -> Result<()> {
-    let role = std::env::var(HOLDER).context(HOLDER)?;
+    let role = std::env::var(HOLDER_ENV).context(HOLDER_ENV)?;
     let (seed, endpoints) = role.split_once(' ').context("a seed and endpoints")?;
     let seed: u64 = seed.parse()?;
     // End the line that the test framework has started.
     println!();
     let tenant = Client::connect(Config::new(endpoints.split(','))).await?.tenant(TENANT)?;
     let tasks = (0..TASKS).map(|task| {
-        let dice = SeededEntropy::new(seed + task as u64);
+        let rng = SeededEntropy::new(seed + task as u64);
         let lock = task % LOCKS;
-        let contender = Contender { tenant: tenant.clone(), lock, dice, spent: None, nth: 0 };
+        let contender =
+            Contender { tenant: tenant.clone(), lock, rng, previous_fence: None, write_count: 0 };
         tokio::spawn(contender.run())
     });
     for task in join_all(tasks).await {
@@ -86,42 +87,43 @@ async fn child_process() -> Result<()> {
 struct Contender {
     tenant: Tenant,
     lock: usize,
-    dice: SeededEntropy,
+    rng: SeededEntropy,
     /// The fence of the task's previous hold.
-    spent: Option<Fence>,
+    previous_fence: Option<Fence>,
     /// Counts the task's writes, so that each value is unique.
-    nth: u64,
+    write_count: u64,
 }
 
 impl Contender {
     async fn run(mut self) -> Result<()> {
         loop {
-            let new = NewLease::new(lock_name(self.lock)).ttl(TTL).wait(WAIT);
+            let new = NewLease::new(lock_name(self.lock)).ttl(LEASE_TTL).wait(ACQUIRE_TIMEOUT);
             // Failures are expected while nodes are killed, so retry.
-            let Ok(Acquisition::Granted(lease)) = self.tenant.acquire(new, PATIENCE).await else {
+            let Ok(Acquisition::Granted(lease)) = self.tenant.acquire(new, CALL_TIMEOUT).await
+            else {
                 continue;
             };
             let lock = self.lock;
             let fence = lease.fence();
             report(HolderReport::Granted { lock, fence: fence.0, at_ns: clock_ns() });
-            if let Some(spent) = self.spent.replace(fence)
-                && below(&self.dice, 4)? == 0
+            if let Some(previous_fence) = self.previous_fence.replace(fence)
+                && random_below(&self.rng, 4)? == 0
             {
-                self.write(spent, Writer::Spent, || false).await;
+                self.write(previous_fence, Writer::Spent, || false).await;
             }
-            match below(&self.dice, 24)? {
-                0 | 1 => self.be_reckless(lease).await?,
-                2 => self.be_careful(lease, TTL * 3 / 2).await?,
-                _ => self.be_careful(lease, SHORT).await?,
+            match random_below(&self.rng, 24)? {
+                0 | 1 => self.hold_recklessly(lease).await?,
+                2 => self.hold_carefully(lease, LEASE_TTL * 3 / 2).await?,
+                _ => self.hold_carefully(lease, SHORT_HOLD_DURATION).await?,
             }
         }
     }
 
     /// Holds the lock for `duration`, or until the lease is lost.
-    async fn be_careful(&mut self, lease: Lease, long: Duration) -> Result<()> {
+    async fn hold_carefully(&mut self, lease: Lease, duration: Duration) -> Result<()> {
         let lock = self.lock;
         let fence = lease.fence();
-        let ends = Instant::now() + long;
+        let deadline = Instant::now() + duration;
         let mut until_ns = 0;
         loop {
             // Read the clock first: a lease that is held afterwards was held at this time.
@@ -130,11 +132,11 @@ impl Contender {
                 break;
             }
             until_ns = now_ns;
-            if Instant::now() >= ends {
+            if Instant::now() >= deadline {
                 break;
             }
             // Leave a window between the check and the write, in which a pause can hit the process.
-            tokio::time::sleep(WORK.min(long)).await;
+            tokio::time::sleep(WRITE_DELAY.min(duration)).await;
             self.write(fence, Writer::Careful, || lease.is_held()).await;
         }
         let ran_out = !lease.is_held();
@@ -145,23 +147,23 @@ impl Contender {
         if ran_out {
             // Don't release the lock, so that the test sees when the cluster expires it.
             drop(lease.into_name());
-        } else if below(&self.dice, 3)? > 0 {
-            drop(lease.release(PATIENCE).await);
+        } else if random_below(&self.rng, 3)? > 0 {
+            drop(lease.release(CALL_TIMEOUT).await);
         }
         // The remaining third of the leases are released on drop.
         Ok(())
     }
 
     /// Sleeps until around the lease's expiry, then writes without checking the lease.
-    async fn be_reckless(&mut self, lease: Lease) -> Result<()> {
+    async fn hold_recklessly(&mut self, lease: Lease) -> Result<()> {
         let lock = self.lock;
         let fence = lease.fence();
         let until_ns = instant_ns(lease.until());
         // Stop renewing the lease.
         drop(lease.into_name());
         report(HolderReport::Held { lock, fence: fence.0, until_ns, ran_out: true });
-        let dawdle = TTL / 20 * (10 + below(&self.dice, 31)? as u32);
-        tokio::time::sleep(dawdle).await;
+        let delay = LEASE_TTL / 20 * (10 + random_below(&self.rng, 31)? as u32);
+        tokio::time::sleep(delay).await;
         self.write(fence, Writer::Reckless, || false).await;
         Ok(())
     }
@@ -169,18 +171,20 @@ impl Contender {
     /// Overwrites the guarded record on condition that the lock is held with `fence`. After a
     /// refusal, `held` returns whether the writer still considers its lease valid.
     async fn write(&mut self, fence: Fence, writer: Writer, held: impl Fn() -> bool) {
-        self.nth += 1;
+        self.write_count += 1;
         let lock = self.lock;
         let name = lock_name(self.lock);
-        let value = format!("{}/{}", fence.0, self.nth);
+        let value = format!("{}/{}", fence.0, self.write_count);
         let put = NewRecord::new(KIND, digest(&name)).value(value);
         let guarded = self.tenant.transact().when(When::lock_held(&name, fence));
         report(HolderReport::Sent { lock, writer });
         // The outcome of a failed write is unknown.
-        let Ok(done) = guarded.then(Step::put_record(put)).send(PATIENCE).await else { return };
+        let Ok(response) = guarded.then(Step::put_record(put)).send(CALL_TIMEOUT).await else {
+            return;
+        };
         let fence = fence.0;
-        let position = done.position.0;
-        match done.outcome.as_deref() {
+        let position = response.position.0;
+        match response.outcome.as_deref() {
             Ok([Performed::RecordPut { version }]) => {
                 report(HolderReport::Wrote { lock, fence, writer, version: *version, position });
             }
@@ -204,14 +208,14 @@ impl Holder {
         let mut child = Command::new(std::env::current_exe()?)
             .args(["contended::holder::child_process", "--exact", "--ignored"])
             .args(["--nocapture", "--test-threads=1"])
-            .env(HOLDER, format!("{seed} {endpoints}"))
+            .env(HOLDER_ENV, format!("{seed} {endpoints}"))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()?;
-        let out = child.stdout.take().context("its standard output")?;
+        let stdout = child.stdout.take().context("its standard output")?;
         tokio::spawn(async move {
-            let mut lines = BufReader::new(out).lines();
+            let mut lines = BufReader::new(stdout).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 if let Some(line) = HolderReport::parse(&line) {
                     // The test has ended.
@@ -223,9 +227,9 @@ impl Holder {
     }
 
     /// Pauses the process with SIGSTOP for `duration`.
-    pub async fn stand_still(&self, still: Duration) -> Result<()> {
+    pub async fn pause(&self, duration: Duration) -> Result<()> {
         self.signal("-STOP").await?;
-        tokio::time::sleep(still).await;
+        tokio::time::sleep(duration).await;
         self.signal("-CONT").await
     }
 

@@ -36,7 +36,7 @@ pub enum HolderReport {
 }
 
 impl Writer {
-    fn word(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Careful => "careful",
             Self::Reckless => "reckless",
@@ -44,22 +44,24 @@ impl Writer {
         }
     }
 
-    fn parse(word: &str) -> Option<Self> {
-        [Self::Careful, Self::Reckless, Self::Spent].into_iter().find(|it| it.word() == word)
+    fn parse(name: &str) -> Option<Self> {
+        [Self::Careful, Self::Reckless, Self::Spent]
+            .into_iter()
+            .find(|writer| writer.name() == name)
     }
 }
 
 impl HolderReport {
     /// Formats the report as one line.
-    pub fn text(self) -> String {
+    pub fn to_line(self) -> String {
         match self {
             Self::Granted { lock, fence, at_ns } => format!("granted {lock} {fence} {at_ns}"),
-            Self::Sent { lock, writer } => format!("sent {lock} {}", writer.word()),
+            Self::Sent { lock, writer } => format!("sent {lock} {}", writer.name()),
             Self::Wrote { lock, fence, writer, version, position } => {
-                format!("wrote {lock} {fence} {} {version} {position}", writer.word())
+                format!("wrote {lock} {fence} {} {version} {position}", writer.name())
             }
             Self::Refused { lock, fence, writer, held } => {
-                format!("refused {lock} {fence} {} {held}", writer.word())
+                format!("refused {lock} {fence} {} {held}", writer.name())
             }
             Self::Held { lock, fence, until_ns, ran_out } => {
                 format!("held {lock} {fence} {until_ns} {ran_out}")
@@ -68,8 +70,8 @@ impl HolderReport {
     }
 
     /// Parses a report. Returns `None` for other lines, such as the test framework's output.
-    pub fn parse(text: &str) -> Option<Self> {
-        let words: Vec<&str> = text.split_whitespace().collect();
+    pub fn parse(line: &str) -> Option<Self> {
+        let words: Vec<&str> = line.split_whitespace().collect();
         let lock = words.get(1)?.parse().ok()?;
         Some(match words[..] {
             ["granted", _, fence, at] => {
@@ -120,7 +122,7 @@ struct Version {
 
 /// The end of a hold.
 #[derive(Debug, Clone, Copy)]
-struct End {
+struct HoldEnd {
     until_ns: u128,
     ran_out: bool,
 }
@@ -131,7 +133,7 @@ pub struct LockHistory {
     /// The time at which each grant was received, by fence.
     grants: BTreeMap<u64, u128>,
     /// The end of each hold, by fence.
-    ends: BTreeMap<u64, End>,
+    ends: BTreeMap<u64, HoldEnd>,
     /// The record's history, as far as it was acknowledged.
     versions: BTreeMap<u64, Version>,
     sent: u64,
@@ -169,7 +171,7 @@ impl LockHistory {
             }
             HolderReport::Held { fence, until_ns, ran_out, .. } => {
                 self.ran_out += u64::from(ran_out);
-                self.ends.insert(fence, End { until_ns, ran_out });
+                self.ends.insert(fence, HoldEnd { until_ns, ran_out });
             }
         }
         Ok(())
@@ -187,8 +189,8 @@ impl LockHistory {
 
     /// Checks that fences increase with time and that holds don't overlap. Returns the smallest gap
     /// between an expired lease's local deadline and the next grant.
-    pub fn holds(&self) -> Result<Option<u128>> {
-        let mut least = None;
+    pub fn check_holds(&self) -> Result<Option<u128>> {
+        let mut min_margin = None;
         for ((fence, at), (next, next_at)) in self.grants.iter().zip(self.grants.iter().skip(1)) {
             ensure!(at < next_at, "{next} is larger than {fence} and was granted before it");
             // No holder reported the end of this hold.
@@ -200,21 +202,22 @@ impl LockHistory {
             );
             if end.ran_out {
                 let margin = next_at - end.until_ns;
-                least = Some(least.map_or(margin, |least: u128| least.min(margin)));
+                min_margin =
+                    Some(min_margin.map_or(margin, |min_margin: u128| min_margin.min(margin)));
             }
         }
-        Ok(least)
+        Ok(min_margin)
     }
 
     /// Checks that positions increase and fences never decrease from version to version, and that
     /// no write was accepted after a larger fence was granted.
-    pub fn record(&self) -> Result<()> {
-        for ((version, one), (next_version, next)) in
+    pub fn check_versions(&self) -> Result<()> {
+        for ((version, current), (next_version, next)) in
             self.versions.iter().zip(self.versions.iter().skip(1))
         {
             ensure!(
-                one.fence <= next.fence && one.position < next.position,
-                "version {version} is {one:?}, and {next_version} is {next:?}"
+                current.fence <= next.fence && current.position < next.position,
+                "version {version} is {current:?}, and {next_version} is {next:?}"
             );
         }
         for (version, Version { fence, position }) in &self.versions {
@@ -227,7 +230,7 @@ impl LockHistory {
 
     /// Checks that the stored record matches the last write, and that every version comes from a
     /// write that a holder sent.
-    pub fn last(&self, version: u64, value: &str) -> Result<()> {
+    pub fn check_final_version(&self, version: u64, value: &str) -> Result<()> {
         let known = self.versions.last_key_value().map_or(0, |(version, _)| *version);
         ensure!(known <= version, "version {known} was acknowledged, and {version} is the last");
         let refused = self.refused_careful + self.refused_reckless + self.refused_spent;
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_read_as_they_were_printed() {
+    fn reports_round_trip_through_text() {
         let lines = [
             granted(7, 8),
             held(7, 9),
@@ -284,25 +287,29 @@ mod tests {
             HolderReport::Refused { lock: 3, fence: 7, writer: Writer::Spent, held: false },
         ];
         for line in lines {
-            assert_eq!(HolderReport::parse(&line.text()), Some(line));
+            assert_eq!(HolderReport::parse(&line.to_line()), Some(line));
         }
         assert_eq!(HolderReport::parse("test contended::holder::process ... ok"), None);
     }
 
     #[test]
-    fn holds_that_overlap_are_found() {
+    fn overlapping_holds_are_detected() {
         let good = [granted(1, 10), held(1, 20), granted(5, 25), held(5, 30), granted(9, 31)];
-        assert_eq!(history(&good).holds().unwrap(), Some(1));
+        assert_eq!(history(&good).check_holds().unwrap(), Some(1));
         let overlap = [granted(1, 10), held(1, 26), granted(5, 25)];
-        assert!(history(&overlap).holds().is_err(), "two at once");
-        assert!(history(&[granted(1, 10), granted(5, 9)]).holds().is_err(), "a fence goes back");
+        assert!(history(&overlap).check_holds().is_err(), "two at once");
+        assert!(
+            history(&[granted(1, 10), granted(5, 9)]).check_holds().is_err(),
+            "a fence goes back"
+        );
         assert!(history(&good).add(granted(5, 40)).is_err(), "a fence comes twice");
     }
 
     #[test]
-    fn stale_writes_are_found() {
+    fn stale_writes_are_detected() {
         let grants = [granted(10, 1), granted(20, 2)];
-        let with = |writes: &[HolderReport]| history(&[&grants[..], writes].concat()).record();
+        let with =
+            |writes: &[HolderReport]| history(&[&grants[..], writes].concat()).check_versions();
         with(&[wrote(10, 1, 12), wrote(20, 2, 22)]).unwrap();
         assert!(with(&[wrote(20, 1, 22), wrote(10, 2, 23)]).is_err(), "over a newer one's");
         assert!(with(&[wrote(10, 1, 21)]).is_err(), "late, although nobody else wrote");
@@ -318,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_ends_a_lease_before_its_holder_is_found() {
+    fn lease_expiry_before_the_holders_deadline_is_detected() {
         let refused =
             |held| HolderReport::Refused { lock: 0, fence: 1, writer: Writer::Careful, held };
         assert!(history(&[]).add(refused(false)).is_ok());
@@ -329,11 +336,14 @@ mod tests {
     fn the_last_version_must_come_from_a_holder() {
         let sent = HolderReport::Sent { lock: 0, writer: Writer::Reckless };
         let lines = [granted(10, 1), sent, wrote(10, 1, 12), sent];
-        history(&lines).last(1, "10/0").unwrap();
-        history(&lines).last(2, "10/1").expect("a write whose answer was lost");
-        assert!(history(&lines).last(3, "10/1").is_err(), "one too many");
-        assert!(history(&lines).last(0, "10/0").is_err(), "an acknowledged one is lost");
-        assert!(history(&lines).last(1, "11/0").is_err(), "another one's value");
-        assert!(history(&lines).last(2, "9/0").is_err(), "a fence goes back");
+        history(&lines).check_final_version(1, "10/0").unwrap();
+        history(&lines).check_final_version(2, "10/1").expect("a write whose answer was lost");
+        assert!(history(&lines).check_final_version(3, "10/1").is_err(), "one too many");
+        assert!(
+            history(&lines).check_final_version(0, "10/0").is_err(),
+            "an acknowledged one is lost"
+        );
+        assert!(history(&lines).check_final_version(1, "11/0").is_err(), "another one's value");
+        assert!(history(&lines).check_final_version(2, "9/0").is_err(), "a fence goes back");
     }
 }

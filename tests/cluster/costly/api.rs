@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::COSTLY;
 use super::connection::Outcome;
-use super::dice::Dice;
-use super::request::{FRESH_ID, Protocol, Request, Template};
+use super::input_rng::InputRng;
+use super::request::{Protocol, Request, Template, UNIQUE_ID};
 
 /// The default of `message_bytes_max`.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -30,7 +30,8 @@ static API: LazyLock<DescriptorPool> = LazyLock::new(|| {
 
 /// Finds a method by name in any service.
 pub fn method(name: &str) -> Result<MethodDescriptor> {
-    let found = API.services().find_map(|it| it.methods().find(|method| method.name() == name));
+    let found =
+        API.services().find_map(|service| service.methods().find(|method| method.name() == name));
     found.with_context(|| format!("the API has no method {name}"))
 }
 
@@ -53,7 +54,7 @@ impl Call {
     /// Adds the tenant and a request id to `fields`, if the method has them.
     pub fn new(name: &str, mut fields: Value) -> Result<Self> {
         let method = method(name)?;
-        let id = json!(FRESH_ID);
+        let id = json!(UNIQUE_ID);
         let common = [("tenant", json!(COSTLY)), ("request", json!({"id": id})), ("requestId", id)];
         for (name, value) in common {
             if method.input().get_field_by_json_name(name).is_some() {
@@ -89,8 +90,8 @@ impl Call {
         let count = count.min(MESSAGE_BYTES_MAX / (length + 20));
         let heads = (0..count as u64).map(|tag| {
             let operation = v1::Operation { tag, deadline_ms: DEADLINE_MS, ..Default::default() };
-            let head = [operation.encode_to_vec(), field_head(field.number(), length)].concat();
-            Template::fixed([field_head(1, head.len() + length), head].concat())
+            let head = [operation.encode_to_vec(), field_header(field.number(), length)].concat();
+            Template::fixed([field_header(1, head.len() + length), head].concat())
         });
         let heads: Vec<_> = heads.collect();
         let template = Template::join(heads.iter().flat_map(|head| [head, &self.protobuf]));
@@ -111,24 +112,24 @@ impl Call {
 
     /// Encodes the call for each protocol that supports it, at most `batch_size` times per request.
     /// A slice picks one protocol at random.
-    pub fn at_all_doors(&self, dice: &Dice, together: usize) -> Result<Vec<Request>> {
+    pub fn for_all_protocols(&self, rng: &InputRng, batch_size: usize) -> Result<Vec<Request>> {
         let mut requests = vec![self.grpc(), self.json()];
         if let Some(field) = self.operation() {
-            let together = dice.stock(together);
-            requests.push(self.pipeline(dice.near(together.min(PIPELINE_OPERATIONS_MAX)))?);
+            let batch_size = rng.scaled(batch_size);
+            requests.push(self.pipeline(rng.near(batch_size.min(PIPELINE_OPERATIONS_MAX)))?);
             if !["List", "Find"].iter().any(|listing| self.method.name().starts_with(listing)) {
-                requests.push(self.batch(&field, together.min(BATCH_OPERATIONS_MAX))?);
+                requests.push(self.batch(&field, batch_size.min(BATCH_OPERATIONS_MAX))?);
             }
         }
-        if dice.is_slice {
-            requests = vec![requests.swap_remove(dice.below(requests.len()))];
+        if rng.is_slice {
+            requests = vec![requests.swap_remove(rng.below(requests.len()))];
         }
         Ok(requests)
     }
 }
 
 /// Encodes the key and length prefix of a length-delimited field.
-pub fn field_head(number: u32, length: usize) -> Vec<u8> {
+pub fn field_header(number: u32, length: usize) -> Vec<u8> {
     let mut head = Vec::new();
     encode_key(number, WireType::LengthDelimited, &mut head);
     encode_varint(length as u64, &mut head);
@@ -151,19 +152,19 @@ pub fn fields(mut bytes: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 /// Returns the worst refusal or failure in a response. Skips other fields, because responses are
 /// large.
-pub fn outcome_of(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
+pub fn protobuf_outcome(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
     let outcomes = fields(bytes).filter_map(|(number, bytes)| {
         let field = message.get_field(number)?;
         let kind = field.kind();
         let inner = kind.as_message()?;
         match (field.name(), inner.name()) {
-            ("failure", _) => Some(Outcome::of_failure(&v1::Failure::decode(bytes).ok()?.into())),
+            ("failure", _) => Some(Outcome::from_failure(&v1::Failure::decode(bytes).ok()?.into())),
             ("refusal", _) => {
                 let refusal = v1::Refusal::decode(bytes).ok()?;
-                Some(Outcome::of_refusal(refusal.code().as_str_name(), &refusal.limit))
+                Some(Outcome::from_refusal(refusal.code().as_str_name(), &refusal.limit))
             }
-            ("results" | "stopped" | "answer", _) => Some(outcome_of(inner, bytes)),
-            (_, name) if name.ends_with("Response") => Some(outcome_of(inner, bytes)),
+            ("results" | "stopped" | "answer", _) => Some(protobuf_outcome(inner, bytes)),
+            (_, name) if name.ends_with("Response") => Some(protobuf_outcome(inner, bytes)),
             _ => None,
         }
     });
@@ -171,16 +172,16 @@ pub fn outcome_of(message: &MessageDescriptor, bytes: &[u8]) -> Outcome {
 }
 
 /// Returns the worst refusal or failure in a JSON response.
-pub fn outcome_of_json(response: &Value) -> Outcome {
+pub fn json_outcome(response: &Value) -> Outcome {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let outcomes = response.as_object().into_iter().flatten().map(|(name, value)| match &**name {
-        "failure" => Outcome::of_reason(&text(&value["reason"]), &text(&value["message"])),
-        "refusal" => Outcome::of_refusal(&text(&value["code"]), &text(&value["limit"])),
+        "failure" => Outcome::from_reason(&text(&value["reason"]), &text(&value["message"])),
+        "refusal" => Outcome::from_refusal(&text(&value["code"]), &text(&value["limit"])),
         "results" => {
             let results = value.as_array().into_iter().flatten();
-            results.map(outcome_of_json).max().unwrap_or(Outcome::Answered)
+            results.map(json_outcome).max().unwrap_or(Outcome::Answered)
         }
-        _ => outcome_of_json(value),
+        _ => json_outcome(value),
     });
     outcomes.max().unwrap_or(Outcome::Answered)
 }

@@ -24,20 +24,21 @@ use crate::world::CLIENT;
 
 /// The lock is taken once for this many revocations.
 const REVOCATIONS_PER_LOCK: u32 = 5;
-const TAKE: &str = "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 600000) and 1 or 0";
-const RELEASE: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
+const ACQUIRE_SCRIPT: &str =
+    "return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', 600000) and 1 or 0";
+const RELEASE_SCRIPT: &str = "if redis.call('GET', KEYS[1]) == ARGV[1] \
                        then return redis.call('DEL', KEYS[1]) end return 0";
 
 /// One call of the bystander.
 pub struct Sample {
     pub due: Instant,
-    pub took: Duration,
+    pub latency: Duration,
     pub error: Option<String>,
 }
 
 impl Sample {
-    fn new(due: Instant, took: Duration, result: Result<()>) -> Self {
-        Self { due, took, error: result.err().map(|error| format!("{error:#}")) }
+    fn new(due: Instant, latency: Duration, result: Result<()>) -> Self {
+        Self { due, latency, error: result.err().map(|error| format!("{error:#}")) }
     }
 }
 
@@ -55,22 +56,29 @@ impl Bystander {
     /// Starts the bystander's thread, and waits until its users are logged in.
     pub async fn start(addresses: Vec<String>, options: &Options) -> Result<Self> {
         let (stop, stopped) = watch::channel(false);
-        let (begin, begun) = oneshot::channel();
+        let (ready_sender, ready) = oneshot::channel();
         let per_s = options.revocations_per_s;
-        let patience = options.patience;
+        let response_timeout = options.response_timeout;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::spawn(move || {
             runtime.block_on(async {
-                let every = Duration::from_secs(1) / per_s;
-                let users = Arc::new(Users::new(&addresses, per_s as usize * 5, patience).await?);
-                let _ = begin.send(());
-                let locks = locks(&addresses, every * REVOCATIONS_PER_LOCK, patience, &stopped);
-                let (revocations, locks) = tokio::join!(users.log_out(every, &stopped), locks);
+                let call_interval = Duration::from_secs(1) / per_s;
+                let users =
+                    Arc::new(Users::new(&addresses, per_s as usize * 5, response_timeout).await?);
+                let _ = ready_sender.send(());
+                let locks = locks(
+                    &addresses,
+                    call_interval * REVOCATIONS_PER_LOCK,
+                    response_timeout,
+                    &stopped,
+                );
+                let (revocations, locks) =
+                    tokio::join!(users.log_out(call_interval, &stopped), locks);
                 Ok(Samples { revocations, locks })
             })
         });
         let bystander = Self { stop, thread };
-        match begun.await {
+        match ready.await {
             Ok(()) => Ok(bystander),
             Err(closed) => Err(bystander.stop().err().unwrap_or_else(|| closed.into())),
         }
@@ -88,34 +96,34 @@ struct Users {
     /// One tenant handle per node, so that a slow follower is detected, too.
     nodes: Vec<Tenant>,
     logins: Mutex<Vec<(String, Issued)>>,
-    patience: Duration,
+    response_timeout: Duration,
 }
 
 impl Users {
-    async fn new(addresses: &[String], count: usize, patience: Duration) -> Result<Self> {
+    async fn new(addresses: &[String], count: usize, response_timeout: Duration) -> Result<Self> {
         let mut nodes = Vec::new();
         for address in addresses {
             let config = Config::new([address.clone()]).reach(Reach::Configured);
             nodes.push(Client::connect(config).await?.tenant(BYSTANDER)?);
         }
-        let users = Self { nodes, logins: Mutex::default(), patience };
+        let users = Self { nodes, logins: Mutex::default(), response_timeout };
         try_join_all((0..count).map(|number| users.log_in(format!("first-{number}")))).await?;
         Ok(users)
     }
 
     async fn log_in(&self, subject: String) -> Result<()> {
         let family = NewFamily::new(&*subject, CLIENT);
-        let issued = self.nodes[0].create_family(family, self.patience).await?;
+        let issued = self.nodes[0].create_family(family, self.response_timeout).await?;
         self.logins.lock().push((subject, issued));
         Ok(())
     }
 
     async fn log_out(
         self: Arc<Self>,
-        every: Duration,
+        call_interval: Duration,
         stop: &watch::Receiver<bool>,
     ) -> Vec<Sample> {
-        let mut ticks = interval(every);
+        let mut ticks = interval(call_interval);
         let mut calls = JoinSet::new();
         while !*stop.borrow() && stop.has_changed().is_ok() {
             let due = ticks.tick().await;
@@ -124,15 +132,15 @@ impl Users {
             calls.spawn(async move {
                 let login = users.logins.lock().pop();
                 let revoked = users.revoke(number, login.as_ref()).await;
-                let took = due.elapsed();
-                let rest = async {
+                let latency = due.elapsed();
+                let follow_up = async {
                     revoked?;
                     if let Some((_, issued)) = &login {
                         users.check(number, issued).await?;
                     }
                     users.log_in(format!("user-{number}")).await.context("the next login")
                 };
-                Sample::new(due, took, rest.await)
+                Sample::new(due, latency, follow_up.await)
             });
         }
         calls.join_all().await
@@ -141,14 +149,18 @@ impl Users {
     /// Revokes a login. Successive calls cycle through all nodes and revocation methods.
     async fn revoke(&self, number: usize, login: Option<&(String, Issued)>) -> Result<()> {
         let node = &self.nodes[number % self.nodes.len()];
-        let patience = self.patience;
+        let response_timeout = self.response_timeout;
         match (login, number / self.nodes.len() % 3) {
-            (Some((_, it)), 0) => drop(node.revoke_token(&it.token, CLIENT, patience).await?),
-            (Some((_, it)), 1) => drop(node.revoke_family(it.family, None, patience).await?),
+            (Some((_, issued)), 0) => {
+                node.revoke_token(&issued.token, CLIENT, response_timeout).await?;
+            }
+            (Some((_, issued)), 1) => {
+                node.revoke_family(issued.family, None, response_timeout).await?;
+            }
             // After a long stall all users are logged out, and the rate must not drop.
             _ => {
                 let subject = login.map_or("nobody", |(subject, _)| subject);
-                node.revoke_where(Cut::of_subject(subject), patience).await?;
+                node.revoke_where(Cut::of_subject(subject), response_timeout).await?;
             }
         }
         Ok(())
@@ -157,10 +169,10 @@ impl Users {
     /// Checks that another node refuses the revoked token.
     async fn check(&self, number: usize, revoked: &Issued) -> Result<()> {
         let node = &self.nodes[(number + 1) % self.nodes.len()];
-        let answer = node.validate(&revoked.token, Check::new(), self.patience).await;
-        let answer = answer.context("the check afterwards")?;
-        let is_revoked = matches!(answer, Validation::Refused(Refusal::Revoked(_)));
-        ensure!(is_revoked, "it took no effect: {answer:?}");
+        let response = node.validate(&revoked.token, Check::new(), self.response_timeout).await;
+        let response = response.context("the check afterwards")?;
+        let is_revoked = matches!(response, Validation::Refused(Refusal::Revoked(_)));
+        ensure!(is_revoked, "it took no effect: {response:?}");
         Ok(())
     }
 }
@@ -168,20 +180,21 @@ impl Users {
 /// Takes and releases a lock at each node in turn. It opens another connection if all are busy.
 async fn locks(
     addresses: &[String],
-    every: Duration,
-    patience: Duration,
+    call_interval: Duration,
+    response_timeout: Duration,
     stop: &watch::Receiver<bool>,
 ) -> Vec<Sample> {
-    let mut ticks = interval(every);
+    let mut ticks = interval(call_interval);
     let mut calls = JoinSet::new();
     let pools: Vec<_> =
-        addresses.iter().map(|it| Arc::new((it.clone(), Mutex::default()))).collect();
+        addresses.iter().map(|address| Arc::new((address.clone(), Mutex::default()))).collect();
     while !*stop.borrow() && stop.has_changed().is_ok() {
         let due = ticks.tick().await;
         let number = calls.len();
         let pool = Arc::clone(&pools[number % pools.len()]);
         calls.spawn(async move {
-            let result = timeout(patience, lock(&pool.0, &pool.1, &format!("lock-{number}"))).await;
+            let result =
+                timeout(response_timeout, lock(&pool.0, &pool.1, &format!("lock-{number}"))).await;
             Sample::new(due, due.elapsed(), result.context("no answer").flatten())
         });
     }
@@ -194,14 +207,14 @@ async fn lock(address: &str, pool: &Mutex<Vec<RedisConnection>>, name: &str) -> 
         Some(connection) => connection,
         None => {
             let mut connection = RedisConnection::connect(address, None).await?;
-            let answers = connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
-            ensure!(answers == [RedisAnswer::Ok], "the login was answered {answers:?}");
+            let replies = connection.ask(&[vec!["AUTH", BYSTANDER, "any"]]).await?;
+            ensure!(replies == [RedisAnswer::Ok], "the login was answered {replies:?}");
             connection
         }
     };
-    for script in [TAKE, RELEASE] {
-        let answers = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
-        ensure!(answers == [RedisAnswer::Int(1)], "the script answered {answers:?}");
+    for script in [ACQUIRE_SCRIPT, RELEASE_SCRIPT] {
+        let replies = connection.ask(&[vec!["EVAL", script, "1", name, "holder"]]).await?;
+        ensure!(replies == [RedisAnswer::Int(1)], "the script answered {replies:?}");
     }
     pool.lock().push(connection);
     Ok(())

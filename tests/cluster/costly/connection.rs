@@ -37,22 +37,22 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    pub fn of_refusal(code: &str, limit: &str) -> Self {
+    pub fn from_refusal(code: &str, limit: &str) -> Self {
         Self::Refused(format!("{} {limit}", code.trim_start_matches("CODE_")))
     }
 
     /// Returns whether the tenant's rate limit refused the request, which depends on the machine's
     /// speed.
-    pub fn is_paced(&self) -> bool {
-        let Self::Refused(why) = self else { return false };
-        why.contains("too many costly") || why.starts_with("TRYAGAIN")
+    pub fn is_rate_limited(&self) -> bool {
+        let Self::Refused(reason) = self else { return false };
+        reason.contains("too many costly") || reason.starts_with("TRYAGAIN")
     }
 
-    pub fn of_failure(failure: &Failure) -> Self {
-        Self::of_reason(&failure.reason, &failure.message)
+    pub fn from_failure(failure: &Failure) -> Self {
+        Self::from_reason(&failure.reason, &failure.message)
     }
 
-    pub fn of_reason(reason: &str, message: &str) -> Self {
+    pub fn from_reason(reason: &str, message: &str) -> Self {
         match reason {
             "DEADLINE_EXCEEDED"
             | "NOT_FRESH_ENOUGH"
@@ -66,7 +66,7 @@ impl Outcome {
         }
     }
 
-    fn of_redis_error(error: &[u8]) -> Self {
+    fn from_redis_error(error: &[u8]) -> Self {
         let error = String::from_utf8_lossy(error);
         if error.starts_with("CLUSTERDOWN") || error.starts_with("ERR outcome unknown") {
             Self::Late
@@ -80,7 +80,7 @@ impl Outcome {
 pub struct Connection {
     address: String,
     database: usize,
-    patience: Duration,
+    response_timeout: Duration,
     redis: Option<TcpStream>,
     http: Option<TcpStream>,
     grpc: Option<Channel>,
@@ -89,10 +89,10 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub fn new(address: &str, database: usize, patience: Duration) -> Self {
+    pub fn new(address: &str, database: usize, response_timeout: Duration) -> Self {
         let address = address.to_owned();
         let buffer = Vec::new();
-        Self { address, database, patience, redis: None, http: None, grpc: None, buffer }
+        Self { address, database, response_timeout, redis: None, http: None, grpc: None, buffer }
     }
 
     pub async fn send(&mut self, request: &Request) -> Outcome {
@@ -113,7 +113,7 @@ impl Connection {
     }
 
     async fn open(&self) -> Result<TcpStream> {
-        let socket = timeout(self.patience, TcpStream::connect(&self.address)).await??;
+        let socket = timeout(self.response_timeout, TcpStream::connect(&self.address)).await??;
         socket.set_nodelay(true)?;
         Ok(socket)
     }
@@ -123,28 +123,31 @@ impl Connection {
     async fn redis(
         &mut self,
         bytes: &[u8],
-        answers: usize,
-        leaves_after: Option<Duration>,
+        reply_count: usize,
+        disconnect_after: Option<Duration>,
     ) -> Result<Outcome> {
         let mut socket = match self.redis.take() {
             Some(socket) => socket,
             None => {
                 let mut socket = self.open().await?;
                 let select = Commands::line(format!("SELECT {}", self.database));
-                let login = Commands::of(["AUTH", COSTLY, "any"]).then(&select).request();
+                let login = Commands::new(["AUTH", COSTLY, "any"]).then(&select).request();
                 socket.write_all(&login.template.bytes).await?;
-                match Reader::new(&mut socket, &mut self.buffer, self.patience).redis(2).await? {
+                match ResponseReader::new(&mut socket, &mut self.buffer, self.response_timeout)
+                    .redis(2)
+                    .await?
+                {
                     Outcome::Answered => socket,
                     refused => return Ok(refused),
                 }
             }
         };
         let (reader, writer) = socket.split();
-        if let Some(after) = leaves_after {
+        if let Some(after) = disconnect_after {
             return exchange(writer, bytes, sleep(after).map(|()| Ok(Outcome::Answered))).await;
         }
-        let reader = Reader::new(reader, &mut self.buffer, self.patience);
-        let outcome = exchange(writer, bytes, reader.redis(answers)).await?;
+        let reader = ResponseReader::new(reader, &mut self.buffer, self.response_timeout);
+        let outcome = exchange(writer, bytes, reader.redis(reply_count)).await?;
         self.redis = Some(socket);
         Ok(outcome)
     }
@@ -155,7 +158,7 @@ impl Connection {
             None => self.open().await?,
         };
         let (reader, writer) = socket.split();
-        let reader = Reader::new(reader, &mut self.buffer, self.patience);
+        let reader = ResponseReader::new(reader, &mut self.buffer, self.response_timeout);
         let (status, is_reusable) = exchange(writer, bytes, reader.http()).await?;
         self.http = is_reusable.then_some(socket);
         if status < 400 && !(is_api && self.buffer.len() <= PARSED_BYTES_MAX) {
@@ -167,9 +170,9 @@ impl Connection {
         let reason = text(["reason", "error"]).unwrap_or_default();
         let message = text(["detail", "error_description"]).unwrap_or_default();
         Ok(match status {
-            ..400 => api::outcome_of_json(&body),
+            ..400 => api::json_outcome(&body),
             429 => Outcome::Refused(format!("{reason} {message}")),
-            _ => Outcome::of_reason(reason, message),
+            _ => Outcome::from_reason(reason, message),
         })
     }
 
@@ -183,7 +186,7 @@ impl Connection {
             Some(channel) => channel,
             None => {
                 let endpoint = Endpoint::from_shared(format!("http://{}", self.address))?;
-                timeout(self.patience, endpoint.connect()).await??
+                timeout(self.response_timeout, endpoint.connect()).await??
             }
         };
         let mut grpc = tonic::client::Grpc::new(self.grpc.insert(channel).clone())
@@ -191,33 +194,34 @@ impl Connection {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name()).parse()?;
         // Streams are never closed, so the nodes accumulate idle streams that once carried large
         // messages.
-        let is_open = method.is_client_streaming();
-        let rest = stream::pending().take(usize::from(is_open));
+        let is_streaming = method.is_client_streaming();
+        let rest = stream::pending().take(usize::from(is_streaming));
         let mut request = tonic::Request::new(stream::iter([message]).chain(rest));
-        if !is_open {
+        if !is_streaming {
             request.set_timeout(Duration::from_millis(DEADLINE_MS));
         }
         let call = async {
             grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
             let mut responses = grpc.streaming(request, path, BytesCodec).await?.into_inner();
             let mut outcome = Outcome::Answered;
-            let mut left = operations;
+            let mut remaining = operations;
             while let Some(response) = responses.message().await? {
-                outcome = outcome.max(api::outcome_of(&method.output(), &response));
-                left = left.saturating_sub(api::fields(&response).count());
-                if is_open && left == 0 {
+                outcome = outcome.max(api::protobuf_outcome(&method.output(), &response));
+                remaining = remaining.saturating_sub(api::fields(&response).count());
+                if is_streaming && remaining == 0 {
                     return Ok(outcome);
                 }
             }
-            Ok(if is_open { Outcome::Lost("the stream ended early".into()) } else { outcome })
+            Ok(if is_streaming { Outcome::Lost("the stream ended early".into()) } else { outcome })
         };
-        let outcome = timeout(self.patience, call).await.context("the node stayed silent")?;
+        let outcome =
+            timeout(self.response_timeout, call).await.context("the node stayed silent")?;
         Ok(outcome.unwrap_or_else(|status: Status| match status.code() {
             // The channel gives up at the deadline, too.
             tonic::Code::Cancelled if status.message() == "Timeout expired" => Outcome::Late,
             // The node's gRPC library refuses a message that is too large, without Jeton's details.
-            tonic::Code::OutOfRange => Outcome::of_reason("OUT_OF_RANGE", status.message()),
-            _ => Outcome::of_failure(&status.into()),
+            tonic::Code::OutOfRange => Outcome::from_reason("OUT_OF_RANGE", status.message()),
+            _ => Outcome::from_failure(&status.into()),
         }))
     }
 }
@@ -227,31 +231,31 @@ impl Connection {
 async fn exchange<T>(
     mut writer: tokio::net::tcp::WriteHalf<'_>,
     request: &[u8],
-    answer: impl Future<Output = Result<T>>,
+    response: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    let mut answer = std::pin::pin!(answer);
+    let mut response = std::pin::pin!(response);
     tokio::select! {
-        answer = &mut answer => answer,
-        _ = writer.write_all(request) => answer.await,
+        response = &mut response => response,
+        _ = writer.write_all(request) => response.await,
     }
 }
 
 /// Reads one response from a socket.
-struct Reader<'a, S> {
+struct ResponseReader<'a, S> {
     socket: S,
     buffer: &'a mut Vec<u8>,
-    patience: Duration,
+    response_timeout: Duration,
 }
 
-impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
-    fn new(socket: S, buffer: &'a mut Vec<u8>, patience: Duration) -> Self {
+impl<'a, S: AsyncRead + Unpin> ResponseReader<'a, S> {
+    fn new(socket: S, buffer: &'a mut Vec<u8>, response_timeout: Duration) -> Self {
         buffer.clear();
-        Self { socket, buffer, patience }
+        Self { socket, buffer, response_timeout }
     }
 
-    async fn more(&mut self) -> Result<()> {
+    async fn read_more(&mut self) -> Result<()> {
         self.buffer.reserve(256 * 1024);
-        match timeout(self.patience, self.socket.read_buf(self.buffer)).await {
+        match timeout(self.response_timeout, self.socket.read_buf(self.buffer)).await {
             Err(_) => bail!("the node stayed silent"),
             Ok(Ok(0) | Err(_)) => bail!("the node closed the connection"),
             Ok(Ok(_)) => Ok(()),
@@ -259,32 +263,32 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
     }
 
     /// Skips `remaining` Redis replies. Returns the first error among them as the outcome.
-    async fn redis(mut self, mut left: usize) -> Result<Outcome> {
+    async fn redis(mut self, mut remaining: usize) -> Result<Outcome> {
         // `offset` points past the buffer while a long bulk string is skipped.
         let mut outcome = Outcome::Answered;
-        let mut at = 0;
-        while left > 0 || at > self.buffer.len() {
+        let mut offset = 0;
+        while remaining > 0 || offset > self.buffer.len() {
             let bytes = self.buffer.as_slice();
-            let mut end = at;
+            let mut end = offset;
             while end < bytes.len() && bytes[end] != b'\n' {
                 end += 1;
             }
             if end >= bytes.len() {
-                let done = at.min(bytes.len());
-                self.buffer.drain(..done);
-                at -= done;
-                self.more().await?;
+                let consumed = offset.min(bytes.len());
+                self.buffer.drain(..consumed);
+                offset -= consumed;
+                self.read_more().await?;
                 continue;
             }
-            let first = bytes[at];
-            let start = at + 1;
-            (left, at) = (left - 1, end + 1);
+            let first = bytes[offset];
+            let start = offset + 1;
+            (remaining, offset) = (remaining - 1, end + 1);
             let length = || str::from_utf8(&bytes[start..end - 1]).ok()?.parse::<usize>().ok();
             match first {
-                b'*' => left += length().unwrap_or(0),
-                b'$' => at += length().map_or(0, |length| length + 2),
+                b'*' => remaining += length().unwrap_or(0),
+                b'$' => offset += length().map_or(0, |length| length + 2),
                 b'-' if outcome == Outcome::Answered => {
-                    outcome = Outcome::of_redis_error(&bytes[start..end - 1]);
+                    outcome = Outcome::from_redis_error(&bytes[start..end - 1]);
                 }
                 _ => {}
             }
@@ -294,20 +298,20 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
 
     /// Consumes the input up to and including `delimiter`. Returns the text before it in lower
     /// case.
-    async fn until(&mut self, mark: &[u8]) -> Result<String> {
+    async fn read_until(&mut self, delimiter: &[u8]) -> Result<String> {
         loop {
-            if let Some(end) = find(self.buffer, mark) {
+            if let Some(end) = find(self.buffer, delimiter) {
                 let text = String::from_utf8_lossy(&self.buffer[..end]).to_ascii_lowercase();
-                self.buffer.drain(..end + mark.len());
+                self.buffer.drain(..end + delimiter.len());
                 return Ok(text);
             }
-            self.more().await?;
+            self.read_more().await?;
         }
     }
 
-    async fn at_least(&mut self, bytes: usize) -> Result<()> {
+    async fn read_at_least(&mut self, bytes: usize) -> Result<()> {
         while self.buffer.len() < bytes {
-            self.more().await?;
+            self.read_more().await?;
         }
         Ok(())
     }
@@ -315,28 +319,30 @@ impl<'a, S: AsyncRead + Unpin> Reader<'a, S> {
     /// Reads an HTTP response, and leaves its body in the buffer. Returns the status and whether
     /// the socket is reusable. An event stream is read up to the end of its snapshot.
     async fn http(mut self) -> Result<(u16, bool)> {
-        let head = self.until(b"\r\n\r\n").await?;
+        let head = self.read_until(b"\r\n\r\n").await?;
         let status = head.get(9..12).context("this is not HTTP")?.parse()?;
         if !head.contains("transfer-encoding: chunked") {
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-            self.at_least(length.unwrap_or("0").parse()?).await?;
+            self.read_at_least(length.unwrap_or("0").parse()?).await?;
             return Ok((status, status < 400 && !head.contains("connection: close")));
         }
         let mut body = Vec::new();
-        let is_events = head.contains("text/event-stream");
+        let is_event_stream = head.contains("text/event-stream");
         loop {
-            let length = usize::from_str_radix(&self.until(b"\r\n").await?, 16)?;
-            self.at_least(length + 2).await?;
+            let length = usize::from_str_radix(&self.read_until(b"\r\n").await?, 16)?;
+            self.read_at_least(length + 2).await?;
             let chunk = &self.buffer[..length];
             // The event that ends a snapshot is short, and nothing but short events follows it.
             let tail = &chunk[length.saturating_sub(512)..];
             let ends = ["event: complete", "event: fresh", "event: end"];
-            if length == 0 || is_events && ends.iter().any(|it| find(tail, it.as_bytes()).is_some())
+            if length == 0
+                || is_event_stream
+                    && ends.iter().any(|marker| find(tail, marker.as_bytes()).is_some())
             {
                 *self.buffer = body;
-                return Ok((status, status < 400 && !is_events));
+                return Ok((status, status < 400 && !is_event_stream));
             }
-            if !is_events {
+            if !is_event_stream {
                 body.extend_from_slice(chunk);
             }
             self.buffer.drain(..length + 2);

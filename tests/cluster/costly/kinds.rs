@@ -44,12 +44,13 @@ const ALL: &[Kind] = kinds! {
 };
 
 /// Returns the kinds whose names start with one of the comma-separated `prefixes`.
-pub fn named(beginnings: &str) -> Result<Vec<Kind>> {
-    for beginning in beginnings.split(',') {
+pub fn matching_prefixes(prefixes: &str) -> Result<Vec<Kind>> {
+    for prefix in prefixes.split(',') {
         let names: Vec<_> = ALL.iter().map(|kind| kind.name).collect();
-        let is_known = names.iter().any(|name| name.starts_with(beginning));
-        ensure!(is_known, "no kind begins with {beginning}: choose among {}", names.join(", "));
+        let is_known = names.iter().any(|name| name.starts_with(prefix));
+        ensure!(is_known, "no kind begins with {prefix}: choose among {}", names.join(", "));
     }
-    let is_named = |kind: &&Kind| beginnings.split(',').any(|it| kind.name.starts_with(it));
-    Ok(ALL.iter().filter(is_named).copied().collect())
+    let is_selected =
+        |kind: &&Kind| prefixes.split(',').any(|prefix| kind.name.starts_with(prefix));
+    Ok(ALL.iter().filter(is_selected).copied().collect())
 }

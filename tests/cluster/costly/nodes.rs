@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep};
 
 use super::kinds::web;
 use super::{BYSTANDER, COSTLY, Options};
-use crate::world::COME_UP;
+use crate::world::STARTUP_TIMEOUT;
 
 pub const NODES: usize = 3;
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Nodes {
     pub cluster: Cluster,
@@ -43,12 +43,12 @@ impl Nodes {
         let spec = if options.is_slice() { ClusterSpec::small } else { ClusterSpec::new };
         let flags = flags.into_iter().map(Into::into).collect();
         let mut cluster = Cluster::start(ClusterSpec { flags, ..spec(capped, NODES) })?;
-        cluster.wait_ready(COME_UP).await?;
+        cluster.wait_ready(STARTUP_TIMEOUT).await?;
         for tenant in [COSTLY, BYSTANDER] {
             cluster
                 .client(0)?
                 .admin()
-                .create_tenant(tenant, SettingsChange::new(), COME_UP)
+                .create_tenant(tenant, SettingsChange::new(), STARTUP_TIMEOUT)
                 .await?;
         }
         let nodes = Self { cluster, _files: files };
@@ -57,39 +57,40 @@ impl Nodes {
             let known = members.filter_map(|member| member.level).max();
             all.iter().all(|status| Some(status.level) == known)
         };
-        nodes.wait(COME_UP, has_risen).await.context("the level doesn't rise")?;
+        nodes.wait(STARTUP_TIMEOUT, has_risen).await.context("the level doesn't rise")?;
         Ok(nodes)
     }
 
     /// Waits until the statuses of all nodes fulfil a condition.
     async fn wait(
         &self,
-        within: Duration,
-        holds: impl Fn(&[ClusterStatus]) -> bool,
+        timeout: Duration,
+        condition: impl Fn(&[ClusterStatus]) -> bool,
     ) -> Result<Vec<ClusterStatus>> {
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
             let statuses = (0..NODES).map(|node| self.cluster.status(node));
             match futures::future::try_join_all(statuses).await {
-                Ok(statuses) if holds(&statuses) => return Ok(statuses),
-                Ok(_) if Instant::now() > deadline => bail!("not within {within:?}"),
+                Ok(statuses) if condition(&statuses) => return Ok(statuses),
+                Ok(_) if Instant::now() > deadline => bail!("not within {timeout:?}"),
                 Err(error) if Instant::now() > deadline => return Err(error),
-                _ => sleep(POLL).await,
+                _ => sleep(POLL_INTERVAL).await,
             }
         }
     }
 
     /// Waits until all nodes have applied every committed write. Returns the position and the term.
-    pub async fn settle(&self, within: Duration) -> Result<(Position, u64)> {
+    pub async fn wait_for_catch_up(&self, timeout: Duration) -> Result<(Position, u64)> {
         let tenant = self.cluster.client(0)?.tenant(BYSTANDER)?;
-        let position = tenant.revoke_where(Cut::of_subject("nobody"), within).await?;
-        let statuses = self.wait(within, |all| all.iter().all(|it| it.position >= position)).await;
+        let position = tenant.revoke_where(Cut::of_subject("nobody"), timeout).await?;
+        let statuses =
+            self.wait(timeout, |all| all.iter().all(|status| status.position >= position)).await;
         Ok((position, statuses.context("a node doesn't catch up")?[0].term))
     }
 
     /// Checks that all nodes have the same state after everything that was committed.
-    pub async fn compare_digests(&self, within: Duration) -> Result<()> {
-        let (after, _) = self.settle(within).await?;
+    pub async fn compare_digests(&self, timeout: Duration) -> Result<()> {
+        let (after, _) = self.wait_for_catch_up(timeout).await?;
         let common = |all: &[ClusterStatus]| {
             let mut digests: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for (position, digest) in all.iter().flat_map(|status| &status.digests) {
@@ -97,40 +98,44 @@ impl Nodes {
             }
             digests.into_iter().find(|(position, all)| *position >= after && all.len() == NODES)
         };
-        let statuses = self.wait(within, |all| common(all).is_some()).await;
+        let statuses = self.wait(timeout, |all| common(all).is_some()).await;
         let (position, digests) = common(&statuses.context("no common digest")?).context("none")?;
-        ensure!(digests.iter().all(|it| *it == digests[0]), "digests differ at {position:?}");
+        ensure!(
+            digests.iter().all(|digest| *digest == digests[0]),
+            "digests differ at {position:?}"
+        );
         Ok(())
     }
 
     /// Kills all nodes, and starts them again under the same cap.
-    pub async fn restart(&mut self, within: Duration) -> Result<()> {
+    pub async fn restart(&mut self, timeout: Duration) -> Result<()> {
         for node in 0..NODES {
             if self.cluster.process(node).is_running() {
                 self.cluster.kill(node).await?;
             }
         }
         (0..NODES).try_for_each(|node| self.cluster.restart(node))?;
-        self.cluster.wait_ready(within).await
+        self.cluster.wait_ready(timeout).await
     }
 
     /// Describes each node that has exited, with the log line that gives the cause.
-    pub fn ended(&mut self) -> Vec<String> {
-        let mut ended = Vec::new();
+    pub fn exited(&mut self) -> Vec<String> {
+        let mut exited = Vec::new();
         for node in 0..NODES {
             let process = self.cluster.process(node);
             if !process.is_running() {
                 let log = process.log_tail(20);
-                let is_cause = |line: &&str| ["alloc", "panic"].iter().any(|it| line.contains(it));
+                let is_cause =
+                    |line: &&str| ["alloc", "panic"].iter().any(|keyword| line.contains(keyword));
                 let cause = log.lines().find(is_cause).or(log.lines().last()).unwrap_or_default();
-                ended.push(format!("{} ended: {cause}", self.cluster.name(node)));
+                exited.push(format!("{} ended: {cause}", self.cluster.name(node)));
             }
         }
-        ended
+        exited
     }
 
     /// Raises `peaks` to the most memory that each node has used since the last call, in bytes.
-    pub fn raise_peaks(&mut self, peaks: &mut [u64]) {
+    pub fn update_memory_peaks(&mut self, peaks: &mut [u64]) {
         for (peak, memory) in peaks.iter_mut().zip(self.cluster.memory()) {
             *peak = memory.map_or(0, |memory| memory.peak_bytes).max(*peak);
         }

@@ -12,14 +12,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Options;
 use super::api::{Call, PIPELINE_OPERATIONS_MAX};
 use super::connection::{Connection, Outcome};
-use super::dice::Dice;
+use super::input_rng::InputRng;
 use super::kinds::Kind;
 use super::report::Report;
 use super::request::{Commands, Request};
 
 /// A connection's backoff after a refusal. Without it, the load generator would starve the nodes of
 /// CPU whenever they refuse quickly.
-const AFTER_REFUSAL: Duration = Duration::from_millis(5);
+const REFUSAL_BACKOFF: Duration = Duration::from_millis(5);
 
 /// The requests that a kind's connections repeat.
 pub struct Flood {
@@ -41,7 +41,7 @@ pub struct Target<'a> {
     pub addresses: Vec<String>,
     pub report: &'a RefCell<Report>,
     /// The names of the fixtures that are stored once for all phases.
-    pub stocks: RefCell<BTreeSet<&'static str>>,
+    pub fixtures: RefCell<BTreeSet<&'static str>>,
 }
 
 /// The context of one kind in one phase. Its keys and its subject's data are deleted afterwards.
@@ -51,14 +51,14 @@ pub struct Setup<'a> {
     database: usize,
     subject: String,
     uses_subject: Cell<bool>,
-    pub dice: Dice,
+    pub rng: InputRng,
 }
 
 impl<'a> Setup<'a> {
     /// Creates the context for the kind at `index` in a mix.
-    pub fn new(target: &'a Target<'a>, kind: Kind, place: usize, dice: Dice) -> Self {
-        let subject = dice.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
-        Self { target, kind, database: place, subject, uses_subject: Cell::new(false), dice }
+    pub fn new(target: &'a Target<'a>, kind: Kind, index: usize, rng: InputRng) -> Self {
+        let subject = rng.text(jeton_core::limits::ID_BYTES_MAX).to_owned();
+        Self { target, kind, database: index, subject, uses_subject: Cell::new(false), rng }
     }
 
     pub fn subject(&self) -> &str {
@@ -67,35 +67,41 @@ impl<'a> Setup<'a> {
     }
 
     /// Marks a fixture as stored. Returns true the first time, and the caller must then store it.
-    pub fn lacks(&self, stock: &'static str) -> bool {
-        self.target.stocks.borrow_mut().insert(stock)
+    pub fn claim_fixture(&self, fixture: &'static str) -> bool {
+        self.target.fixtures.borrow_mut().insert(fixture)
     }
 
     fn connection(&self, number: usize) -> Connection {
         let Target { addresses, options, .. } = self.target;
-        Connection::new(&addresses[number % addresses.len()], self.database, options.patience)
+        Connection::new(
+            &addresses[number % addresses.len()],
+            self.database,
+            options.response_timeout,
+        )
     }
 
     /// Sends requests sequentially, and skips the rest after the timeout. Returns the connection,
     /// which holds the last response.
     pub async fn store(&self, requests: impl IntoIterator<Item = Request>) -> Result<Connection> {
         let mut connection = self.connection(self.database);
-        let end = Instant::now() + self.target.options.patience;
+        let deadline = Instant::now() + self.target.options.response_timeout;
         for request in requests {
             let outcome = loop {
-                if Instant::now() > end {
+                if Instant::now() > deadline {
                     break Outcome::Late;
                 }
                 match connection.send(&request).await {
                     // The tenant is still rate-limited because of earlier requests.
-                    outcome if outcome.is_paced() => sleep(AFTER_REFUSAL).await,
+                    outcome if outcome.is_rate_limited() => sleep(REFUSAL_BACKOFF).await,
                     outcome => break outcome,
                 }
             };
             match outcome {
                 Outcome::Answered => {}
-                Outcome::Lost(why) => bail!("{why}"),
-                other => self.target.report.borrow_mut().note_unstored(self.kind.name, other),
+                Outcome::Lost(reason) => bail!("{reason}"),
+                other => {
+                    self.target.report.borrow_mut().record_setup_failure(self.kind.name, other)
+                }
             }
         }
         Ok(connection)
@@ -117,7 +123,7 @@ impl<'a> Setup<'a> {
     }
 
     /// Calls a method once, and returns its response.
-    pub async fn ask(&self, method: &str, fields: Value) -> Result<Value> {
+    pub async fn call(&self, method: &str, fields: Value) -> Result<Value> {
         let connection = self.store([Call::new(method, fields)?.json()]).await?;
         Ok(serde_json::from_slice(connection.body())?)
     }
@@ -125,12 +131,12 @@ impl<'a> Setup<'a> {
     /// Encodes each call for each protocol, at most `batch_size` times per request.
     pub fn calls<'m>(
         &self,
-        together: usize,
+        batch_size: usize,
         calls: impl IntoIterator<Item = (&'m str, Value)>,
     ) -> Result<Vec<Request>> {
         let mut requests = Vec::new();
         for (method, fields) in calls {
-            requests.extend(Call::new(method, fields)?.at_all_doors(&self.dice, together)?);
+            requests.extend(Call::new(method, fields)?.for_all_protocols(&self.rng, batch_size)?);
         }
         Ok(requests)
     }
@@ -138,35 +144,40 @@ impl<'a> Setup<'a> {
     /// Sends the requests on this many connections, in an order that the seed chooses.
     async fn flood(&self, mut flood: Flood, connections: usize) {
         // In a slice, the smallest request goes first, so that it isn't queued behind others.
-        if !self.dice.is_slice {
-            self.dice.shuffle(&mut flood.requests);
+        if !self.rng.is_slice {
+            self.rng.shuffle(&mut flood.requests);
         }
         let options = self.target.options;
-        let first = self.dice.below(self.target.addresses.len());
-        let end = Instant::now() + options.phase;
+        let first = self.rng.below(self.target.addresses.len());
+        let deadline = Instant::now() + options.phase_duration;
         let requests = &flood.requests;
         let sent = &Cell::new(0);
         let operations = &Cell::new(0);
-        let goes_on = move || {
+        let should_continue = move || {
             if options.is_slice() {
                 sent.get() < requests.len()
             } else {
-                Instant::now() < end && operations.get() < flood.operations_max
+                Instant::now() < deadline && operations.get() < flood.operations_max
             }
         };
         let callers = (first..first + connections).map(|number| async move {
             let mut connection = self.connection(number);
-            while goes_on() {
+            while should_continue() {
                 let request = &requests[sent.replace(sent.get() + 1) % requests.len()];
                 operations.set(operations.get() + request.operations);
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 // Responses to a long pipeline can trickle in for minutes.
-                let sending = timeout_at(end + options.patience * 2, connection.send(request));
+                let sending =
+                    timeout_at(deadline + options.response_timeout * 2, connection.send(request));
                 let outcome = sending.await.unwrap_or(Outcome::Late);
-                self.target.report.borrow_mut().note(self.kind.name, &outcome, begun.elapsed());
+                self.target.report.borrow_mut().record(
+                    self.kind.name,
+                    &outcome,
+                    started_at.elapsed(),
+                );
                 match outcome {
                     Outcome::Answered => {}
-                    Outcome::Refused(_) | Outcome::Late => sleep(AFTER_REFUSAL).await,
+                    Outcome::Refused(_) | Outcome::Late => sleep(REFUSAL_BACKOFF).await,
                     Outcome::Lost(_) => break,
                 }
             }
@@ -179,13 +190,13 @@ impl<'a> Setup<'a> {
         if self.kind.has_keys() {
             self.run(Commands::line("FLUSHDB")).await?;
         }
-        let deadline = Instant::now() + self.target.options.patience * 3;
+        let deadline = Instant::now() + self.target.options.response_timeout * 3;
         let mut page = json!("");
         while self.uses_subject.get() {
             ensure!(Instant::now() < deadline, "the erasure of a subject doesn't end");
             let fields = json!({"subject": self.subject, "pageToken": page});
-            match self.ask("EraseSubject", fields).await?["nextPageToken"].take() {
-                Value::Null => sleep(AFTER_REFUSAL * 20).await,
+            match self.call("EraseSubject", fields).await?["nextPageToken"].take() {
+                Value::Null => sleep(REFUSAL_BACKOFF * 20).await,
                 next if next == "" => break,
                 next => page = next,
             }

@@ -18,8 +18,8 @@ const REASON_CHARS_MAX: usize = 110;
 /// The measurements of a phase, or of the cleanup after it.
 pub struct Period {
     pub name: String,
-    pub begun: Instant,
-    pub took: Duration,
+    pub started_at: Instant,
+    pub elapsed: Duration,
     /// Processor time of all nodes.
     pub cpu: Duration,
     /// The peak memory of each node.
@@ -32,27 +32,27 @@ pub struct Period {
 impl Display for Period {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         let name = &self.name;
-        let took = self.took.as_secs_f64();
+        let elapsed = self.elapsed.as_secs_f64();
         let memory = megabytes(&self.peak_bytes);
         let disk = megabytes(&self.disk_bytes);
         let term = self.term.map_or("unknown".to_owned(), |term| term.to_string());
-        write!(out, "{name:<24} {took:5.1} s, processors {:4.1} s, ", self.cpu.as_secs_f64())?;
+        write!(out, "{name:<24} {elapsed:5.1} s, processors {:4.1} s, ", self.cpu.as_secs_f64())?;
         write!(out, "memory {memory} MB, disk {disk} MB, term {term}")
     }
 }
 
 /// The outcome counts for one kind of request.
 #[derive(Default)]
-struct Tally {
+struct OutcomeCounts {
     sent: usize,
     answered: usize,
     late: usize,
     /// The number of refusals by the rate limit, which depends on the machine's speed.
-    paced: usize,
+    rate_limited: usize,
     refused: BTreeMap<String, usize>,
     lost: BTreeMap<String, usize>,
     /// The refused setup requests, counted by reason.
-    unstored: BTreeMap<String, usize>,
+    refused_setup: BTreeMap<String, usize>,
     slowest: Duration,
 }
 
@@ -66,7 +66,10 @@ struct Latencies {
 
 impl Latencies {
     fn add(&mut self, sample: &Sample) {
-        self.sorted.insert(self.sorted.partition_point(|took| *took < sample.took), sample.took);
+        self.sorted.insert(
+            self.sorted.partition_point(|elapsed| *elapsed < sample.latency),
+            sample.latency,
+        );
         self.failed += usize::from(sample.error.is_some());
         self.first_error = self.first_error.take().or(sample.error.clone());
     }
@@ -89,9 +92,9 @@ pub struct Report {
     pub periods: Vec<Period>,
     /// The number of clusters whose digests matched before and after a SIGKILL and restart.
     pub restarts: usize,
-    own_cpu: Duration,
-    took: Duration,
-    kinds: BTreeMap<&'static str, Tally>,
+    caller_cpu: Duration,
+    elapsed: Duration,
+    kinds: BTreeMap<&'static str, OutcomeCounts>,
     /// Revocations and locks, by the name of the period in which they were due.
     bystander: BTreeMap<String, [Latencies; 2]>,
     overall: [Latencies; 2],
@@ -99,38 +102,38 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn note(&mut self, kind: &'static str, outcome: &Outcome, took: Duration) {
-        let tally = self.kinds.entry(kind).or_default();
-        tally.sent += 1;
-        tally.slowest = tally.slowest.max(took);
+    pub fn record(&mut self, kind: &'static str, outcome: &Outcome, elapsed: Duration) {
+        let counts = self.kinds.entry(kind).or_default();
+        counts.sent += 1;
+        counts.slowest = counts.slowest.max(elapsed);
         match outcome {
-            Outcome::Answered => tally.answered += 1,
-            Outcome::Late => tally.late += 1,
-            Outcome::Refused(why) => {
-                tally.paced += usize::from(outcome.is_paced());
-                count(&mut tally.refused, why);
+            Outcome::Answered => counts.answered += 1,
+            Outcome::Late => counts.late += 1,
+            Outcome::Refused(reason) => {
+                counts.rate_limited += usize::from(outcome.is_rate_limited());
+                count(&mut counts.refused, reason);
             }
-            Outcome::Lost(why) => count(&mut tally.lost, why),
+            Outcome::Lost(reason) => count(&mut counts.lost, reason),
         }
     }
 
-    pub fn note_unstored(&mut self, kind: &'static str, outcome: Outcome) {
-        let tally = self.kinds.entry(kind).or_default();
+    pub fn record_setup_failure(&mut self, kind: &'static str, outcome: Outcome) {
+        let counts = self.kinds.entry(kind).or_default();
         match outcome {
-            Outcome::Refused(why) => count(&mut tally.unstored, &why),
-            _ => tally.late += 1,
+            Outcome::Refused(reason) => count(&mut counts.refused_setup, &reason),
+            _ => counts.late += 1,
         }
     }
 
-    pub fn note_fault(&mut self, fault: String) {
+    pub fn record_fault(&mut self, fault: String) {
         println!("{fault}");
         self.faults.push(fault);
     }
 
-    pub fn note_bystander(&mut self, samples: Samples) {
+    pub fn record_bystander(&mut self, samples: Samples) {
         for (column, samples) in [samples.revocations, samples.locks].iter().enumerate() {
             for sample in samples {
-                let later = self.periods.partition_point(|period| period.begun <= sample.due);
+                let later = self.periods.partition_point(|period| period.started_at <= sample.due);
                 let Some(period) = self.periods.get(later.saturating_sub(1)) else { continue };
                 self.bystander.entry(period.name.clone()).or_default()[column].add(sample);
                 self.overall[column].add(sample);
@@ -138,17 +141,19 @@ impl Report {
         }
     }
 
-    pub fn finish(self, took: Duration) -> Self {
-        let own_cpu = clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default();
-        Self { took, own_cpu, ..self }
+    pub fn finish(self, elapsed: Duration) -> Self {
+        let caller_cpu = clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default();
+        Self { elapsed, caller_cpu, ..self }
     }
 
     /// Returns the violations that a slow machine can't explain.
     pub fn faults(&self) -> Vec<String> {
         let mut faults = self.faults.clone();
-        for (kind, tally) in &self.kinds {
-            let lost = tally.lost.iter();
-            faults.extend(lost.map(|(why, count)| format!("{kind}: {count} unanswered: {why}")));
+        for (kind, counts) in &self.kinds {
+            let lost = counts.lost.iter();
+            faults.extend(
+                lost.map(|(reason, count)| format!("{kind}: {count} unanswered: {reason}")),
+            );
         }
         faults.extend(self.failed_calls(0, "revocations"));
         faults
@@ -160,10 +165,10 @@ impl Report {
         self.failed_calls(1, "locks")
     }
 
-    fn failed_calls(&self, column: usize, what: &str) -> Vec<String> {
+    fn failed_calls(&self, column: usize, call_kind: &str) -> Vec<String> {
         let failed = self.bystander.iter().filter_map(|(name, columns)| {
             let Latencies { failed, first_error, .. } = &columns[column];
-            Some(format!("{name}: {failed} {what} failed: {}", first_error.as_ref()?))
+            Some(format!("{name}: {failed} {call_kind} failed: {}", first_error.as_ref()?))
         });
         failed.collect()
     }
@@ -181,19 +186,22 @@ impl Report {
     /// Returns the kinds that test nothing, because the nodes refuse their setup or even their
     /// smallest request.
     pub fn ineffective_kinds(&self) -> Vec<String> {
-        let is_ineffective = |tally: &Tally| {
-            tally.answered + tally.late + tally.paced == 0 || !tally.unstored.is_empty()
+        let is_ineffective = |counts: &OutcomeCounts| {
+            counts.answered + counts.late + counts.rate_limited == 0
+                || !counts.refused_setup.is_empty()
         };
-        let kinds = self.kinds.iter().filter(|(_, tally)| is_ineffective(tally));
+        let kinds = self.kinds.iter().filter(|(_, counts)| is_ineffective(counts));
         kinds.map(|(kind, _)| format!("{kind}: the nodes refuse what they should accept")).collect()
     }
 
     /// Returns each node's maximum value in the periods called `name`, or in all periods.
     fn highest(&self, name: Option<&str>, values: fn(&Period) -> &[u64]) -> Vec<u64> {
         let mut highest = Vec::new();
-        for period in self.periods.iter().filter(|it| name.is_none_or(|name| it.name == name)) {
+        for period in
+            self.periods.iter().filter(|period| name.is_none_or(|name| period.name == name))
+        {
             highest.resize(values(period).len(), 0);
-            highest.iter_mut().zip(values(period)).for_each(|(most, it)| *most = *it.max(most));
+            highest.iter_mut().zip(values(period)).for_each(|(max, value)| *max = *value.max(max));
         }
         highest
     }
@@ -203,16 +211,21 @@ impl Display for Report {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         writeln!(out, "\nRequests of the costly tenant")?;
         writeln!(out, "{:24}     sent answered  refused     late     lost  slowest ms", "")?;
-        for (kind, tally) in &self.kinds {
-            let Tally { sent, answered, late, .. } = tally;
+        for (kind, counts) in &self.kinds {
+            let OutcomeCounts { sent, answered, late, .. } = counts;
             let [refused, lost] =
-                [&tally.refused, &tally.lost].map(|it| it.values().sum::<usize>());
-            let slowest = tally.slowest.as_millis();
+                [&counts.refused, &counts.lost].map(|reasons| reasons.values().sum::<usize>());
+            let slowest = counts.slowest.as_millis();
             writeln!(out, "{kind:24}{sent:9}{answered:9}{refused:9}{late:9}{lost:9}{slowest:12}")?;
-            let reasons =
-                [("", &tally.refused), ("lost: ", &tally.lost), ("setup: ", &tally.unstored)];
+            let reasons = [
+                ("", &counts.refused),
+                ("lost: ", &counts.lost),
+                ("setup: ", &counts.refused_setup),
+            ];
             for (label, reasons) in reasons {
-                reasons.iter().try_for_each(|(why, n)| writeln!(out, "{n:10} {label}{why}"))?;
+                reasons
+                    .iter()
+                    .try_for_each(|(reason, n)| writeln!(out, "{n:10} {label}{reason}"))?;
             }
         }
         let columns = "  calls failed    p50    p99    max";
@@ -220,7 +233,8 @@ impl Display for Report {
         writeln!(out, "{columns} {columns}  peak MB  during")?;
         let rows = self.bystander.iter().map(|(name, columns)| (Some(name.as_str()), columns));
         for (name, [revocations, locks]) in rows.chain([(None, &self.overall)]) {
-            let peak = self.highest(name, |it| &it.peak_bytes).into_iter().max().unwrap_or(0);
+            let peak =
+                self.highest(name, |period| &period.peak_bytes).into_iter().max().unwrap_or(0);
             let name = name.unwrap_or("the whole run");
             writeln!(out, "{revocations} {locks}{:9}  {name}", peak / 1_000_000)?;
         }
@@ -228,19 +242,23 @@ impl Display for Report {
         let disk = megabytes(&self.highest(None, |period| &period.disk_bytes));
         writeln!(out, "\nThe nodes used up to {memory} MB of memory, and {disk} MB of disk.")?;
         let nodes = self.periods.iter().map(|period| period.cpu).sum();
-        let [took, nodes, own] = [self.took, nodes, self.own_cpu].map(|it| it.as_secs());
-        writeln!(out, "In {took} s, they took {nodes} s of processor time, the callers {own} s.")?;
+        let [elapsed, nodes, callers] =
+            [self.elapsed, nodes, self.caller_cpu].map(|duration| duration.as_secs());
+        writeln!(
+            out,
+            "In {elapsed} s, they took {nodes} s of processor time, the callers {callers} s."
+        )?;
         writeln!(out, "Clusters that started again, with equal digests: {}.", self.restarts)
     }
 }
 
 /// Counts a reason, merging reasons that differ only in their numbers.
-fn count(reasons: &mut BTreeMap<String, usize>, why: &str) {
-    let words = why.split_whitespace().map(|word| {
+fn count(reasons: &mut BTreeMap<String, usize>, reason: &str) {
+    let words = reason.split_whitespace().map(|word| {
         if word.starts_with(|letter: char| letter.is_ascii_digit()) { "N" } else { word }
     });
-    let why = words.collect::<Vec<_>>().join(" ").chars().take(REASON_CHARS_MAX).collect();
-    *reasons.entry(why).or_default() += 1;
+    let reason = words.collect::<Vec<_>>().join(" ").chars().take(REASON_CHARS_MAX).collect();
+    *reasons.entry(reason).or_default() += 1;
 }
 
 fn megabytes(bytes: &[u64]) -> String {
@@ -248,31 +266,31 @@ fn megabytes(bytes: &[u64]) -> String {
 }
 
 #[test]
-fn two_slow_revocations_in_a_hundred_fail_the_run_and_name_their_kind() {
-    let begun = Instant::now();
+fn high_revocation_p99_fails_the_run_and_names_the_phase() {
+    let started_at = Instant::now();
     let verdict = |slow: u64| {
         let mut report = Report::default();
         for (name, after_s) in [("first", 0), ("second", 90)] {
             let name = name.to_owned();
-            let begun = begun + Duration::from_secs(after_s);
-            let took = Duration::ZERO;
+            let started_at = started_at + Duration::from_secs(after_s);
+            let elapsed = Duration::ZERO;
             let peak_bytes = Vec::new();
             let disk_bytes = Vec::new();
             report.periods.push(Period {
                 name,
-                begun,
-                took,
-                cpu: took,
+                started_at,
+                elapsed,
+                cpu: elapsed,
                 peak_bytes,
                 disk_bytes,
                 term: None,
             });
         }
         let revocations = (0..100).map(|second| {
-            let took = if second >= 100 - slow { P99_MAX } else { P99_MAX / 2 };
-            Sample { due: begun + Duration::from_secs(second), took, error: None }
+            let elapsed = if second >= 100 - slow { P99_MAX } else { P99_MAX / 2 };
+            Sample { due: started_at + Duration::from_secs(second), latency: elapsed, error: None }
         });
-        report.note_bystander(Samples { revocations: revocations.collect(), locks: Vec::new() });
+        report.record_bystander(Samples { revocations: revocations.collect(), locks: Vec::new() });
         report.slow_revocations()
     };
     assert_eq!(verdict(1), None);

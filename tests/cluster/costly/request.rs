@@ -8,11 +8,11 @@ use bytes::Bytes;
 use prost_reflect::MethodDescriptor;
 
 /// A placeholder for ids, which is replaced by a unique string each time a request is sent.
-pub const FRESH: &str = "FRESHFRESHFRESHA";
+pub const UNIQUE_TEXT: &str = "FRESHFRESHFRESHA";
 /// The placeholder for a 16-byte field, in base64.
-pub const FRESH_ID: &str = "FRESHFRESHFRESHAAAAAAA==";
+pub const UNIQUE_ID: &str = "FRESHFRESHFRESHAAAAAAA==";
 /// The base64-decoded bytes of [`UNIQUE_TEXT`].
-const FRESH_DECODED: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\xc0";
+const UNIQUE_BYTES: &[u8; 12] = b"\x15\x11\x12\x1c\x54\x44\x48\x71\x51\x11\x21\xc0";
 
 /// The limits of a transaction of the Redis protocol.
 const TRANSACTION_COMMANDS_MAX: usize = 10_000;
@@ -22,44 +22,44 @@ const TRANSACTION_BYTES_MAX: usize = 496 * 1024;
 #[derive(Clone, Default)]
 pub struct Template {
     pub bytes: Bytes,
-    holes: Vec<usize>,
+    placeholders: Vec<usize>,
 }
 
 impl Template {
     /// Creates a template without placeholders.
     pub fn fixed(bytes: impl Into<Bytes>) -> Self {
-        Self { bytes: bytes.into(), holes: Vec::new() }
+        Self { bytes: bytes.into(), placeholders: Vec::new() }
     }
 
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
-        let places = |mark| memchr::memmem::find_iter(&bytes, mark);
-        let holes = places(FRESH.as_bytes()).chain(places(FRESH_DECODED)).collect();
-        Self { bytes, holes }
+        let offsets = |mark| memchr::memmem::find_iter(&bytes, mark);
+        let placeholders = offsets(UNIQUE_TEXT.as_bytes()).chain(offsets(UNIQUE_BYTES)).collect();
+        Self { bytes, placeholders }
     }
 
     pub fn join<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut bytes = Vec::new();
-        let mut holes = Vec::new();
+        let mut placeholders = Vec::new();
         for part in parts {
-            holes.extend(part.holes.iter().map(|hole| bytes.len() + hole));
+            placeholders.extend(part.placeholders.iter().map(|offset| bytes.len() + offset));
             bytes.extend_from_slice(&part.bytes);
         }
-        Self { bytes: bytes.into(), holes }
+        Self { bytes: bytes.into(), placeholders }
     }
 
     /// Returns the bytes to send, with a unique value for each placeholder.
     pub fn fill(&self) -> Bytes {
-        static FILLED: AtomicU64 = AtomicU64::new(0);
-        if self.holes.is_empty() {
+        static COUNTER: AtomicU64 = AtomicU64::new(0);
+        if self.placeholders.is_empty() {
             return self.bytes.clone();
         }
         let mut bytes = self.bytes.to_vec();
-        for hole in &self.holes {
+        for offset in &self.placeholders {
             // Multiplying by an odd constant scatters the values across the nodes' indexes without
             // collisions.
-            let value = FILLED.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4b) % (1 << 48);
-            write!(&mut bytes[*hole..], "{value:012x}").expect("a hole has 12 bytes");
+            let value = COUNTER.fetch_add(1, Relaxed).wrapping_mul(0x9e37_79b9_7f4b) % (1 << 48);
+            write!(&mut bytes[*offset..], "{value:012x}").expect("a hole has 12 bytes");
         }
         bytes.into()
     }
@@ -108,37 +108,37 @@ pub struct Commands {
 
 impl Commands {
     /// Encodes one command from its arguments.
-    pub fn of<W: AsRef<str>>(words: impl IntoIterator<Item = W>) -> Self {
+    pub fn new<W: AsRef<str>>(args: impl IntoIterator<Item = W>) -> Self {
         let mut bytes = Vec::new();
         let mut count = 0;
         let mut size = 0;
-        for word in words {
-            let word = word.as_ref();
-            write!(bytes, "${}\r\n{word}\r\n", word.len()).expect("a vector has room");
-            (count, size) = (count + 1, size + word.len() + 8);
+        for arg in args {
+            let arg = arg.as_ref();
+            write!(bytes, "${}\r\n{arg}\r\n", arg.len()).expect("a vector has room");
+            (count, size) = (count + 1, size + arg.len() + 8);
         }
         Self { bytes: [format!("*{count}\r\n").into_bytes(), bytes].concat(), count: 1, size }
     }
 
     /// Encodes one command from space-separated arguments.
     pub fn line(line: impl AsRef<str>) -> Self {
-        Self::of(line.as_ref().split(' '))
+        Self::new(line.as_ref().split(' '))
     }
 
     /// Repeats the commands `count` times, replacing each `#####` with a five-digit counter.
     pub fn numbered(&self, count: usize) -> Self {
-        let places: Vec<_> = memchr::memmem::find_iter(&self.bytes, "#####").collect();
+        let offsets: Vec<_> = memchr::memmem::find_iter(&self.bytes, "#####").collect();
         let mut all = self.times(count);
         for (number, bytes) in all.bytes.chunks_mut(self.bytes.len()).enumerate() {
-            for place in &places {
-                write!(&mut bytes[*place..], "{number:05}").expect("there are five places");
+            for offset in &offsets {
+                write!(&mut bytes[*offset..], "{number:05}").expect("there are five places");
             }
         }
         all
     }
 
     /// Replaces each `%%` by these two letters.
-    pub fn named(&self, letters: &str) -> Self {
+    pub fn with_key_prefix(&self, letters: &str) -> Self {
         let bytes = String::from_utf8_lossy(&self.bytes).replace("%%", &letters[..2]).into_bytes();
         Self { bytes, ..*self }
     }
@@ -168,7 +168,7 @@ impl Commands {
         Request { protocol: Protocol::Redis, template, operations: self.count }
     }
 
-    pub fn unread(self, leaves_after: Duration) -> Request {
-        Request { protocol: Protocol::RedisUnread(leaves_after), ..self.request() }
+    pub fn unread(self, disconnect_after: Duration) -> Request {
+        Request { protocol: Protocol::RedisUnread(disconnect_after), ..self.request() }
     }
 }

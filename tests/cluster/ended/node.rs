@@ -18,8 +18,8 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::alone::{free_port, text};
-use crate::world::{COME_UP, PATIENCE, binary};
+use crate::restored_node::{free_port, path_str};
+use crate::world::{CALL_TIMEOUT, STARTUP_TIMEOUT, binary};
 
 pub struct Node {
     process: Option<Process>,
@@ -29,17 +29,17 @@ pub struct Node {
     pub endpoint: String,
     pub peer: String,
     /// The clock offset that the node gets at its next start.
-    pub ahead: Duration,
+    pub clock_offset: Duration,
     /// The API key of the root identity.
     pub key: ApiKey,
     home: Scratch,
 }
 
 /// Waits until `done` returns true.
-pub async fn until(what: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + COME_UP;
+pub async fn wait_until(description: &str, done: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     while !done().await? {
-        ensure!(Instant::now() < deadline, "waited in vain until {what}");
+        ensure!(Instant::now() < deadline, "waited in vain until {description}");
         sleep(Duration::from_millis(50)).await;
     }
     Ok(())
@@ -55,7 +55,7 @@ impl Node {
             data: home.path().join("data"),
             endpoint: free_port()?,
             peer: free_port()?,
-            ahead: Duration::ZERO,
+            clock_offset: Duration::ZERO,
             key: ApiKey::random(&OsEntropy)?,
             home,
         };
@@ -74,14 +74,20 @@ impl Node {
         std::fs::write(self.file("key"), self.key.reveal())?;
         self.launch(false).await?;
         let admin = self.client().admin();
-        until("identities can be stored", async || Ok(admin.status(PATIENCE).await?.level > 0))
-            .await?;
-        let known = admin.identities(PATIENCE).await?.into_iter().find(|it| it.name == "root");
+        wait_until("identities can be stored", async || {
+            Ok(admin.status(CALL_TIMEOUT).await?.level > 0)
+        })
+        .await?;
+        let known = admin
+            .identities(CALL_TIMEOUT)
+            .await?
+            .into_iter()
+            .find(|identity| identity.name == "root");
         let mut root = known.unwrap_or(Identity::new("root"));
         for role in [Role::AuthServer, Role::ResourceServer, Role::Backup, Role::Operator] {
             root.grant(role, None);
         }
-        admin.set_identity(&root, Some((&self.key, None)), PATIENCE).await?;
+        admin.set_identity(&root, Some((&self.key, None)), CALL_TIMEOUT).await?;
         self.start().await
     }
 
@@ -97,41 +103,41 @@ impl Node {
         Ok(())
     }
 
-    async fn launch(&mut self, is_protected: bool) -> Result<()> {
+    async fn launch(&mut self, has_access_control: bool) -> Result<()> {
         self.kill().await?;
         let clock = self.file("clock");
-        std::fs::write(&clock, self.ahead.as_millis().to_string())?;
+        std::fs::write(&clock, self.clock_offset.as_millis().to_string())?;
         // Released binaries don't support prefixes.
         let sessions = if self.binary == binary()? { "prefix=sess: userId" } else { "userId" };
         let flags = [
-            ["--data-dir", text(&self.data)],
+            ["--data-dir", path_str(&self.data)],
             ["--client-listen", &self.endpoint],
             ["--peer-listen", &self.peer],
             ["--log-segment-bytes", "4194304"],
-            ["--chaos-clock-offset-file", text(&clock)],
+            ["--chaos-clock-offset-file", path_str(&clock)],
             ["--redis-subjects", sessions],
-            ["--access-control", if is_protected { "true" } else { "false" }],
+            ["--access-control", if has_access_control { "true" } else { "false" }],
         ];
         let args = ["server"].iter().chain(flags.as_flattened()).map(OsString::from).collect();
         let binary = self.binary.clone();
         let log = self.file("log");
         let process = Process::start(ProcessSpec { binary, args, log, network: None })?;
         let is_ready = async || Ok(matches!(self.http("GET /readyz", "", "").await, Ok(200)));
-        until("the node is ready", is_ready).await.with_context(|| process.log_tail(20))?;
+        wait_until("the node is ready", is_ready).await.with_context(|| process.log_tail(20))?;
         self.process = Some(process);
         let config = Config::new([&self.endpoint]).reach(Reach::Configured);
         self.client =
-            Some(Client::connect(if is_protected { self.config() } else { config }).await?);
+            Some(Client::connect(if has_access_control { self.config() } else { config }).await?);
         Ok(())
     }
 
     /// Adds a learner, and kills it.
-    pub async fn add_silent_learner(&self) -> Result<()> {
+    pub async fn add_unreachable_learner(&self) -> Result<()> {
         let data = self.file("learner");
         let client = free_port()?;
         let peer = free_port()?;
         let flags = [
-            ["--data-dir", text(&data)],
+            ["--data-dir", path_str(&data)],
             ["--client-listen", &client],
             ["--peer-listen", &peer],
             ["--log-segment-bytes", "4194304"],
@@ -142,8 +148,8 @@ impl Node {
         let log = self.file("learner.log");
         let mut learner = Process::start(ProcessSpec { binary, args, log, network: None })?;
         let admin = self.client().admin();
-        let is_added = async || Ok(admin.add_member(&peer, false, PATIENCE).await.is_ok());
-        until("the learner is added", is_added).await?;
+        let is_added = async || Ok(admin.add_member(&peer, false, CALL_TIMEOUT).await.is_ok());
+        wait_until("the learner is added", is_added).await?;
         learner.kill().await.map(drop)
     }
 
@@ -160,36 +166,38 @@ impl Node {
     }
 
     /// Returns the node's current time plus `delay`.
-    pub fn time_in(&self, more: Duration) -> UnixMs {
-        UnixMs(SystemClock.wall().0 + (self.ahead + more).as_millis() as u64)
+    pub fn time_in(&self, delay: Duration) -> UnixMs {
+        UnixMs(SystemClock.wall().0 + (self.clock_offset + delay).as_millis() as u64)
     }
 
     /// Runs a command that calls the node.
-    pub async fn command(&self, words: &[&str]) -> Result<Value> {
+    pub async fn command(&self, args: &[&str]) -> Result<Value> {
         let key = self.file("key");
-        self.run(&[words, &["--endpoint", &self.endpoint, "--api-key-file", text(&key)]].concat())
-            .await
+        self.run(
+            &[args, &["--endpoint", &self.endpoint, "--api-key-file", path_str(&key)]].concat(),
+        )
+        .await
     }
 
     /// Runs a command that creates a new data directory, which the node uses at its next start.
-    pub async fn replace_directory(&mut self, words: &[&str], from: &Path) -> Result<Value> {
+    pub async fn replace_directory(&mut self, args: &[&str], from: &Path) -> Result<Value> {
         self.kill().await?;
         self.data = self.file("new");
-        let new = ["--data-dir", text(&self.data), text(from)];
+        let new = ["--data-dir", path_str(&self.data), path_str(from)];
         let addresses = ["--peer-address", &self.peer, "--client-address", &self.endpoint];
-        self.run(&[words, &new, &addresses].concat()).await
+        self.run(&[args, &new, &addresses].concat()).await
     }
 
     /// Runs the node's binary and parses its JSON output.
-    async fn run(&self, words: &[&str]) -> Result<Value> {
-        let output = Command::new(&self.binary).args(words).args(["-o", "json"]).output().await?;
-        ensure!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    async fn run(&self, args: &[&str]) -> Result<Value> {
+        let output = Command::new(&self.binary).args(args).args(["-o", "json"]).output().await?;
+        ensure!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 
     /// Makes a backup into the [file](Self::file) with this name.
     pub async fn back_up(&self, name: &str) -> Result<Value> {
-        self.command(&["backup", "create", "--to", text(&self.file(name))]).await
+        self.command(&["backup", "create", "--to", path_str(&self.file(name))]).await
     }
 
     /// Starts this build in place of a released one.
@@ -197,8 +205,8 @@ impl Node {
         self.binary = binary()?;
         self.start().await?;
         let admin = self.client().admin();
-        let has_risen = async || Ok(admin.status(PATIENCE).await?.level == Level::KNOWN.0);
-        until("the level rises", has_risen).await
+        let has_risen = async || Ok(admin.status(CALL_TIMEOUT).await?.level == Level::KNOWN.0);
+        wait_until("the level rises", has_risen).await
     }
 
     /// Sends an HTTP request with a JSON or form body, and returns the status code.
@@ -216,8 +224,8 @@ impl Node {
             body.len()
         );
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        timeout(PATIENCE, stream.read_to_string(&mut answer)).await??;
-        Ok(answer.split(' ').nth(1).context("an answer has a status")?.parse()?)
+        let mut response = String::new();
+        timeout(CALL_TIMEOUT, stream.read_to_string(&mut response)).await??;
+        Ok(response.split(' ').nth(1).context("an answer has a status")?.parse()?)
     }
 }

@@ -5,7 +5,7 @@
 const MANUAL: &str = include_str!("../../../docs/reference/ended.md");
 
 /// Defines an enum, the list of its values, and the name that each has in the manual.
-macro_rules! listed {
+macro_rules! named_enum {
     ($(#[$doc:meta])* $list:ident { $($value:ident $name:literal,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,9 +21,9 @@ macro_rules! listed {
     };
 }
 
-listed! {
+named_enum! {
     /// A token, session or credential that grants access.
-    Thing {
+    AccessKind {
         RefreshToken "refresh token",
         OpaqueToken "refresh token",
         Session "session",
@@ -45,9 +45,9 @@ listed! {
     }
 }
 
-listed! {
+named_enum! {
     /// A method of ending access.
-    Way {
+    EndMethod {
         RevokeToken "revoke the token",
         RevokeFamily "revoke the family",
         Reuse "reuse a spent token",
@@ -111,52 +111,54 @@ pub enum Event {
     YearsPass,
 }
 
-impl Way {
+impl EndMethod {
     /// Returns whether this method ends `access_kind`, according to the manual.
-    pub fn ends(self, thing: Thing) -> bool {
+    pub fn ends(self, access_kind: AccessKind) -> bool {
         let row = |name: &str| {
             let line = MANUAL.lines().find(|line| line.starts_with(&format!("| {name} |")));
             line.unwrap_or_else(|| panic!("the manual has no row {name}")).split('|').map(str::trim)
         };
-        match row("way").zip(row(self.name())).find(|(column, _)| *column == thing.name()) {
+        match row("way").zip(row(self.name())).find(|(column, _)| *column == access_kind.name()) {
             Some((_, "ends")) => true,
             Some((_, "–")) => false,
-            other => panic!("the cell of {self:?} and {thing:?} is {other:?}"),
+            other => panic!("the cell of {self:?} and {access_kind:?} is {other:?}"),
         }
     }
 
     /// Returns whether this method also ends the user's tokens that have not been imported yet.
     pub fn ends_unknown_tokens(self) -> bool {
-        use Way::{Cap, EndSession, Expire, ReplayCode, Reuse, RevokeFamily, RevokeGrant};
+        use EndMethod::{Cap, EndSession, Expire, ReplayCode, Reuse, RevokeFamily, RevokeGrant};
         let needs_family = [RevokeFamily, Reuse, Cap, ReplayCode, EndSession, RevokeGrant, Expire];
-        self.ends(Thing::OpaqueToken) && !needs_family.contains(&self)
+        self.ends(AccessKind::OpaqueToken) && !needs_family.contains(&self)
     }
 
     /// Returns whether this method affects all users of the tenant. If so, the bystander logs in
     /// afterwards.
-    pub fn hits_everybody(self) -> bool {
+    pub fn affects_all_users(self) -> bool {
         matches!(self, Self::LogOutAllUsers | Self::RevokeTenant | Self::Flush)
     }
 }
 
-impl Thing {
+impl AccessKind {
     pub fn is_credential(self) -> bool {
         matches!(self, Self::ApiKey | Self::ClientSecret | Self::Stream)
     }
 
     /// Returns whether this kind of access is permanent, unlike a user's logins.
-    fn lasts(self) -> bool {
+    fn is_permanent(self) -> bool {
         self.is_credential() || matches!(self, Self::LastingRecord | Self::NewLogin)
     }
 
     /// Returns whether the manual documents that a late write revives this kind of access.
-    pub fn returns_by_a_late_write(self, way: Way, event: Event) -> bool {
+    pub fn is_revived_by_late_write(self, method: EndMethod, event: Event) -> bool {
         match self {
             // Released binaries leave no tombstone when they erase a key.
-            Self::RedisSession if way == Way::Erase => event == Event::Upgrade,
-            Self::RedisSession => matches!(way, Way::DeleteKey | Way::Flush | Way::Expire),
+            Self::RedisSession if method == EndMethod::Erase => event == Event::Upgrade,
+            Self::RedisSession => {
+                matches!(method, EndMethod::DeleteKey | EndMethod::Flush | EndMethod::Expire)
+            }
             Self::AuthJsSession | Self::ExpressSession | Self::BetterAuthSession => {
-                way == Way::Expire
+                method == EndMethod::Expire
             }
             _ => false,
         }
@@ -165,23 +167,31 @@ impl Thing {
 
 impl Event {
     /// Returns whether this event is meant to end `access_kind` for all users.
-    pub fn ends(self, thing: Thing) -> bool {
+    pub fn ends(self, access_kind: AccessKind) -> bool {
         match self {
-            Self::Restore => !thing.lasts(),
-            Self::RestoreWithoutCredentials => !thing.lasts() || thing.is_credential(),
-            Self::YearsPass => !thing.lasts() && thing != Thing::RedisSession,
+            Self::Restore => !access_kind.is_permanent(),
+            Self::RestoreWithoutCredentials => {
+                !access_kind.is_permanent() || access_kind.is_credential()
+            }
+            Self::YearsPass => {
+                !access_kind.is_permanent() && access_kind != AccessKind::RedisSession
+            }
             _ => false,
         }
     }
 
     /// Returns whether the manual documents that this event revives access that `method` has ended.
-    pub fn returns(self, thing: Thing, way: Way) -> bool {
+    pub fn revives(self, access_kind: AccessKind, method: EndMethod) -> bool {
         // A credential's expiry is set at its creation, so the backup contains it.
-        let has_expired = thing.is_credential() && way == Way::Expire;
+        let has_expired = access_kind.is_credential() && method == EndMethod::Expire;
         match self {
-            Self::Restore | Self::RestoreWithoutCredentials => !self.ends(thing) && !has_expired,
-            Self::RestoreTenant => thing == Thing::LastingRecord && way != Way::RevokeTenant,
-            Self::Resume => matches!(way, Way::SuspendSubject | Way::SuspendClient),
+            Self::Restore | Self::RestoreWithoutCredentials => {
+                !self.ends(access_kind) && !has_expired
+            }
+            Self::RestoreTenant => {
+                access_kind == AccessKind::LastingRecord && method != EndMethod::RevokeTenant
+            }
+            Self::Resume => matches!(method, EndMethod::SuspendSubject | EndMethod::SuspendClient),
             _ => false,
         }
     }
@@ -212,9 +222,9 @@ kinds::every_kind!(row_kinds);
 /// How a row kind affects access.
 enum Role {
     /// The row stores or refers to these kinds of access.
-    Grants(&'static [Thing]),
+    Grants(&'static [AccessKind]),
     /// The row records that one of these methods has ended access.
-    KeepsEnded(&'static [Way]),
+    KeepsEnded(&'static [EndMethod]),
     /// Settings, indexes, counters and locks.
     Neither,
 }
@@ -223,7 +233,7 @@ enum Role {
 /// give it an [`AccessKind`] or an [`EndMethod`].
 fn role(kind: RowKind) -> Role {
     use RowKind as Row;
-    use {Thing::*, Way::*};
+    use {AccessKind::*, EndMethod::*};
     match kind {
         Row::tenant => Role::Grants(&[NewLogin]),
         Row::family | Row::ancestor => Role::Grants(&[RefreshToken, OpaqueToken]),
@@ -293,21 +303,27 @@ fn role(kind: RowKind) -> Role {
 }
 
 #[test]
-fn everything_that_rows_grant_is_ended_in_some_way_and_no_cell_is_empty() {
+fn manual_lists_an_end_method_for_every_kind_of_access() {
     let mut granted = Vec::new();
     for role in ROW_KINDS.iter().copied().map(role) {
         match role {
-            Role::Grants(things) => granted.extend(things),
-            Role::KeepsEnded(ways) => {
-                assert!(ways.iter().all(|way| Thing::ALL.iter().any(|thing| way.ends(*thing))));
+            Role::Grants(access_kinds) => granted.extend(access_kinds),
+            Role::KeepsEnded(methods) => {
+                assert!(methods.iter().all(|method| {
+                    AccessKind::ALL.iter().any(|access_kind| method.ends(*access_kind))
+                }));
             }
             Role::Neither => {}
         }
     }
-    for thing in Thing::ALL {
-        assert!(granted.contains(&thing), "no kind of rows stands for {thing:?}");
-        assert_ne!(Way::ALL.iter().filter(|way| way.ends(*thing)).count(), 0, "{thing:?}");
+    for access_kind in AccessKind::ALL {
+        assert!(granted.contains(&access_kind), "no kind of rows stands for {access_kind:?}");
+        assert_ne!(
+            EndMethod::ALL.iter().filter(|method| method.ends(*access_kind)).count(),
+            0,
+            "{access_kind:?}"
+        );
     }
     let rows = MANUAL.lines().filter(|line| line.contains("| ends |")).count();
-    assert_eq!(rows, Way::ALL.len(), "the manual names a way that the test doesn't try");
+    assert_eq!(rows, EndMethod::ALL.len(), "the manual names a way that the test doesn't try");
 }

@@ -16,9 +16,9 @@ use jeton_core::reply::RedisAnswer;
 
 use super::node::Node;
 use super::records::Record;
-use super::table::Thing;
-use crate::alone::text;
-use crate::world::PATIENCE;
+use super::table::AccessKind;
+use crate::restored_node::path_str;
+use crate::world::CALL_TIMEOUT;
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 /// The lifetime of records and access tokens, and of logins unless a test needs a shorter one.
@@ -35,17 +35,17 @@ pub struct User {
     pub opaque: OpaqueToken,
     /// The position and the expiry of the access token.
     issued: Position,
-    pub access_ends: UnixMs,
+    pub access_expires_at: UnixMs,
     pub records: Vec<Record>,
     pub key: ApiKey,
     pub secret: OauthSecret,
 }
 
 /// Maps a refusal to `None`, and passes other errors on.
-pub fn unless_refused<T>(answer: Result<T, Error>) -> Result<Option<T>> {
-    match answer {
+pub fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>> {
+    match result {
         Err(Error::Refused(_)) => Ok(None),
-        answer => Ok(Some(answer?)),
+        result => Ok(Some(result?)),
     }
 }
 
@@ -64,16 +64,17 @@ impl User {
     ) -> Result<Self> {
         let store = node.client().tenant(tenant)?;
         let session = NewSession::new(name, name).device(name).attribute("ip", address);
-        let session = store.create_session(session.lifetime(lifetime).idle(lifetime), PATIENCE);
+        let session = store.create_session(session.lifetime(lifetime).idle(lifetime), CALL_TIMEOUT);
         let authenticated = session.await?.position;
         let code = NewRecord::new("exchanged", digest(name)).grant(name).lifetime(LIFETIME);
-        store.put_record(code, PATIENCE).await?;
+        store.put_record(code, CALL_TIMEOUT).await?;
         let new = NewFamily::new(name, name).device(name).session(name).grant(name).ip(address);
         let new = new.lifetime(lifetime).idle(lifetime).grace(Duration::ZERO);
         let new = new.authenticated_at(authenticated);
-        let opaque = store.create_opaque_family(new.clone(), &opaque_token()?, PATIENCE).await?;
+        let opaque =
+            store.create_opaque_family(new.clone(), &opaque_token()?, CALL_TIMEOUT).await?;
         let code = Consumption::new("exchanged", digest(name));
-        let native = store.create_family(new.code(code), PATIENCE).await?;
+        let native = store.create_family(new.code(code), CALL_TIMEOUT).await?;
         let mut user = Self {
             tenant: tenant.to_owned(),
             name: name.to_owned(),
@@ -84,13 +85,13 @@ impl User {
             opaque_family: opaque.family,
             opaque: opaque.token,
             issued: native.position,
-            access_ends: node.time_in(LIFETIME),
+            access_expires_at: node.time_in(LIFETIME),
             records: Vec::new(),
             key: ApiKey::random(&OsEntropy)?,
             secret: OauthSecret::random(&OsEntropy)?,
         };
-        for thing in Thing::ALL {
-            let record = Record::create(&store, &user, *thing).await?;
+        for access_kind in AccessKind::ALL {
+            let record = Record::create(&store, &user, *access_kind).await?;
             user.records.extend(record);
         }
         ensure!(user.save_in_redis(node).await?, "Redis has refused a session");
@@ -103,10 +104,10 @@ impl User {
         let admin = node.client().admin();
         let mut identity = Identity::new(self.identity());
         identity.grant(Role::ResourceServer, Some(self.store(node)?.id().clone()));
-        admin.set_identity(&identity, Some((&self.key, None)), PATIENCE).await?;
+        admin.set_identity(&identity, Some((&self.key, None)), CALL_TIMEOUT).await?;
         let mut client = OauthClient::new(&self.tenant, &self.name);
         client.introspect = OauthReach::Own;
-        admin.set_oauth_client(&client, Some((self.secret.hash(), None)), PATIENCE).await?;
+        admin.set_oauth_client(&client, Some((self.secret.hash(), None)), CALL_TIMEOUT).await?;
         let request = format!("POST /t/{}/ssf/stream", self.tenant);
         let status = node.http(&request, self.key.reveal(), "{}").await?;
         ensure!(status == 201, "a stream was not created: {status}");
@@ -122,8 +123,8 @@ impl User {
         let header = "token,subject,client,device,attribute.ip,issued_at";
         let file = node.file(&format!("{}.csv", self.identity()));
         std::fs::write(&file, [header, &row(opaque), &row(other)].join("\n"))?;
-        let words = ["token", "import", text(&file), "--tenant", tenant, "--lifetime", "1d"];
-        node.command(&words).await.map(drop)
+        let args = ["token", "import", path_str(&file), "--tenant", tenant, "--lifetime", "1d"];
+        node.command(&args).await.map(drop)
     }
 
     pub fn identity(&self) -> String {
@@ -149,22 +150,26 @@ impl User {
         format!("sess:of-{}", self.name)
     }
 
-    fn record(&self, thing: Thing) -> Result<&Record> {
-        self.records.iter().find(|record| record.thing == thing).context("it is not a record")
+    fn record(&self, access_kind: AccessKind) -> Result<&Record> {
+        self.records
+            .iter()
+            .find(|record| record.access_kind == access_kind)
+            .context("it is not a record")
     }
 
     /// Returns whether `access_kind` currently grants access.
-    pub async fn tries(&self, node: &Node, thing: Thing) -> Result<bool> {
+    pub async fn has_access(&self, node: &Node, access_kind: AccessKind) -> Result<bool> {
         let store = self.store(node)?;
         let name = Some(&*self.name);
-        Ok(match thing {
-            Thing::RefreshToken => is_active(&store, &self.token).await?,
-            Thing::OpaqueToken => is_active(&store, &self.opaque).await?,
-            Thing::Session => {
-                let read = store.get_session(&*self.session, Consistency::Linearizable, PATIENCE);
+        Ok(match access_kind {
+            AccessKind::RefreshToken => is_active(&store, &self.token).await?,
+            AccessKind::OpaqueToken => is_active(&store, &self.opaque).await?,
+            AccessKind::Session => {
+                let read =
+                    store.get_session(&*self.session, Consistency::Linearizable, CALL_TIMEOUT);
                 unless_refused(read.await)?.is_some_and(|read| read.value.dead.is_none())
             }
-            Thing::AccessToken => {
+            AccessKind::AccessToken => {
                 let claims = [Claims {
                     subject: name,
                     client: name,
@@ -175,80 +180,89 @@ impl User {
                     position: Some(self.issued),
                     ..Claims::default()
                 }];
-                let read = store.check_access(&claims, Consistency::Linearizable, PATIENCE).await?;
-                read.value == [Access::Active] && node.time_in(Duration::ZERO) < self.access_ends
+                let read =
+                    store.check_access(&claims, Consistency::Linearizable, CALL_TIMEOUT).await?;
+                read.value == [Access::Active]
+                    && node.time_in(Duration::ZERO) < self.access_expires_at
             }
-            Thing::RedisSession => match self.redis(node, &["GET", &self.redis_key()]).await? {
-                RedisAnswer::Text(_) => true,
-                RedisAnswer::Nil => false,
-                other => bail!("GET has answered {other:?}"),
-            },
-            Thing::ApiKey => {
+            AccessKind::RedisSession => {
+                match self.redis(node, &["GET", &self.redis_key()]).await? {
+                    RedisAnswer::Text(_) => true,
+                    RedisAnswer::Nil => false,
+                    other => bail!("GET has answered {other:?}"),
+                }
+            }
+            AccessKind::ApiKey => {
                 let body =
                     format!(r#"{{"tenant":"{}","tokens":[{{"subject":"a"}}]}}"#, self.tenant);
                 let request = "POST /v1/RevocationService/CheckAccess";
-                is_known(node.http(request, self.key.reveal(), &body).await?)?
+                is_authenticated(node.http(request, self.key.reveal(), &body).await?)?
             }
-            Thing::ClientSecret => {
+            AccessKind::ClientSecret => {
                 let request = format!("POST /t/{}/oauth2/introspect", self.tenant);
                 let id = &self.name;
                 let secret = self.secret.reveal();
                 let form = format!("token=unknown&client_id={id}&client_secret={secret}");
-                is_known(node.http(&request, "", &form).await?)?
+                is_authenticated(node.http(&request, "", &form).await?)?
             }
-            Thing::Stream => {
-                let streams = node.client().admin().streams(&self.tenant, PATIENCE).await?;
-                let mut own = streams.iter().filter(|stream| stream.owner == self.identity());
-                own.any(|stream| stream.status == StreamStatus::Enabled && stream.problem.is_none())
+            AccessKind::Stream => {
+                let streams = node.client().admin().streams(&self.tenant, CALL_TIMEOUT).await?;
+                let mut user_streams =
+                    streams.iter().filter(|stream| stream.owner == self.identity());
+                user_streams.any(|stream| {
+                    stream.status == StreamStatus::Enabled && stream.problem.is_none()
+                })
             }
-            Thing::NewLogin => {
+            AccessKind::NewLogin => {
                 let new = NewFamily::new(&*self.name, &*self.name).lifetime(DAY);
-                unless_refused(store.create_family(new, PATIENCE).await)?.is_some()
+                unless_refused(store.create_family(new, CALL_TIMEOUT).await)?.is_some()
             }
-            record => self.record(record)?.works(&store).await?,
+            record => self.record(record)?.grants_access(&store).await?,
         })
     }
 
     /// Finishes a request that began while `access_kind` was valid. Returns whether the request
     /// gained access.
-    pub async fn writes_late(&self, node: &Node, thing: Thing) -> Result<bool> {
+    pub async fn write_late(&self, node: &Node, access_kind: AccessKind) -> Result<bool> {
         let store = self.store(node)?;
-        let own = RotateContext::new(&*self.name);
-        let is_accepted = match thing {
-            Thing::RefreshToken => {
-                let rotated = store.rotate(&self.token, own, PATIENCE).await?;
+        let context = RotateContext::new(&*self.name);
+        let is_accepted = match access_kind {
+            AccessKind::RefreshToken => {
+                let rotated = store.rotate(&self.token, context, CALL_TIMEOUT).await?;
                 !matches!(rotated, Rotation::Refused(_))
             }
-            Thing::OpaqueToken => {
-                let rotated =
-                    store.rotate_opaque(&self.opaque, &opaque_token()?, own, PATIENCE).await?;
+            AccessKind::OpaqueToken => {
+                let rotated = store
+                    .rotate_opaque(&self.opaque, &opaque_token()?, context, CALL_TIMEOUT)
+                    .await?;
                 !matches!(rotated, OpaqueRotation::Refused(_))
             }
-            Thing::Session => {
-                let touch = store.touch_session(&*self.session, SessionChange::none(), PATIENCE);
+            AccessKind::Session => {
+                let touch =
+                    store.touch_session(&*self.session, SessionChange::none(), CALL_TIMEOUT);
                 let bound = NewFamily::new(&*self.name, "late").session(&*self.session);
                 unless_refused(touch.await)?.is_some()
-                    || unless_refused(store.create_family(bound, PATIENCE).await)?.is_some()
+                    || unless_refused(store.create_family(bound, CALL_TIMEOUT).await)?.is_some()
             }
             // The app must not see an error, so only the next read shows the result.
-            Thing::RedisSession => self.save_in_redis(node).await.map(|_| false)?,
+            AccessKind::RedisSession => self.save_in_redis(node).await.map(|_| false)?,
             // No request writes these kinds back.
-            Thing::AccessToken
-            | Thing::ApiKey
-            | Thing::ClientSecret
-            | Thing::Stream
-            | Thing::NewLogin => return Ok(false),
+            AccessKind::AccessToken
+            | AccessKind::ApiKey
+            | AccessKind::ClientSecret
+            | AccessKind::Stream
+            | AccessKind::NewLogin => return Ok(false),
             record => self.record(record)?.write_late(&store).await?,
         };
-        Ok(is_accepted || self.tries(node, thing).await?)
+        Ok(is_accepted || self.has_access(node, access_kind).await?)
     }
 }
 
 pub async fn is_active(store: &Tenant, token: &impl Token) -> Result<bool> {
-    Ok(matches!(store.validate(token, Check::new(), PATIENCE).await?, Validation::Active(_)))
+    Ok(matches!(store.validate(token, Check::new(), CALL_TIMEOUT).await?, Validation::Active(_)))
 }
 
-fn is_known(status: u16) -> Result<bool> {
+fn is_authenticated(status: u16) -> Result<bool> {
     ensure!([200, 401].contains(&status), "a credential was answered with {status}");
     Ok(status == 200)
 }

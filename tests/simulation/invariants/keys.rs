@@ -11,23 +11,23 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures::future::join_all;
 use jeton_harness::linear::{Linearizability, Operation, Recording, check};
-use jeton_harness::plays::KINDS;
+use jeton_harness::plays::OBJECT_KINDS;
 use jeton_tls::{Network as _, Stream};
 use rand::Rng;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::time::{sleep, timeout};
 
-use super::times::{LASTS, ends_in_time};
-use crate::callers::{Callers, PATIENCE, REST, TENANT};
-use crate::network::Simulated;
+use super::times::{LIFETIME, check_expiry};
+use crate::callers::{CALL_DELAY_MAX, CALL_TIMEOUT, Callers, TENANT};
+use crate::network::SimulatedNetwork;
 use crate::node::client_address;
 use crate::world::{choose, now};
 
 /// The number of commands that each caller sends per key. Each caller uses a different node.
-const COMMANDS: usize = 16;
+const COMMANDS_PER_CALLER: usize = 16;
 /// The timeout for a reply. Nodes reply within 5 s, at least with an error.
-const ANSWER: Duration = Duration::from_secs(8);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Commands on a key that contains a number.
 #[derive(Debug, Clone, Serialize)]
@@ -43,7 +43,7 @@ enum Key {
 
 /// Commands that set, increment and get a number. `K` is the key, `V` a value, and `|` is between
 /// commands that are sent together.
-const FORMS: [[&str; 3]; 6] = [
+const COMMAND_TEMPLATES: [[&str; 3]; 6] = [
     ["SET K V", "INCR K", "GET K"],
     ["HSET K number V", "HINCRBY K number 1", "HGET K number"],
     ["ZADD K V number", "ZINCRBY K 1 number", "ZSCORE K number"],
@@ -52,36 +52,36 @@ const FORMS: [[&str; 3]; 6] = [
     ["SET K V", "WATCH K|GET K", "GET K"],
 ];
 /// Increments the only element of a key.
-const SCRIPT: &str = "local number = (redis.call(ARGV[1], KEYS[1]) or 0) + 1
+const INCREMENT_SCRIPT: &str = "local number = (redis.call(ARGV[1], KEYS[1]) or 0) + 1
     redis.call(ARGV[2], KEYS[1], number)
     return number";
 /// Makes a hash or a sorted set so large that it has pages.
-const PAD: &str = "for at = 1, 200 do redis.call(ARGV[1], KEYS[1], at, at) end return 1";
+const PAD_SCRIPT: &str = "for at = 1, 200 do redis.call(ARGV[1], KEYS[1], at, at) end return 1";
 /// Writes a number, unless it has changed since it was read.
-const SWAP: &str = "MULTI|SET K V KEEPTTL|EXEC";
+const COMPARE_AND_SWAP: &str = "MULTI|SET K V KEEPTTL|EXEC";
 
 /// The modelled state of a key: its value and whether it expires.
-type Kept = Option<(i64, bool)>;
+type KeyState = Option<(i64, bool)>;
 
 impl Operation for Key {
-    type Object = Kept;
+    type Object = KeyState;
 
-    fn apply(&self, kept: &Kept) -> Vec<Kept> {
+    fn apply(&self, state: &KeyState) -> Vec<KeyState> {
         // A key may have expired at any time.
-        let expired = kept.filter(|(_, expires)| *expires).map(|_| None);
-        let step = |kept: Kept| match *self {
+        let expired = state.filter(|(_, expires)| *expires).map(|_| None);
+        let step = |state: KeyState| match *self {
             Self::Set { value, expires } => Some(Some((value, expires))),
-            Self::Get { answer } => (answer == kept.map(|(value, _)| value)).then_some(kept),
+            Self::Get { answer } => (answer == state.map(|(value, _)| value)).then_some(state),
             Self::Incr { answer } => {
-                let (value, expires) = kept.unwrap_or_default();
+                let (value, expires) = state.unwrap_or_default();
                 let next = value + 1;
-                answer.is_none_or(|it| it == next).then_some(Some((next, expires)))
+                answer.is_none_or(|returned| returned == next).then_some(Some((next, expires)))
             }
         };
-        std::iter::once(*kept).chain(expired).filter_map(step).collect()
+        std::iter::once(*state).chain(expired).filter_map(step).collect()
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match self {
             Self::Set { .. } => Some(self.clone()),
             Self::Get { .. } => None,
@@ -106,45 +106,50 @@ enum Outcome {
 /// A Redis connection to one node, which is opened on demand.
 struct Connection {
     node: usize,
-    open: Option<BufReader<Box<dyn Stream>>>,
+    socket: Option<BufReader<Box<dyn Stream>>>,
 }
 
 impl Connection {
     fn new(node: usize) -> Self {
-        Self { node, open: None }
+        Self { node, socket: None }
     }
 
     /// Sends commands in the notation of `COMMAND_TEMPLATES`.
     async fn run(&mut self, commands: &str, key: &str, value: i64) -> Result<Outcome> {
-        if self.open.is_none() {
+        if self.socket.is_none() {
             let address = client_address(self.node);
-            let connect = Simulated.connect(address.ip().to_string(), address.port());
-            let Ok(Ok(stream)) = timeout(ANSWER, connect).await else {
+            let connect = SimulatedNetwork.connect(address.ip().to_string(), address.port());
+            let Ok(Ok(stream)) = timeout(REPLY_TIMEOUT, connect).await else {
                 return Ok(Outcome::NotExecuted);
             };
-            let mut open = BufReader::new(stream);
-            let logged_in = exchange(&mut open, "AUTH K any", TENANT, 0).await?;
+            let mut socket = BufReader::new(stream);
+            let logged_in = exchange(&mut socket, "AUTH K any", TENANT, 0).await?;
             if !matches!(logged_in, Outcome::Answered(_)) {
                 return Ok(Outcome::NotExecuted);
             }
-            self.open = Some(open);
+            self.socket = Some(socket);
         }
-        let Some(open) = &mut self.open else { bail!("it was opened above") };
-        let outcome = exchange(open, commands, key, value).await?;
+        let Some(socket) = &mut self.socket else { bail!("it was opened above") };
+        let outcome = exchange(socket, commands, key, value).await?;
         if matches!(outcome, Outcome::Unknown) {
-            self.open = None;
+            self.socket = None;
         }
         Ok(outcome)
     }
 
     /// Retries the commands until they get a reply.
-    async fn insist(&mut self, commands: &str, key: &str, value: i64) -> Result<Option<String>> {
-        let until = now() + PATIENCE;
+    async fn run_with_retries(
+        &mut self,
+        commands: &str,
+        key: &str,
+        value: i64,
+    ) -> Result<Option<String>> {
+        let deadline = now() + CALL_TIMEOUT;
         loop {
-            if let Outcome::Answered(answer) = self.run(commands, key, value).await? {
-                return Ok(answer);
+            if let Outcome::Answered(reply) = self.run(commands, key, value).await? {
+                return Ok(reply);
             }
-            ensure!(now() < until, "no answer to {commands}");
+            ensure!(now() < deadline, "no answer to {commands}");
             sleep(Duration::from_millis(50)).await;
         }
     }
@@ -152,46 +157,46 @@ impl Connection {
 
 /// Sends commands as a pipeline, and classifies the last reply.
 async fn exchange(
-    open: &mut BufReader<Box<dyn Stream>>,
+    socket: &mut BufReader<Box<dyn Stream>>,
     commands: &str,
     key: &str,
     value: i64,
 ) -> Result<Outcome> {
     let mut request = String::new();
-    let mut awaited = 0;
+    let mut pending_replies = 0;
     let value = value.to_string();
     for command in commands.split('|') {
-        awaited += 1;
+        pending_replies += 1;
         request += &format!("*{}\r\n", command.split(' ').count());
         for word in command.split(' ') {
             let word = match word {
                 "K" => key,
                 "V" => &value,
-                "SCRIPT" => SCRIPT,
-                "PAD" => PAD,
-                "ANNOUNCE" => channels::ANNOUNCE,
+                "SCRIPT" => INCREMENT_SCRIPT,
+                "PAD" => PAD_SCRIPT,
+                "ANNOUNCE" => channels::PUBLISH_SCRIPT,
                 word => word,
             };
             request += &format!("${}\r\n{word}\r\n", word.len());
         }
     }
     let exchange = async {
-        open.write_all(request.as_bytes()).await?;
+        socket.write_all(request.as_bytes()).await?;
         let mut line = String::new();
-        while awaited > 0 {
+        while pending_replies > 0 {
             line.clear();
-            open.read_line(&mut line).await?;
+            socket.read_line(&mut line).await?;
             if line.starts_with('$') && line.trim_end() != "$-1" {
-                open.read_line(&mut line).await?;
+                socket.read_line(&mut line).await?;
             }
             // An array header is followed by its elements.
             let list = line.strip_prefix('*').and_then(|count| count.trim_end().parse().ok());
-            awaited = awaited - 1 + list.unwrap_or(0);
+            pending_replies = pending_replies - 1 + list.unwrap_or(0);
         }
         std::io::Result::Ok(line)
     };
     // A broken connection can truncate the reply at any byte.
-    let lines = match timeout(ANSWER, exchange).await {
+    let lines = match timeout(REPLY_TIMEOUT, exchange).await {
         Ok(Ok(lines)) if lines.ends_with('\n') => lines,
         _ => return Ok(Outcome::Unknown),
     };
@@ -200,7 +205,9 @@ async fn exchange(
     Ok(match lines.trim_end() {
         "$-1" | "*-1" => Outcome::Answered(None),
         error if error.starts_with("-ERR outcome unknown") => Outcome::Unknown,
-        error if not_executed.iter().any(|it| error.starts_with(it)) => Outcome::NotExecuted,
+        error if not_executed.iter().any(|prefix| error.starts_with(prefix)) => {
+            Outcome::NotExecuted
+        }
         error if error.starts_with('-') => bail!("{commands}: {error}"),
         text if text.starts_with('$') => match text.split_once("\r\n") {
             Some((_, value)) => Outcome::Answered(Some(value.to_owned())),
@@ -210,28 +217,28 @@ async fn exchange(
     })
 }
 
-pub async fn holds(callers: &Callers) -> Result<()> {
-    if !callers.cluster.keys {
+pub async fn verify(callers: &Callers) -> Result<()> {
+    if !callers.cluster.supports_redis {
         return Ok(());
     }
-    let node = callers.founders()[0];
-    let used = &callers.stage.used;
-    used.borrow_mut().insert(KINDS, BTreeSet::from([node]));
+    let node = callers.initial_voters()[0];
+    let used = &callers.control.nodes_in_use;
+    used.borrow_mut().insert(OBJECT_KINDS, BTreeSet::from([node]));
     let mut connection = Connection::new(node);
-    let begun = now();
-    let lasts = format!("SET K V PX {}", LASTS.as_millis());
-    connection.insist(&lasts, "short", 1).await?;
-    ends_in_time(&callers.stage, begun, async || {
-        Ok(connection.insist("GET K", "short", 0).await?.is_some())
+    let started_at = now();
+    let set_with_ttl = format!("SET K V PX {}", LIFETIME.as_millis());
+    connection.run_with_retries(&set_with_ttl, "short", 1).await?;
+    check_expiry(&callers.control, started_at, async || {
+        Ok(connection.run_with_retries("GET K", "short", 0).await?.is_some())
     })
     .await?;
-    used.borrow_mut().remove(&KINDS);
+    used.borrow_mut().remove(&OBJECT_KINDS);
     for round in 0.. {
-        callers.stage.count(play(callers, round).await?);
-        if round % FORMS.len() == 1 {
-            callers.stage.count(channels::play(callers, round).await?);
+        callers.control.add_operations(run_round(callers, round).await?);
+        if round % COMMAND_TEMPLATES.len() == 1 {
+            callers.control.add_operations(channels::run_round(callers, round).await?);
         }
-        if callers.stage.operations.get() >= callers.cluster.operations {
+        if callers.control.operations.get() >= callers.cluster.operations_min {
             break;
         }
     }
@@ -240,9 +247,9 @@ pub async fn holds(callers: &Callers) -> Result<()> {
 
 /// Runs one caller per node on this round's key, and checks the history. Returns the number of
 /// commands.
-async fn play(callers: &Callers, round: usize) -> Result<usize> {
+async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let key = &format!("key-{round}");
-    let [set, increment, get] = FORMS[round % FORMS.len()];
+    let [set, increment, get] = COMMAND_TEMPLATES[round % COMMAND_TEMPLATES.len()];
     let recording = &Recording::<Key>::default();
     let values = &AtomicI64::new(1);
     let caller = |node: usize| async move {
@@ -250,16 +257,16 @@ async fn play(callers: &Callers, round: usize) -> Result<usize> {
         if let Some((add @ ("HSET" | "ZADD"), _)) = set.split_once(' ') {
             connection.run(&format!("EVAL PAD 1 K {add}"), key, 0).await?;
         }
-        for _ in 0..COMMANDS {
-            sleep(choose(|rng| rng.random_range(Duration::ZERO..REST))).await;
+        for _ in 0..COMMANDS_PER_CALLER {
+            sleep(choose(|rng| rng.random_range(Duration::ZERO..CALL_DELAY_MAX))).await;
             let value = values.fetch_add(1, Ordering::Relaxed) * 1_000;
-            let lasts_ms = choose(|rng| rng.random_range(1..3_000));
+            let ttl_ms = choose(|rng| rng.random_range(1..3_000));
             let expires = if set.starts_with("HSET") {
-                format!("HSETEX K PX {lasts_ms} FIELDS 1 number V")
+                format!("HSETEX K PX {ttl_ms} FIELDS 1 number V")
             } else {
-                format!("SET K V PX {lasts_ms}")
+                format!("SET K V PX {ttl_ms}")
             };
-            let (asked, mut commands) = match choose(|rng| rng.random_range(0..10)) {
+            let (request, mut commands) = match choose(|rng| rng.random_range(0..10)) {
                 1 if set.contains("SET") => (Key::Set { value, expires: true }, &*expires),
                 0 | 1 => (Key::Set { value, expires: false }, set),
                 2..6 => (Key::Incr { answer: None }, increment),
@@ -272,28 +279,30 @@ async fn play(callers: &Callers, round: usize) -> Result<usize> {
                     continue;
                 };
                 value = seen.map_or(Ok(0), |seen| seen.parse::<i64>())? + 1;
-                commands = SWAP;
+                commands = COMPARE_AND_SWAP;
             }
             match connection.run(commands, key, value).await? {
                 // Another caller was faster.
-                Outcome::Answered(None) if commands == SWAP => {}
-                Outcome::Answered(answer) => {
-                    let number = || answer.map(|it| it.parse::<i64>()).transpose();
-                    let seen = match asked {
-                        Key::Set { .. } => asked,
+                Outcome::Answered(None) if commands == COMPARE_AND_SWAP => {}
+                Outcome::Answered(reply) => {
+                    let number = || reply.map(|text| text.parse::<i64>()).transpose();
+                    let seen = match request {
+                        Key::Set { .. } => request,
                         Key::Get { .. } => Key::Get { answer: number()? },
-                        Key::Incr { .. } if commands == SWAP => Key::Incr { answer: Some(value) },
+                        Key::Incr { .. } if commands == COMPARE_AND_SWAP => {
+                            Key::Incr { answer: Some(value) }
+                        }
                         Key::Incr { .. } => Key::Incr { answer: number()? },
                     };
-                    recording.answered(node, invoked, seen);
+                    recording.record_completed(node, invoked, seen);
                 }
-                Outcome::Unknown => recording.unknown(node, invoked, &asked),
+                Outcome::Unknown => recording.record_unknown(node, invoked, &request),
                 Outcome::NotExecuted => {}
             }
         }
         anyhow::Ok(())
     };
-    join_all(callers.founders().into_iter().map(caller))
+    join_all(callers.initial_voters().into_iter().map(caller))
         .await
         .into_iter()
         .collect::<Result<()>>()?;

@@ -13,73 +13,73 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
 
-use crate::callers::{Callers, PATIENCE, TENANT};
+use crate::callers::{CALL_TIMEOUT, Callers, TENANT};
+use crate::control::FaultRequest;
 use crate::node::client_address;
-use crate::stage::Order;
 
 const GRACE: Duration = Duration::from_secs(2);
 /// More rotations than a family's ring buffer remembers.
 const ROTATIONS_BETWEEN: usize = 5;
 /// The request id that the delayed request and its retry share.
-const REQUEST: RequestId = RequestId([7; 16]);
+const REQUEST_ID: RequestId = RequestId([7; 16]);
 
-pub async fn holds(callers: &Callers) -> Result<()> {
-    let (leader, status) = callers.of_leader().await?;
+pub async fn verify(callers: &Callers) -> Result<()> {
+    let (leader, status) = callers.leader_status().await?;
     // Put the leader first, unless it joined later: only the initial voters have a client.
-    let mut founders = callers.founders();
-    founders.sort_by_key(|node| *node != leader);
-    let [serving, node, ..] = founders[..] else { bail!("no node follows") };
+    let mut voters = callers.initial_voters();
+    voters.sort_by_key(|node| *node != leader);
+    let [serving, node, ..] = voters[..] else { bail!("no node follows") };
     let tenant = callers.tenant_on(serving)?;
     if status.level >= Level::OF_ROTATION_TRAILS.0 {
         // The node can't notice this delay, so the family must remember the request.
-        refresh(callers, &tenant, node, Order::Delay(node), false).await?;
+        check_delayed_refresh(callers, &tenant, node, FaultRequest::Delay(node), false).await?;
     }
     // The retry is served by a read, which stores nothing, so the node must detect the delay.
-    refresh(callers, &tenant, node, Order::StandStill(node), true).await
+    check_delayed_refresh(callers, &tenant, node, FaultRequest::Freeze(node), true).await
 }
 
 /// Sends a refresh to `node`, where `delay` holds it up, and retries it through `tenant`.
-async fn refresh(
+async fn check_delayed_refresh(
     callers: &Callers,
     tenant: &Tenant,
     node: usize,
-    delay: Order,
+    delay: FaultRequest,
     sibling_is_first: bool,
 ) -> Result<()> {
-    let own = || RotateContext::new("web");
+    let context = || RotateContext::new("web");
     let new = NewFamily::new("dave", "web").grace(GRACE);
-    let first = tenant.create_family(new, PATIENCE).await?.token;
+    let first = tenant.create_family(new, CALL_TIMEOUT).await?.token;
     let mut connection = connect(node).await?;
     let mut logout = connect(node).await?;
-    callers.stage.order(delay).await;
-    let stands_still = matches!(delay, Order::StandStill(_));
-    if stands_still {
+    callers.control.request(delay).await;
+    let is_frozen = matches!(delay, FaultRequest::Freeze(_));
+    if is_frozen {
         let body = json!({ "tenant": TENANT, "subject": "dave" });
         logout.write_all(post("RevocationService/RevokeWhere", GRACE, &body).as_bytes()).await?;
     }
-    connection.write_all(copy(&first).as_bytes()).await?;
+    connection.write_all(raw_refresh_request(&first).as_bytes()).await?;
 
     if sibling_is_first {
-        rotate(tenant, &first, own()).await?;
+        rotate(tenant, &first, context()).await?;
     }
-    let mut token = rotate(tenant, &first, own().request_id(REQUEST)).await?;
+    let mut token = rotate(tenant, &first, context().request_id(REQUEST_ID)).await?;
     for _ in 0..ROTATIONS_BETWEEN {
-        token = rotate(tenant, &token, own()).await?;
+        token = rotate(tenant, &token, context()).await?;
     }
     sleep(GRACE * 2).await;
-    callers.stage.order(Order::Calm).await;
-    let mut answer = String::new();
-    timeout(PATIENCE, connection.read_to_string(&mut answer)).await??;
-    ensure!(answer.contains("HTTP/1.1"), "after {delay:?}, the copy has no answer");
-    ensure!(!answer.contains("jrt_"), "after {delay:?}, a late copy gets a token");
-    if stands_still {
-        timeout(PATIENCE, logout.read_to_end(&mut Vec::new())).await??;
+    callers.control.request(FaultRequest::HealAll).await;
+    let mut response = String::new();
+    timeout(CALL_TIMEOUT, connection.read_to_string(&mut response)).await??;
+    ensure!(response.contains("HTTP/1.1"), "after {delay:?}, the copy has no answer");
+    ensure!(!response.contains("jrt_"), "after {delay:?}, a late copy gets a token");
+    if is_frozen {
+        timeout(CALL_TIMEOUT, logout.read_to_end(&mut Vec::new())).await??;
     }
-    let last = tenant.rotate(&token, own(), PATIENCE).await?;
+    let last = tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
     let is_active = matches!(last, Rotation::Rotated(_) | Rotation::Replayed(_));
     ensure!(is_active, "after {delay:?}, a late copy logs its user out: {last:?}");
 
-    let theft = callers.tenant_on(node)?.rotate(&first, own(), PATIENCE).await?;
+    let theft = callers.tenant_on(node)?.rotate(&first, context(), CALL_TIMEOUT).await?;
     let is_caught = matches!(theft, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
     ensure!(is_caught, "after {delay:?}, a stolen token is excused: {theft:?}");
     Ok(())
@@ -93,18 +93,22 @@ async fn connect(node: usize) -> Result<TcpStream> {
     Ok(connection)
 }
 
-async fn rotate(tenant: &Tenant, token: &RefreshToken, by: RotateContext) -> Result<RefreshToken> {
-    match tenant.rotate(token, by, PATIENCE).await? {
+async fn rotate(
+    tenant: &Tenant,
+    token: &RefreshToken,
+    context: RotateContext,
+) -> Result<RefreshToken> {
+    match tenant.rotate(token, context, CALL_TIMEOUT).await? {
         Rotation::Rotated(issued) | Rotation::Replayed(issued) => Ok(issued.token),
         other => bail!("the newest token is refused: {other:?}"),
     }
 }
 
 /// Builds a raw HTTP refresh request, as a caller without a client library would.
-fn copy(token: &RefreshToken) -> String {
+fn raw_refresh_request(token: &RefreshToken) -> String {
     let body = json!({
         "tenant": TENANT,
-        "request": { "id": STANDARD.encode(REQUEST.0) },
+        "request": { "id": STANDARD.encode(REQUEST_ID.0) },
         "token": { "text": token.expose().expose() },
         "client": "web",
     });

@@ -7,36 +7,36 @@ use jeton_client::{NewRecord, digest};
 use jeton_core::ids::KeyDigest;
 use rand::Rng;
 
-use crate::callers::{Callers, PATIENCE};
+use crate::callers::{CALL_TIMEOUT, Callers};
 use crate::world::choose;
 
 const RECORDS: usize = 4;
 const INDEX_KEYS: usize = 3;
 const CHANGES: usize = 60;
 
-pub async fn holds(callers: &Callers) -> Result<()> {
+pub async fn verify(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
-    let named = |what: &str, nth: usize| digest(format!("listed-{what}-{nth}"));
+    let numbered_key = |label: &str, nth: usize| digest(format!("listed-{label}-{nth}"));
     let mut records: BTreeMap<KeyDigest, BTreeSet<KeyDigest>> = BTreeMap::new();
     for nth in 0..CHANGES {
-        let key = named("record", choose(|rng| rng.random_range(0..RECORDS)));
+        let key = numbered_key("record", choose(|rng| rng.random_range(0..RECORDS)));
         if choose(|rng| rng.random_bool(0.3)) {
-            tenant.delete_record("listed", key, None, PATIENCE).await?;
+            tenant.delete_record("listed", key, None, CALL_TIMEOUT).await?;
             records.remove(&key);
         } else {
             let chosen = (0..INDEX_KEYS).filter(|_| choose(|rng| rng.random_bool(0.5)));
-            let index: BTreeSet<_> = chosen.map(|nth| named("index", nth)).collect();
+            let index: BTreeSet<_> = chosen.map(|nth| numbered_key("index", nth)).collect();
             let new = NewRecord::new("listed", key);
             let new = index.iter().fold(new, |new, key| new.index_key(*key));
-            tenant.put_record(new, PATIENCE).await?;
+            tenant.put_record(new, CALL_TIMEOUT).await?;
             records.insert(key, index);
         }
-        let asked = named("index", nth % INDEX_KEYS);
-        let page = tenant.find_records("listed", asked, None, 100, PATIENCE).await?;
+        let queried = numbered_key("index", nth % INDEX_KEYS);
+        let page = tenant.find_records("listed", queried, None, 100, CALL_TIMEOUT).await?;
         let found: BTreeSet<_> = page.value.records.iter().map(|record| record.key).collect();
-        let right = records.iter().filter(|(_, index)| index.contains(&asked));
-        let right: BTreeSet<_> = right.map(|(key, _)| *key).collect();
-        ensure!(found == right, "after {nth} changes: listed {found:?}, not {right:?}");
+        let expected = records.iter().filter(|(_, index)| index.contains(&queried));
+        let expected: BTreeSet<_> = expected.map(|(key, _)| *key).collect();
+        ensure!(found == expected, "after {nth} changes: listed {found:?}, not {expected:?}");
     }
     Ok(())
 }

@@ -8,14 +8,14 @@ use jeton_client::{NewRecord, Tenant, digest};
 use jeton_server::config::Timing;
 
 use crate::callers::Callers;
-use crate::stage::Order;
+use crate::control::FaultRequest;
 use crate::world::now;
 
 /// The time that pings need to detect a connection broken by a one-way partition.
-const FOUND_BROKEN: Duration = Duration::from_secs(2);
+const FAILURE_DETECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the maximum time until an unreachable leader is replaced.
-fn election(timing: Timing) -> Duration {
+fn election_timeout(timing: Timing) -> Duration {
     match timing {
         Timing::Local => Duration::from_millis(800),
         Timing::Regions => Duration::from_secs(4),
@@ -23,29 +23,29 @@ fn election(timing: Timing) -> Duration {
 }
 
 /// Returns the maximum time from the end of all faults to the first successful write.
-pub fn recovery(timing: Timing) -> Duration {
-    election(timing) * 3 + FOUND_BROKEN
+pub fn recovery_timeout(timing: Timing) -> Duration {
+    election_timeout(timing) * 3 + FAILURE_DETECTION_DELAY
 }
 
 /// Writes until one of these nodes confirms it. Returns how long that took.
-async fn write(tenants: &[Tenant], at_most: Duration) -> Result<Duration> {
-    let begun = now();
+async fn write(tenants: &[Tenant], timeout: Duration) -> Result<Duration> {
+    let started_at = now();
     let attempts = tenants.iter().map(|tenant| {
         async move {
             loop {
                 let new = NewRecord::new("alive", digest("alive"));
                 match tenant.put_record(new, Duration::from_millis(300)).await {
                     Ok(_) => return Ok(()),
-                    Err(error) if now() > begun + at_most => return Err(error),
+                    Err(error) if now() > started_at + timeout => return Err(error),
                     Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
                 }
             }
         }
         .boxed_local()
     });
-    let written = select_ok(attempts).await.map(|_| now() - begun);
-    let timely = written.as_ref().is_ok_and(|took| *took <= at_most);
-    ensure!(timely, "no write succeeds within {at_most:?}: {written:?}");
+    let written = select_ok(attempts).await.map(|_| now() - started_at);
+    let timely = written.as_ref().is_ok_and(|elapsed| *elapsed <= timeout);
+    ensure!(timely, "no write succeeds within {timeout:?}: {written:?}");
     Ok(written?)
 }
 
@@ -54,16 +54,17 @@ fn tenants(callers: &Callers, nodes: &[usize]) -> Result<Vec<Tenant>> {
     nodes.iter().map(|node| callers.tenant_on(*node)).collect()
 }
 
-pub async fn holds(callers: &Callers) -> Result<()> {
-    let at_most = election(callers.cluster.timing) * 3;
-    callers.stage.order(Order::Calm).await;
-    let nodes = callers.founders();
-    let after_all = write(&tenants(callers, &nodes)?, recovery(callers.cluster.timing)).await?;
-    let (leader, _) = callers.of_leader().await?;
-    callers.stage.order(Order::CutOff(leader)).await;
+pub async fn verify(callers: &Callers) -> Result<()> {
+    let timeout = election_timeout(callers.cluster.timing) * 3;
+    callers.control.request(FaultRequest::HealAll).await;
+    let nodes = callers.initial_voters();
+    let after_faults =
+        write(&tenants(callers, &nodes)?, recovery_timeout(callers.cluster.timing)).await?;
+    let (leader, _) = callers.leader_status().await?;
+    callers.control.request(FaultRequest::Isolate(leader)).await;
     let others: Vec<usize> = nodes.into_iter().filter(|node| *node != leader).collect();
-    let without_leader = write(&tenants(callers, &others)?, at_most).await?;
-    println!("writes after {after_all:?}, and {without_leader:?} without the leader");
-    callers.stage.order(Order::Calm).await;
+    let without_leader = write(&tenants(callers, &others)?, timeout).await?;
+    println!("writes after {after_faults:?}, and {without_leader:?} without the leader");
+    callers.control.request(FaultRequest::HealAll).await;
     Ok(())
 }

@@ -19,53 +19,61 @@ use openraft::raft::VoteRequest;
 use openraft::{LogId, RaftNetworkFactory as _, RaftNetworkV2 as _, Vote};
 use tokio::time::sleep;
 
-use crate::callers::{Callers, PATIENCE};
-use crate::network::Simulated;
+use crate::callers::{CALL_TIMEOUT, Callers};
+use crate::network::SimulatedNetwork;
 use crate::node::peer_address;
 use crate::world::now;
 
 /// The time that all followers need to grant their new leader a lease.
-const LEASED: Duration = Duration::from_millis(300);
+const LEASE_GRANT_DELAY: Duration = Duration::from_millis(300);
 
 /// Deposes a new leader, and checks that it is replaced quickly. The rival is the partitioned node
 /// `isolated`, which can't win.
-pub async fn holds(callers: &Callers, gone: usize) -> Result<()> {
-    let rival = status(callers, gone).await?.node_id;
-    let (follower, before) = leader_after(callers, gone, 0).await?;
-    let winner = callers.founders().into_iter().find(|it| ![gone, follower].contains(it));
+pub async fn verify(callers: &Callers, isolated: usize) -> Result<()> {
+    let rival = status(callers, isolated).await?.node_id;
+    let (follower, before) = leader_after(callers, isolated, 0).await?;
+    let winner =
+        callers.initial_voters().into_iter().find(|node| ![isolated, follower].contains(node));
     let winner = status(callers, winner.context("no third node")?).await?.node_id;
     let admin = callers.clients[follower - 1].admin();
     let (transferred, elected) =
-        tokio::join!(admin.transfer_leader(Some(winner), PATIENCE), async {
-            let (_, elected) = leader_after(callers, gone, before.term).await?;
-            sleep(LEASED).await;
+        tokio::join!(admin.transfer_leader(Some(winner), CALL_TIMEOUT), async {
+            let (_, elected) = leader_after(callers, isolated, before.term).await?;
+            sleep(LEASE_GRANT_DELAY).await;
             vote_for(rival, elected.term + 1, follower, &before).await?;
-            let begun = now();
-            leader_after(callers, gone, elected.term).await?;
-            anyhow::Ok(now() - begun)
+            let started_at = now();
+            leader_after(callers, isolated, elected.term).await?;
+            anyhow::Ok(now() - started_at)
         });
     transferred?;
-    let took = elected?;
-    ensure!(took < Timers::REGIONS.election_min, "a deposed winner is replaced after {took:?}");
+    let elapsed = elected?;
+    ensure!(
+        elapsed < Timers::REGIONS.election_min,
+        "a deposed winner is replaced after {elapsed:?}"
+    );
     Ok(())
 }
 
 async fn status(callers: &Callers, node: usize) -> Result<ClusterStatus> {
-    Ok(callers.clients[node - 1].admin().status(PATIENCE).await?)
+    Ok(callers.clients[node - 1].admin().status(CALL_TIMEOUT).await?)
 }
 
 /// Waits until a node other than `isolated` leads in a term after `term`. Returns that node and its
 /// status.
-async fn leader_after(callers: &Callers, gone: usize, term: u64) -> Result<(usize, ClusterStatus)> {
-    let until = now() + PATIENCE;
+async fn leader_after(
+    callers: &Callers,
+    isolated: usize,
+    term: u64,
+) -> Result<(usize, ClusterStatus)> {
+    let deadline = now() + CALL_TIMEOUT;
     loop {
-        for node in callers.founders().into_iter().filter(|node| *node != gone) {
+        for node in callers.initial_voters().into_iter().filter(|node| *node != isolated) {
             let status = status(callers, node).await?;
             if status.term > term && status.leader_id == Some(status.node_id) {
                 return Ok((node, status));
             }
         }
-        ensure!(now() < until, "nobody leads after term {term}");
+        ensure!(now() < deadline, "nobody leads after term {term}");
         sleep(Duration::from_millis(40)).await;
     }
 }
@@ -73,13 +81,13 @@ async fn leader_after(callers: &Callers, gone: usize, term: u64) -> Result<(usiz
 /// Makes a node vote for a rival, as if the request had come before the winner's lease.
 async fn vote_for(rival: u64, term: u64, node: usize, status: &ClusterStatus) -> Result<()> {
     let identity = Identity { cluster: status.cluster.context("no cluster")?, node: rival };
-    let mut peers = Peers::new(Arc::new(Simulated), identity, Arc::new(MemDisk::new()));
+    let mut peers = Peers::new(Arc::new(SimulatedNetwork), identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: peer_address(node).to_string(), client_addr: String::new() };
     let vote = Vote::<LeaderId<u64, u64>>::new(term, rival);
     let last_log_id = Some(LogId::new(vote.leader_id, u64::MAX));
     let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
     let mut network = peers.new_heartbeat_client(status.node_id, &member).await;
-    let response = network.vote(request, RPCOption::new(PATIENCE)).await?;
+    let response = network.vote(request, RPCOption::new(CALL_TIMEOUT)).await?;
     ensure!(response.vote_granted, "node {node} doesn't vote for the rival");
     Ok(())
 }

@@ -9,51 +9,52 @@ use jeton_client::{
 };
 use tokio::time::sleep;
 
-use crate::callers::{Callers, PATIENCE};
-use crate::stage::Stage;
+use crate::callers::{CALL_TIMEOUT, Callers};
+use crate::control::FaultControl;
 use crate::world::now;
 
 /// The grace of spent tokens, and the lifetime of records and keys.
-pub const LASTS: Duration = Duration::from_secs(4);
+pub const LIFETIME: Duration = Duration::from_secs(4);
 /// The tolerated difference between the cluster's clock and simulated time.
-const DOUBT: Duration = Duration::from_secs(2);
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 
-pub async fn holds(callers: &Callers) -> Result<()> {
-    try_join(grace(callers), lifetime(callers)).await.map(drop)
+pub async fn verify(callers: &Callers) -> Result<()> {
+    try_join(check_grace(callers), check_lifetime(callers)).await.map(drop)
 }
 
 /// Checks that presenting a token after its grace counts as reuse, even if the family has rotated
 /// since.
-async fn grace(callers: &Callers) -> Result<()> {
+async fn check_grace(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
-    let own = || RotateContext::new("web");
-    let first = tenant.create_family(NewFamily::new("carol", "web").grace(LASTS), PATIENCE).await?;
+    let context = || RotateContext::new("web");
+    let first =
+        tenant.create_family(NewFamily::new("carol", "web").grace(LIFETIME), CALL_TIMEOUT).await?;
     let mut token = first.token.clone();
     let mut spent = None;
-    while spent.is_none_or(|spent| now() < spent + LASTS + DOUBT) {
-        match tenant.rotate(&token, own(), PATIENCE).await? {
+    while spent.is_none_or(|spent| now() < spent + LIFETIME + CLOCK_TOLERANCE) {
+        match tenant.rotate(&token, context(), CALL_TIMEOUT).await? {
             Rotation::Rotated(issued) | Rotation::Replayed(issued) => token = issued.token,
             other => bail!("the newest token is refused: {other:?}"),
         }
         spent.get_or_insert_with(now);
-        sleep(LASTS).await;
+        sleep(LIFETIME).await;
     }
     // Rotate once more, so that the latest rotation is still within its grace.
-    tenant.rotate(&token, own(), PATIENCE).await?;
-    let answer = tenant.rotate(&first.token, own(), PATIENCE).await?;
-    let stolen = matches!(answer, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
-    ensure!(stolen, "a token that was spent at {spent:?} is excused at {:?}: {answer:?}", now());
+    tenant.rotate(&token, context(), CALL_TIMEOUT).await?;
+    let response = tenant.rotate(&first.token, context(), CALL_TIMEOUT).await?;
+    let stolen = matches!(response, Rotation::Refused(Refusal::Reused(_) | Refusal::Revoked(_)));
+    ensure!(stolen, "a token that was spent at {spent:?} is excused at {:?}: {response:?}", now());
     Ok(())
 }
 
-async fn lifetime(callers: &Callers) -> Result<()> {
+async fn check_lifetime(callers: &Callers) -> Result<()> {
     let tenant = callers.tenant()?;
     let key = digest("short");
-    let begun = now();
-    let new = NewRecord::new("note", key).lifetime(LASTS);
-    tenant.put_record(new, PATIENCE).await?;
-    ends_in_time(&callers.stage, begun, async || {
-        match tenant.get_record("note", key, Consistency::Linearizable, PATIENCE).await {
+    let started_at = now();
+    let new = NewRecord::new("note", key).lifetime(LIFETIME);
+    tenant.put_record(new, CALL_TIMEOUT).await?;
+    check_expiry(&callers.control, started_at, async || {
+        match tenant.get_record("note", key, Consistency::Linearizable, CALL_TIMEOUT).await {
             Ok(_) => Ok(true),
             Err(Error::Refused(Refusal::NotFound)) => Ok(false),
             Err(error) => Err(error.into()),
@@ -63,24 +64,27 @@ async fn lifetime(callers: &Callers) -> Result<()> {
 }
 
 /// Checks that an item written between `started_at` and now expires after [`LIFETIME`].
-pub async fn ends_in_time(
-    stage: &Stage,
-    begun: Duration,
+pub async fn check_expiry(
+    control: &FaultControl,
+    started_at: Duration,
     mut find: impl AsyncFnMut() -> Result<bool>,
 ) -> Result<()> {
-    let made = now();
+    let written = now();
     loop {
-        let asked = now();
+        let queried_at = now();
         let found = find().await?;
         ensure!(
-            found || now() + DOUBT > begun + LASTS,
-            "what was written at {begun:?} ended early"
+            found || now() + CLOCK_TOLERANCE > started_at + LIFETIME,
+            "what was written at {started_at:?} ended early"
         );
-        let is_late = found && asked >= made + LASTS + DOUBT;
-        ensure!(!is_late || stage.clock_was_wrong.get(), "what was written at {made:?} ended late");
+        let is_late = found && queried_at >= written + LIFETIME + CLOCK_TOLERANCE;
+        ensure!(
+            !is_late || control.clock_was_skewed.get(),
+            "what was written at {written:?} ended late"
+        );
         if !found {
             return Ok(());
         }
-        sleep(LASTS / 5).await;
+        sleep(LIFETIME / 5).await;
     }
 }

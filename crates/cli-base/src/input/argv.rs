@@ -14,7 +14,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
-use super::profiles::FLAGS;
+use super::profiles::PROFILE_FLAGS;
 
 /// A command line, ready for the parser.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -22,15 +22,15 @@ pub struct Arguments {
     /// The program's name and all other words.
     pub words: Vec<OsString>,
     /// Whether a positional argument begins with a dash.
-    dashed: bool,
+    has_dashed_positional: bool,
     /// The value of `--output`, if any. Selects the format of parse errors.
     pub format: Option<String>,
     /// The names of the command and its subcommand.
     pub path: Vec<String>,
     /// The flags on the command line, each with its value.
-    given: Vec<(String, String)>,
+    flags: Vec<(String, String)>,
     /// The flags whose environment variables are ignored.
-    ignored: Vec<&'static str>,
+    env_ignored_flags: Vec<&'static str>,
 }
 
 /// The meaning of a word that begins with a dash.
@@ -38,7 +38,7 @@ enum DashedWord<'c> {
     /// A flag, with a value after `=` or directly after its letter.
     Flag(&'c Arg, Option<String>),
     /// Two dashes and lower-case letters: a misspelled flag.
-    Mistake,
+    MisspelledFlag,
     /// Anything else: a value.
     Value,
 }
@@ -46,106 +46,108 @@ enum DashedWord<'c> {
 impl Arguments {
     /// Preprocesses `words` for the command `root`, which must already be built.
     pub fn read(root: &Command, words: impl IntoIterator<Item = OsString>) -> Self {
-        let mut read = Self::default();
+        let mut arguments = Self::default();
         let mut words = with_command_first(root, words).into_iter().peekable();
-        read.words.extend(words.next());
+        arguments.words.extend(words.next());
         let mut command = root;
         while let Some(word) = words.next() {
             let Some(text) = word.to_str() else {
-                read.words.push(word);
+                arguments.words.push(word);
                 continue;
             };
             if text == "--" {
-                read.words.push(word);
-                read.words.extend(words);
+                arguments.words.push(word);
+                arguments.words.extend(words);
                 break;
             }
             if !text.starts_with('-') || text == "-" {
                 if let Some(next) = command.find_subcommand(text) {
-                    read.path.push(next.get_name().to_owned());
+                    arguments.path.push(next.get_name().to_owned());
                     command = next;
                 }
-                read.words.push(word);
+                arguments.words.push(word);
                 continue;
             }
-            match dashed(command, text) {
-                DashedWord::Mistake => match subject_argument(command, text) {
+            match classify_dashed_word(command, text) {
+                DashedWord::MisspelledFlag => match subject_argument(command, text) {
                     Some(subject) => {
-                        read.dashed |= subject.starts_with('-');
-                        read.words.extend((!subject.is_empty()).then(|| subject.into()));
+                        arguments.has_dashed_positional |= subject.starts_with('-');
+                        arguments.words.extend((!subject.is_empty()).then(|| subject.into()));
                     }
-                    None => read.words.push(word),
+                    None => arguments.words.push(word),
                 },
                 DashedWord::Value => {
-                    read.dashed = true;
-                    read.words.push(word);
+                    arguments.has_dashed_positional = true;
+                    arguments.words.push(word);
                 }
                 DashedWord::Flag(flag, value) => {
                     let name = flag.get_long().unwrap_or_default();
-                    let wants = flag.get_action().takes_values() && value.is_none();
+                    let needs_value = flag.get_action().takes_values() && value.is_none();
                     let is_value = |next: &OsString| {
                         let Some(next) = next.to_str() else { return false };
                         next.len() > 1
                             && next.starts_with('-')
-                            && matches!(dashed(command, next), DashedWord::Value)
+                            && matches!(classify_dashed_word(command, next), DashedWord::Value)
                     };
                     let value = match value {
-                        None if wants => {
-                            words.next_if(is_value).and_then(|it| it.into_string().ok())
+                        None if needs_value => {
+                            words.next_if(is_value).and_then(|next| next.into_string().ok())
                         }
                         given => given,
                     };
                     let next = words.peek().and_then(|next| next.to_str());
-                    let typed = value.as_deref().or(next).map(str::to_owned);
+                    let flag_value = value.as_deref().or(next).map(str::to_owned);
                     if name == "output" {
-                        read.format.clone_from(&typed);
+                        arguments.format.clone_from(&flag_value);
                     }
-                    read.given.push((name.to_owned(), typed.unwrap_or_default()));
+                    arguments.flags.push((name.to_owned(), flag_value.unwrap_or_default()));
                     match value {
-                        Some(value) => read.words.push(format!("--{name}={value}").into()),
+                        Some(value) => arguments.words.push(format!("--{name}={value}").into()),
                         None => {
-                            read.words.push(word);
+                            arguments.words.push(word);
                             // Consume the flag's value, so that it isn't mistaken for a subcommand.
-                            let plain = |next: &OsString| {
+                            let is_plain_value = |next: &OsString| {
                                 next == "-" || !next.to_string_lossy().starts_with('-')
                             };
-                            read.words.extend(words.next_if(|next| wants && plain(next)));
+                            arguments
+                                .words
+                                .extend(words.next_if(|next| needs_value && is_plain_value(next)));
                         }
                     }
                 }
             }
         }
-        read
+        arguments
     }
 
     /// Configures `command` to parse these arguments.
     pub fn parser(&self, command: Command) -> Command {
-        let command = without_variables(command, &self.ignored);
-        if self.dashed { with_dashes(command) } else { command }
+        let command = without_variables(command, &self.env_ignored_flags);
+        if self.has_dashed_positional { allow_dashed_positionals(command) } else { command }
     }
 
     /// Returns the environment variables that the command reads because no flag sets the same
     /// value.
     pub fn variables<'c>(&self, root: &'c Command) -> impl Iterator<Item = &'c str> {
-        let is_read = |name: &str| !self.has(name) && !self.ignored.contains(&name);
+        let is_read = |name: &str| !self.has_flag(name) && !self.env_ignored_flags.contains(&name);
         let arguments = self.command(root).get_arguments();
-        arguments.filter(move |it| it.get_long().is_none_or(is_read)).filter_map(variable)
+        arguments.filter(move |arg| arg.get_long().is_none_or(is_read)).filter_map(variable)
     }
 
     /// Returns the selected subcommand.
     pub fn command<'c>(&self, root: &'c Command) -> &'c Command {
-        self.path.iter().fold(root, |at, name| at.find_subcommand(name).unwrap_or(at))
+        self.path.iter().fold(root, |parent, name| parent.find_subcommand(name).unwrap_or(parent))
     }
 
     /// Whether this flag is on the command line.
-    pub fn has(&self, flag: &str) -> bool {
+    pub fn has_flag(&self, flag: &str) -> bool {
         self.value(flag).is_some()
     }
 
     /// Returns the values of a flag, joined by commas.
     pub fn value(&self, flag: &str) -> Option<String> {
-        let values = self.given.iter().filter(|it| it.0 == flag).map(|it| it.1.clone());
-        values.reduce(|all, next| format!("{all},{next}"))
+        let values = self.flags.iter().filter(|pair| pair.0 == flag).map(|pair| pair.1.clone());
+        values.reduce(|joined, next| format!("{joined},{next}"))
     }
 
     pub fn add_flag(&mut self, flag: &str, value: &str) {
@@ -153,41 +155,41 @@ impl Arguments {
         self.words.insert(end, format!("--{flag}={value}").into());
     }
 
-    pub fn ignore_variables_of(&mut self, flags: impl IntoIterator<Item = &'static str>) {
-        self.ignored.extend(flags);
+    pub fn ignore_flag_variables(&mut self, flags: impl IntoIterator<Item = &'static str>) {
+        self.env_ignored_flags.extend(flags);
     }
 }
 
 /// Moves flags such as `--tenant acme` from before the subcommand to after its arguments.
 fn with_command_first(root: &Command, words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = words.into_iter().peekable();
-    let mut all = Vec::from_iter(words.next());
+    let mut reordered = Vec::from_iter(words.next());
     let mut moved = Vec::new();
-    while let Some(word) = words.next_if(|it| it != "--" && root.find_subcommand(it).is_none()) {
-        let flag = word.to_str().and_then(|it| it.strip_prefix("--")).unwrap_or_default();
+    while let Some(word) = words.next_if(|arg| arg != "--" && root.find_subcommand(arg).is_none()) {
+        let flag = word.to_str().and_then(|arg| arg.strip_prefix("--")).unwrap_or_default();
         let name = flag.split('=').next().unwrap_or_default();
-        if name != "profile" && !FLAGS.contains(&name) {
-            all.push(word);
+        if name != "profile" && !PROFILE_FLAGS.contains(&name) {
+            reordered.push(word);
             continue;
         }
         let is_value = |next: &OsString| name != "tls" || next == "true" || next == "false";
         let value = words.next_if(|next| name == flag && is_value(next));
         moved.extend([word].into_iter().chain(value));
     }
-    all.extend(std::iter::from_fn(|| words.next_if(|word| word != "--")));
-    all.into_iter().chain(moved).chain(words).collect()
+    reordered.extend(std::iter::from_fn(|| words.next_if(|word| word != "--")));
+    reordered.into_iter().chain(moved).chain(words).collect()
 }
 
 /// If the word is `--subject` and the command takes the user as an argument, returns what follows
 /// its `=`.
 fn subject_argument<'w>(command: &Command, word: &'w str) -> Option<&'w str> {
-    command.get_positionals().find(|it| it.get_id() == "subject")?;
+    command.get_positionals().find(|arg| arg.get_id() == "subject")?;
     if word == "--subject" { Some("") } else { word.strip_prefix("--subject=") }
 }
 
 fn without_variables(command: Command, flags: &[&str]) -> Command {
-    let is_ignored = |it: &Arg| it.get_long().is_some_and(|name| flags.contains(&name));
-    let command = command.mut_args(|it| if is_ignored(&it) { it.env(None) } else { it });
+    let is_ignored = |arg: &Arg| arg.get_long().is_some_and(|name| flags.contains(&name));
+    let command = command.mut_args(|arg| if is_ignored(&arg) { arg.env(None) } else { arg });
     command.mut_subcommands(|sub| without_variables(sub, flags))
 }
 
@@ -198,11 +200,11 @@ fn variable(argument: &Arg) -> Option<&str> {
 
 /// Returns all environment variables that the command line reads.
 pub fn all_variables(command: &Command) -> BTreeSet<&str> {
-    let below = command.get_subcommands().flat_map(all_variables);
-    command.get_arguments().filter_map(variable).chain(below).collect()
+    let nested = command.get_subcommands().flat_map(all_variables);
+    command.get_arguments().filter_map(variable).chain(nested).collect()
 }
 
-fn with_dashes(command: Command) -> Command {
+fn allow_dashed_positionals(command: Command) -> Command {
     let positional = |argument: Arg| {
         if argument.is_positional() && !argument.is_last_set() {
             argument.allow_hyphen_values(true)
@@ -210,24 +212,24 @@ fn with_dashes(command: Command) -> Command {
             argument
         }
     };
-    command.mut_args(positional).mut_subcommands(with_dashes)
+    command.mut_args(positional).mut_subcommands(allow_dashed_positionals)
 }
 
-fn dashed<'c>(command: &'c Command, text: &str) -> DashedWord<'c> {
+fn classify_dashed_word<'c>(command: &'c Command, text: &str) -> DashedWord<'c> {
     if let Some(long) = text.strip_prefix("--") {
         let (name, value) = match long.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (long, None),
         };
-        let known = |flag: &&Arg| {
+        let matches_name = |flag: &&Arg| {
             let aliases = flag.get_all_aliases().unwrap_or_default();
             flag.get_long() == Some(name) || aliases.contains(&name)
         };
-        if let Some(flag) = command.get_arguments().find(known) {
+        if let Some(flag) = command.get_arguments().find(matches_name) {
             return DashedWord::Flag(flag, value);
         }
-        let like_a_flag = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-        return if like_a_flag { DashedWord::Mistake } else { DashedWord::Value };
+        let looks_like_flag = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
+        return if looks_like_flag { DashedWord::MisspelledFlag } else { DashedWord::Value };
     }
     let mut letters = text.chars();
     let letter = letters.nth(1);

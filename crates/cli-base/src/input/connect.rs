@@ -12,7 +12,7 @@ use crate::output::exit::Usage;
 use crate::with;
 
 /// The environment variable for the API key. An argument would be visible in the process list.
-pub const API_KEY: &str = "JETON_API_KEY";
+pub const API_KEY_VAR: &str = "JETON_API_KEY";
 
 /// Caches the key: a command may connect twice, but can read standard input only once.
 static KEY_FROM_STDIN: LazyLock<io::Result<String>> =
@@ -39,27 +39,27 @@ pub fn config(connection: &Connection) -> anyhow::Result<Config> {
     let mut config = Config::new(endpoints).connect_timeout(connection.timeout);
     let Connection { tls, tls_ca, tls_cert, tls_key, tls_name, api_key_file, .. } = connection;
     if *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some() {
-        let mut how = with!(Tls::new(), authorities = tls_ca, server_name = tls_name);
+        let mut tls_config = with!(Tls::new(), authorities = tls_ca, server_name = tls_name);
         if let (Some(certificate), Some(key)) = (tls_cert, tls_key) {
-            how = how.certificate(certificate, key);
+            tls_config = tls_config.certificate(certificate, key);
         }
-        config = config.tls(how);
+        config = config.tls(tls_config);
     }
     if let Some(file) = api_key_file {
         if file == Path::new("-") {
             let text = KEY_FROM_STDIN.as_ref().map_err(|error| anyhow::anyhow!("{error}"))?;
-            return Ok(config.api_key(key("standard input", text)?));
+            return Ok(config.api_key(parse_api_key("standard input", text)?));
         }
         return Ok(config.api_key_file(file));
     }
-    match std::env::var(API_KEY) {
+    match std::env::var(API_KEY_VAR) {
         Ok(text) if !text.is_empty() && connection.profile.is_none() => {
-            Ok(config.api_key(key(API_KEY, &text)?))
+            Ok(config.api_key(parse_api_key(API_KEY_VAR, &text)?))
         }
         _ => Ok(config),
     }
 }
 
-fn key(place: &str, text: &str) -> anyhow::Result<ApiKey> {
-    ApiKey::new(text).map_err(|error| Usage::error(format!("{place}: {error}")))
+fn parse_api_key(source: &str, text: &str) -> anyhow::Result<ApiKey> {
+    ApiKey::new(text).map_err(|error| Usage::error(format!("{source}: {error}")))
 }

@@ -2,24 +2,24 @@
 //! variable names.
 
 use jeton_harness::process::ENDS_WITH_STDIN;
-use jeton_server::config::environment::{damage, misspelled};
+use jeton_server::config::environment::{misspelled, value_problem};
 
 use crate::input::argv::{Arguments, all_variables};
-use crate::input::connect::API_KEY;
-use crate::input::profiles::PROFILE;
+use crate::input::connect::API_KEY_VAR;
+use crate::input::profiles::PROFILE_VAR;
 use crate::output::exit::Usage;
 
 /// The environment variable in which `jeton lock run` passes the fence to its child process.
-pub const FENCE: &str = "JETON_FENCE";
+pub const FENCE_VAR: &str = "JETON_FENCE";
 /// The environment variable in which `jeton lock run` passes the lock name to its child process.
-pub const LOCK: &str = "JETON_LOCK";
+pub const LOCK_VAR: &str = "JETON_LOCK";
 
 /// Checks the values of the variables that a command reads.
-pub fn check(root: &clap::Command, words: &Arguments) -> anyhow::Result<()> {
-    for name in words.variables(root) {
+pub fn check(root: &clap::Command, arguments: &Arguments) -> anyhow::Result<()> {
+    for name in arguments.variables(root) {
         let Some(value) = std::env::var_os(name) else { continue };
-        if let Some(why) = damage(&value.to_string_lossy()) {
-            return Err(Usage::error(format!("the environment variable {name} {why}")));
+        if let Some(problem) = value_problem(&value.to_string_lossy()) {
+            return Err(Usage::error(format!("the environment variable {name} {problem}")));
         }
     }
     Ok(())
@@ -30,6 +30,6 @@ pub fn warnings(root: &clap::Command) -> Vec<String> {
     let names: Vec<String> =
         std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     let mut known: Vec<&str> = all_variables(root).into_iter().collect();
-    known.extend([FENCE, LOCK, ENDS_WITH_STDIN, API_KEY, PROFILE]);
+    known.extend([FENCE_VAR, LOCK_VAR, ENDS_WITH_STDIN, API_KEY_VAR, PROFILE_VAR]);
     misspelled(names.iter().map(String::as_str), &known)
 }

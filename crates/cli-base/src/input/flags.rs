@@ -55,14 +55,14 @@ pub struct Connection {
 
 impl Connection {
     /// Returns a copy of these flags with `endpoint` as the only endpoint.
-    pub fn only(&self, endpoint: &str) -> Self {
+    pub fn with_endpoint(&self, endpoint: &str) -> Self {
         Self { endpoints: vec![endpoint.to_owned()], ..self.clone() }
     }
 }
 
 /// A command with subcommands that need a connection to the cluster.
 #[derive(Debug, Args)]
-pub struct OfCluster<C: Subcommand> {
+pub struct ClusterScoped<C: Subcommand> {
     /// How to reach the cluster.
     #[command(flatten)]
     pub connection: Connection,
@@ -73,7 +73,7 @@ pub struct OfCluster<C: Subcommand> {
 
 /// A command with subcommands that need a connection and a tenant.
 #[derive(Debug, Args)]
-pub struct InTenant<C: Subcommand> {
+pub struct TenantScoped<C: Subcommand> {
     /// How to reach the cluster.
     #[command(flatten)]
     pub connection: Connection,

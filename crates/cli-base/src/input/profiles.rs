@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use crate::output::exit::Usage;
 
 /// The environment variable that selects a profile.
-pub const PROFILE: &str = "JETON_PROFILE";
+pub const PROFILE_VAR: &str = "JETON_PROFILE";
 /// The flags that a profile can have.
-pub const FLAGS: [&str; 9] = [
+pub const PROFILE_FLAGS: [&str; 9] = [
     "endpoint",
     "tenant",
     "timeout",
@@ -39,34 +39,48 @@ pub struct Profiles {
     pub profiles: BTreeMap<String, Profile>,
 }
 
-fn folder() -> Option<PathBuf> {
-    let named = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
-    Some(named("XDG_CONFIG_HOME").or_else(|| Some(named("HOME")?.join(".config")))?.join("jeton"))
+fn config_dir() -> Option<PathBuf> {
+    let path_from_env =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(
+        path_from_env("XDG_CONFIG_HOME")
+            .or_else(|| Some(path_from_env("HOME")?.join(".config")))?
+            .join("jeton"),
+    )
 }
 
 impl Profiles {
-    const FILE: &str = "profiles.json";
+    const FILE_NAME: &str = "profiles.json";
 
     pub fn load() -> Result<Self> {
         // After `sudo -u`, `HOME` may be another user's inaccessible directory.
-        let Some(folder) = folder().filter(|it| it.exists()) else { return Ok(Self::default()) };
+        let Some(folder) = config_dir().filter(|path| path.exists()) else {
+            return Ok(Self::default());
+        };
         if !folder.is_dir() {
             let problem = "is a file, but profiles need a directory there: move it away";
             return Err(Usage::error(format!("{} {problem}", folder.display())));
         }
-        let path = folder.join(Self::FILE);
-        let wrong =
-            |why: String| Usage::error(format!("{}: {why}: correct or remove it", path.display()));
+        let path = folder.join(Self::FILE_NAME);
+        let file_error = |reason: String| {
+            Usage::error(format!("{}: {reason}: correct or remove it", path.display()))
+        };
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            read => read.map_err(|error| wrong(error.to_string()))?,
+            read => read.map_err(|error| file_error(error.to_string()))?,
         };
-        let read = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}'));
-        let all = read.map_err(|error| wrong(error.to_string()))?;
-        match all.profiles.values().flat_map(Profile::keys).find(|it| !FLAGS.contains(&it.as_str()))
+        let parsed = serde_json::from_str::<Self>(text.trim_start_matches('\u{feff}'));
+        let profiles = parsed.map_err(|error| file_error(error.to_string()))?;
+        match profiles
+            .profiles
+            .values()
+            .flat_map(Profile::keys)
+            .find(|flag| !PROFILE_FLAGS.contains(&flag.as_str()))
         {
-            Some(flag) => Err(wrong(format!("{flag:?} is none of {}", FLAGS.join(", ")))),
-            None => Ok(all),
+            Some(flag) => {
+                Err(file_error(format!("{flag:?} is none of {}", PROFILE_FLAGS.join(", "))))
+            }
+            None => Ok(profiles),
         }
     }
 
@@ -78,8 +92,9 @@ impl Profiles {
     /// Replaces the profiles file atomically, and returns its path.
     #[allow(clippy::disallowed_methods, reason = "profiles are not node data")]
     pub fn save(&self) -> Result<PathBuf> {
-        let folder = folder().ok_or_else(|| Usage::error("set HOME or XDG_CONFIG_HOME first"))?;
-        let path = folder.join(Self::FILE);
+        let folder =
+            config_dir().ok_or_else(|| Usage::error("set HOME or XDG_CONFIG_HOME first"))?;
+        let path = folder.join(Self::FILE_NAME);
         let write = || {
             std::fs::create_dir_all(&folder)?;
             let mut file = tempfile::NamedTempFile::new_in(&folder)?;

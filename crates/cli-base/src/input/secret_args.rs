@@ -9,15 +9,15 @@ use jeton_core::text::hex;
 use crate::output::exit::Usage;
 
 /// The most bytes to read from standard input. Exceeds the size of any token or key.
-const BYTES_MAX: u64 = 64 * 1024;
+const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns `argument`, or reads standard input if `argument` is `-`.
-pub fn text(argument: &str) -> anyhow::Result<String> {
+pub fn read_argument(argument: &str) -> anyhow::Result<String> {
     if argument != "-" {
         return Ok(argument.to_owned());
     }
     let mut bytes = Vec::new();
-    std::io::stdin().take(BYTES_MAX).read_to_end(&mut bytes)?;
+    std::io::stdin().take(SECRET_BYTES_MAX).read_to_end(&mut bytes)?;
     if bytes.is_empty() {
         return Err(Usage::error("`-` means standard input, which is empty"));
     }
@@ -27,15 +27,15 @@ pub fn text(argument: &str) -> anyhow::Result<String> {
 }
 
 /// Reads a text file in any common encoding. The name `-` means standard input.
-pub fn file(name: &str) -> anyhow::Result<String> {
+pub fn read_file(name: &str) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    let unread = |error| Usage::error(format!("{name} can't be read: {error}"));
+    let read_error = |error| Usage::error(format!("{name} can't be read: {error}"));
     if name == "-" {
         std::io::stdin().read_to_end(&mut bytes)?;
     } else {
         let _wait = jeton_server::waiting::Wait::for_file(name.as_ref());
         let opened = std::fs::OpenOptions::new().read(true).open(name);
-        opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(unread)?;
+        opened.and_then(|mut file| file.read_to_end(&mut bytes)).map_err(read_error)?;
     }
     let text = jeton_server::text::decode(&bytes);
     let text = text.map_err(|error| Usage::error(format!("{name}: {error}")))?;
@@ -71,14 +71,14 @@ pub enum KeyArg {
     /// The key's digest. Only the digest leaves this process.
     Digest(KeyDigest),
     /// The key must still be read from standard input.
-    Piped,
+    Stdin,
 }
 
 impl KeyArg {
     /// Parses a key.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text == "-" {
-            return Ok(Self::Piped);
+            return Ok(Self::Stdin);
         }
         // A trailing line ending is not part of the key.
         let text = text.trim_end_matches(['\r', '\n']);
@@ -93,14 +93,14 @@ impl KeyArg {
 
     /// Returns the key's digest.
     pub fn digest(&self) -> anyhow::Result<KeyDigest> {
-        let read = match self {
+        let parsed = match self {
             Self::Digest(digest) => return Ok(*digest),
-            Self::Piped => Self::parse(&text("-")?),
+            Self::Stdin => Self::parse(&read_argument("-")?),
         };
-        match read {
+        match parsed {
             Ok(Self::Digest(digest)) => Ok(digest),
-            Ok(Self::Piped) => Err(Usage::error("the key on standard input is `-`")),
-            Err(wrong) => Err(Usage::error(format!("the key on standard input: {wrong}"))),
+            Ok(Self::Stdin) => Err(Usage::error("the key on standard input is `-`")),
+            Err(error) => Err(Usage::error(format!("the key on standard input: {error}"))),
         }
     }
 }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_found_in_what_was_copied_with_it() {
+    fn bare_token_strips_quotes_whitespace_and_bearer_prefix() {
         let token = "tGzv3JOkF0XG5Qx2TlKWIA";
         for copied in [
             token.to_owned(),
@@ -131,16 +131,16 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_its_digest_or_text() {
+    fn key_parses_from_text_or_hex_digest() {
         let KeyArg::Digest(text) = KeyArg::parse("SplxlOBeZQ").unwrap() else { panic!("a dash") };
         assert_eq!(text, digest("SplxlOBeZQ"));
         let hex: String = text.0.iter().map(|byte| format!("{byte:02x}")).collect();
         for same in [format!("hex:{hex}"), "SplxlOBeZQ\r\n".to_owned()] {
             assert_eq!(KeyArg::parse(&same).unwrap(), KeyArg::Digest(text), "{same:?}");
         }
-        assert_eq!(KeyArg::parse("-").unwrap(), KeyArg::Piped);
-        for wrong in ["hex:12", "", "\n"] {
-            assert!(KeyArg::parse(wrong).is_err(), "{wrong:?}");
+        assert_eq!(KeyArg::parse("-").unwrap(), KeyArg::Stdin);
+        for invalid in ["hex:12", "", "\n"] {
+            assert!(KeyArg::parse(invalid).is_err(), "{invalid:?}");
         }
     }
 }

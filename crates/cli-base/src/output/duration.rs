@@ -23,23 +23,23 @@ pub fn parse(text: &str) -> Result<Duration, String> {
 }
 
 /// Formats a duration in the largest unit that divides it.
-pub fn show(duration_ms: u64) -> String {
+pub fn format(duration_ms: u64) -> String {
     let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-    let whole =
+    let exact_unit =
         units.into_iter().find(|(ms, _)| duration_ms >= *ms && duration_ms.is_multiple_of(*ms));
-    let (ms, unit) = whole.unwrap_or((1, "ms"));
+    let (ms, unit) = exact_unit.unwrap_or((1, "ms"));
     format!("{}{unit}", duration_ms / ms)
 }
 
 /// Formats a rounded duration for people.
-pub fn show_rounded(duration_ms: u64) -> String {
+pub fn format_rounded(duration_ms: u64) -> String {
     let unit = match duration_ms {
         0..1_000 => 1,
         1_000..3_600_000 => 1_000,
         3_600_000..86_400_000 => 60_000,
         _ => 3_600_000,
     };
-    show(duration_ms - duration_ms % unit)
+    format(duration_ms - duration_ms % unit)
 }
 
 #[cfg(test)]
@@ -47,22 +47,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_can_be_read() {
+    fn durations_round_trip() {
         for text in ["0ms", "250ms", "1500ms", "30s", "90s", "5m", "12h", "400d"] {
             let duration = parse(text).unwrap();
-            assert_eq!(show(u64::try_from(duration.as_millis()).unwrap()), text);
+            assert_eq!(format(u64::try_from(duration.as_millis()).unwrap()), text);
         }
     }
 
     #[test]
     fn a_rounded_duration_has_one_unit() {
         for (ms, text) in [(35_163, "35s"), (3_600_999, "1h"), (86_401_807, "1d"), (7, "7ms")] {
-            assert_eq!(show_rounded(ms), text);
+            assert_eq!(format_rounded(ms), text);
         }
     }
 
     #[test]
-    fn what_has_no_unit_or_no_number_is_refused() {
+    fn malformed_durations_are_rejected() {
         for text in ["", "30", "s", "-5s", "1.5s", "5 s", "99999999999999999999s"] {
             assert!(parse(text).is_err(), "{text}");
         }

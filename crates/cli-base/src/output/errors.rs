@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::output::exit::{Exit, Usage, server_exit_code, start_error};
 use crate::output::refusal::reason;
 use crate::output::terminal::Screen;
-use crate::output::{Format, escape, progress, say};
+use crate::output::{Format, escape, print_stderr, progress};
 
 /// The JSON form of an error.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
@@ -41,8 +41,8 @@ impl std::fmt::Display for ReplacementMessage {
 
 /// Formats an error and its causes, skipping causes that the message already contains.
 pub fn full_message(error: &anyhow::Error) -> String {
-    if let Some(ReplacementMessage(words)) = error.downcast_ref() {
-        return words.to_string();
+    if let Some(ReplacementMessage(replacement)) = error.downcast_ref() {
+        return replacement.to_string();
     }
     let mut message = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
@@ -55,7 +55,7 @@ pub fn full_message(error: &anyhow::Error) -> String {
 
 /// Adds the tenant's name to "unknown tenant" and "not found" errors, because the command may have
 /// used the default tenant by accident.
-pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
+pub fn add_tenant_context(error: anyhow::Error, matches: &ArgMatches) -> anyhow::Error {
     let mut verb = "";
     let mut command = matches;
     while let Some(next) = command.subcommand() {
@@ -64,7 +64,7 @@ pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow
     let is_missing = ["show", "why"].contains(&verb)
         && !error.is::<ReplacementMessage>()
         && matches!(error.downcast_ref(), Some(Error::Refused(Refusal::NotFound)));
-    let unknown = match error.downcast_ref() {
+    let is_tenant_unknown = match error.downcast_ref() {
         Some(Error::Refused(refusal)) => *refusal == Refusal::TenantUnknown,
         Some(Error::Failed { message, .. }) => {
             *message == jeton_wire::refusal::message(&Refusal::TenantUnknown)
@@ -72,42 +72,42 @@ pub fn name_unknown_tenant(error: anyhow::Error, matches: &ArgMatches) -> anyhow
         _ => false,
     };
     match command.try_get_one::<String>("tenant") {
-        Ok(Some(tenant)) if unknown && verb == "restore-tenant" => {
-            let words = format!(
+        Ok(Some(tenant)) if is_tenant_unknown && verb == "restore-tenant" => {
+            let replacement = format!(
                 "there is no tenant {tenant:?}. If it was deleted, run jeton tenant create \
                  {tenant:?} --reuse-name. Then repeat this command with --dry-run to list the \
                  kinds of records, and with --revoked --kind KIND to return them"
             );
-            error.context(ReplacementMessage(words.into()))
+            error.context(ReplacementMessage(replacement.into()))
         }
-        Ok(Some(tenant)) if unknown => {
-            let words = format!(
+        Ok(Some(tenant)) if is_tenant_unknown => {
+            let replacement = format!(
                 "there is no tenant {tenant:?}: it was deleted, or never created. Check the name \
                  (jeton tenant list), or create a new tenant (jeton tenant create)"
             );
-            error.context(ReplacementMessage(words.into()))
+            error.context(ReplacementMessage(replacement.into()))
         }
         Ok(Some(tenant)) if is_missing => {
-            let words = format!(
+            let replacement = format!(
                 "that was not found in the tenant {tenant:?}. Check the spelling and the tenant. \
                  The cluster also forgets things some time after their end"
             );
-            error.context(ReplacementMessage(words.into()))
+            error.context(ReplacementMessage(replacement.into()))
         }
         _ => error,
     }
 }
 
 impl ErrorReport {
-    fn of(error: &anyhow::Error) -> Self {
-        let code = Exit::of(error).name();
-        let whole = full_message(error);
-        let mut report = Self { code, message: whole, ..Self::default() };
+    fn from_error(error: &anyhow::Error) -> Self {
+        let code = Exit::from_error(error).name();
+        let text = full_message(error);
+        let mut report = Self { code, message: text, ..Self::default() };
         report.reason = match error.downcast_ref::<Error>() {
             Some(inner) => {
                 report.fill_from_client_error(inner);
-                if let Some(ReplacementMessage(words)) = error.downcast_ref() {
-                    report.message = words.to_string();
+                if let Some(ReplacementMessage(replacement)) = error.downcast_ref() {
+                    report.message = replacement.to_string();
                 }
                 return report;
             }
@@ -127,7 +127,7 @@ impl ErrorReport {
                 (reason, message.clone())
             }
             Error::InvalidArgument { violations } => {
-                self.fields = violations.iter().map(|wrong| wrong.field.clone()).collect();
+                self.fields = violations.iter().map(|violation| violation.field.clone()).collect();
                 ("INVALID_REQUEST", error.to_string())
             }
             Error::DeadlineExceeded { .. } => ("DEADLINE_EXCEEDED", error.to_string()),
@@ -150,33 +150,34 @@ impl ErrorReport {
 
 /// Formats an error for a terminal. Rewords timeouts, because the client library's retry advice
 /// only applies to programs.
-fn plain_message(error: &anyhow::Error) -> String {
+fn terminal_message(error: &anyhow::Error) -> String {
     let message = full_message(error);
-    let Some(late @ Error::DeadlineExceeded { outcome_unknown, last, .. }) = error.downcast_ref()
+    let Some(timeout_error @ Error::DeadlineExceeded { outcome_unknown, last, .. }) =
+        error.downcast_ref()
     else {
         return message;
     };
     let cause = last.as_ref().and_then(|last| last.split("; ").next());
     let cause = cause.map(|cause| format!(" (the last error: {cause})")).unwrap_or_default();
-    let effect = if outcome_unknown {
+    let effect = if *outcome_unknown {
         "The request may still take effect: check that before you repeat it."
     } else {
         "The request had no effect."
     };
-    message.replace(&late.to_string(), &format!("no answer came in time{cause}. {effect}"))
+    message.replace(&timeout_error.to_string(), &format!("no answer came in time{cause}. {effect}"))
 }
 
 /// Prints an error, and returns the process's exit code.
 pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
     match format {
-        Format::Json => say(&ErrorReport::of(error).json()),
+        Format::Json => print_stderr(&ErrorReport::from_error(error).json()),
         // The cluster's message may contain untrusted text, which must not start a new line.
         Format::Table if error.downcast_ref::<Error>().is_some() => {
-            let is_terminal = Screen::of(std::io::stderr()).columns.is_some();
-            let message = if is_terminal { plain_message(error) } else { full_message(error) };
-            say(&format!("error: {}", escape::line(&message)));
+            let is_terminal = Screen::detect(std::io::stderr()).columns.is_some();
+            let message = if is_terminal { terminal_message(error) } else { full_message(error) };
+            print_stderr(&format!("error: {}", escape::line(&message)));
         }
-        Format::Table => say(&format!("error: {}", full_message(error))),
+        Format::Table => print_stderr(&format!("error: {}", full_message(error))),
     }
     match error.downcast_ref().filter(|_| format == Format::Table) {
         Some(Error::DeadlineExceeded { .. }) => {
@@ -187,14 +188,14 @@ pub fn print_error(error: &anyhow::Error, format: Format) -> ExitCode {
         }
         _ => {}
     }
-    server_exit_code(error).map_or_else(|| Exit::of(error).into(), ExitCode::from)
+    server_exit_code(error).map_or_else(|| Exit::from_error(error).into(), ExitCode::from)
 }
 
 /// Prints a command-line parse error, or the requested help text.
 pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     if !error.use_stderr() {
         let help = error.render();
-        let screen = Screen::of(std::io::stdout());
+        let screen = Screen::detect(std::io::stdout());
         let help = if screen.has_colour { help.ansi().to_string() } else { help.to_string() };
         // The reader may have closed the pipe.
         let _ = crate::output::write(&help);
@@ -206,14 +207,14 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
     let text: String = text.split_inclusive('\n').filter(|line| !is_harmful(line)).collect();
     let text = text.replace("\n\n\n", "\n\n");
     match format {
-        Format::Table => say(text.trim_end()),
+        Format::Table => print_stderr(text.trim_end()),
         Format::Json => {
             // Omit the usage section from JSON.
             let message = text.split("\n\nUsage:").next().unwrap_or_default();
             let message = message.trim().trim_start_matches("error: ").to_owned();
             let code = Exit::Usage.name();
             let reason = "USAGE".to_owned();
-            say(&ErrorReport { code, reason, message, ..ErrorReport::default() }.json());
+            print_stderr(&ErrorReport { code, reason, message, ..ErrorReport::default() }.json());
         }
     }
     Exit::Usage.into()
@@ -222,8 +223,8 @@ pub fn print_parse_error(error: &clap::Error, format: Format) -> ExitCode {
 /// Prints a warning.
 pub fn warn(message: &str, format: Format) {
     match format {
-        Format::Table => say(&format!("warning: {}", escape::line(message))),
-        Format::Json => say(&escape::json(&json!({ "warning": message }).to_string())),
+        Format::Table => print_stderr(&format!("warning: {}", escape::line(message))),
+        Format::Json => print_stderr(&escape::json(&json!({ "warning": message }).to_string())),
     }
 }
 
@@ -232,11 +233,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_keeps_its_context_cause_and_outcome_at_a_terminal() {
+    fn timeout_message_keeps_context_cause_and_outcome() {
         let message = |outcome_unknown| {
             let last = Some("no quorum; accept older data".to_owned());
-            let late = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last };
-            plain_message(&anyhow::Error::new(late).context("line 3"))
+            let timeout_error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last };
+            terminal_message(&anyhow::Error::new(timeout_error).context("line 3"))
         };
         assert_eq!(
             message(false),
@@ -246,8 +247,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_a_field_and_said_once() {
-        let report = |error: Error| ErrorReport::of(&anyhow::Error::new(error));
+    fn reason_is_a_separate_field_and_not_repeated_in_message() {
+        let report = |error: Error| ErrorReport::from_error(&anyhow::Error::new(error));
         let refused = report(Error::Refused(Refusal::TenantUnknown));
         assert_eq!((refused.code, refused.reason.as_str()), ("REFUSED", "TENANT_UNKNOWN"));
         assert!(!refused.message.starts_with("refused"), "{}", refused.message);
@@ -263,8 +264,8 @@ mod tests {
             ("NOT_LEADER", "node 2 leads")
         );
         let violations = vec![jeton_wire::Violation::new("subject", "is empty")];
-        let wrong = report(Error::InvalidArgument { violations });
-        assert_eq!((wrong.code, wrong.fields[0].as_str()), ("USAGE", "subject"));
+        let invalid = report(Error::InvalidArgument { violations });
+        assert_eq!((invalid.code, invalid.fields[0].as_str()), ("USAGE", "subject"));
     }
 
     #[test]
@@ -275,7 +276,7 @@ mod tests {
 
     #[test]
     fn an_error_is_one_json_object_on_one_line() {
-        let error = ErrorReport::of(&Usage::error("a\nb\u{9b}"));
+        let error = ErrorReport::from_error(&Usage::error("a\nb\u{9b}"));
         let json = error.json();
         assert!(!json.contains(['\n', '\u{9b}']), "{json}");
         let json: serde_json::Value = serde_json::from_str(&json).unwrap();

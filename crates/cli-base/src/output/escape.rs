@@ -26,13 +26,13 @@ pub fn lines(text: &str) -> Cow<'_, str> {
     escape_where(text, |character| character != '\n' && is_unsafe(character))
 }
 
-fn escape_where(text: &str, wrong: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&wrong) {
+fn escape_where(text: &str, needs_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&needs_escape) {
         return text.into();
     }
     let mut escaped = String::with_capacity(text.len() + 8);
     for character in text.chars() {
-        if wrong(character) {
+        if needs_escape(character) {
             escaped.extend(character.escape_default())
         } else {
             escaped.push(character)
@@ -66,9 +66,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_acts_on_is_spelled_out_and_languages_stay() {
-        let shown = line("a\u{1b}[31mRED\nstate \u{202e}daed\u{9b}2J\r\u{7f}");
-        assert_eq!(shown, "a\\u{1b}[31mRED\\nstate \\u{202e}daed\\u{9b}2J\\r\\u{7f}");
+    fn control_characters_are_escaped_and_non_latin_text_is_kept() {
+        let escaped = line("a\u{1b}[31mRED\nstate \u{202e}daed\u{9b}2J\r\u{7f}");
+        assert_eq!(escaped, "a\\u{1b}[31mRED\\nstate \\u{202e}daed\\u{9b}2J\\r\\u{7f}");
         for plain in ["", "café, שלום, नमस्ते", "می\u{200c}خواهم", "👩\u{200d}💻", "C:\\new"]
         {
             assert_eq!(line(plain), plain);
@@ -77,11 +77,11 @@ mod tests {
     }
 
     #[test]
-    fn json_stays_the_same_json() {
+    fn escaping_preserves_json_value() {
         let value = serde_json::json!({ "a": "x\u{9b}\u{202e}\u{e0041}\n\u{1b}" });
         let text = value.to_string();
-        let shown = json(&text);
-        assert!(!shown.contains(is_unsafe), "{shown}");
-        assert_eq!(serde_json::from_str::<serde_json::Value>(&shown).unwrap(), value);
+        let escaped = json(&text);
+        assert!(!escaped.contains(is_unsafe), "{escaped}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&escaped).unwrap(), value);
     }
 }

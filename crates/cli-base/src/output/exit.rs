@@ -96,20 +96,20 @@ impl Exit {
     }
 
     /// Returns the exit code for an error.
-    pub fn of(error: &anyhow::Error) -> Self {
+    pub fn from_error(error: &anyhow::Error) -> Self {
         if error.downcast_ref::<Usage>().is_some() {
             return Self::Usage;
         }
         match error.downcast_ref::<OfflineError>() {
             Some(OfflineError::Exists(_) | OfflineError::Encrypted { .. }) => return Self::Usage,
-            Some(error) if error.is_about_the_key() => return Self::Usage,
-            Some(error) if error.is_verdict() => return Self::Refused,
+            Some(error) if error.is_key_error() => return Self::Usage,
+            Some(error) if error.is_permanent() => return Self::Refused,
             _ => {}
         }
         match error.downcast_ref::<InspectError>() {
             Some(InspectError::NoNode(_)) => return Self::Usage,
-            Some(error) if error.is_about_the_key() => return Self::Usage,
-            Some(error) if error.is_verdict() => return Self::Refused,
+            Some(error) if error.is_key_error() => return Self::Usage,
+            Some(error) if error.is_permanent() => return Self::Refused,
             _ => {}
         }
         error.downcast_ref::<Error>().map_or(Self::Failed, |error| match error {
@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn failures_get_their_documented_codes() {
-        let code = |error: Error| Exit::of(&anyhow::Error::new(error).context("while testing"));
+        let code =
+            |error: Error| Exit::from_error(&anyhow::Error::new(error).context("while testing"));
         assert_eq!(code(Error::Refused(Refusal::NotFound)), Exit::Refused);
         assert_eq!(code(Error::Unavailable { why: "all down".into() }), Exit::Failed);
         assert_eq!(code(Error::InvalidArgument { violations: Vec::new() }), Exit::Usage);
@@ -175,7 +176,7 @@ mod tests {
             let error = Error::DeadlineExceeded { outcome_unknown, attempts: 1, last: None };
             assert_eq!(code(error), exit);
         }
-        assert_eq!(Exit::of(&Usage::error("no such flag")), Exit::Usage);
-        assert_eq!(Exit::of(&anyhow::anyhow!("disk full")), Exit::Failed);
+        assert_eq!(Exit::from_error(&Usage::error("no such flag")), Exit::Usage);
+        assert_eq!(Exit::from_error(&anyhow::anyhow!("disk full")), Exit::Failed);
     }
 }

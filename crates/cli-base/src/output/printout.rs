@@ -21,7 +21,7 @@ pub struct Printout {
     legend: &'static [(&'static str, &'static str)],
     notes: Vec<String>,
     /// Row labels with the text that replaces the row's value at a terminal.
-    plainer: Vec<(&'static str, String)>,
+    terminal_overrides: Vec<(&'static str, String)>,
 }
 
 /// A JSON value. Objects keep the order of their members.
@@ -65,17 +65,17 @@ fn cell_text(value: &Value) -> String {
 impl Printout {
     /// Creates a printout with a one-word `result` field.
     pub fn result(result: &'static str) -> Self {
-        Self::default().fact("result", result)
+        Self::default().field("result", result)
     }
 
     /// Replaces or adds a row when the output is a terminal. Piped output is unchanged.
     pub fn at_terminal(mut self, label: &'static str, text: &str) -> Self {
-        self.plainer.push((label, escape::line(text).into_owned()));
+        self.terminal_overrides.push((label, escape::line(text).into_owned()));
         self
     }
 
     /// Creates an empty table with these column headings.
-    pub fn under<const N: usize>(headings: [&'static str; N]) -> Self {
+    pub fn with_headings<const N: usize>(headings: [&'static str; N]) -> Self {
         Self { headings: headings.to_vec(), ..Self::default() }
     }
 
@@ -87,19 +87,19 @@ impl Printout {
         items: impl IntoIterator<Item = Self>,
     ) -> Self {
         let items: Vec<Self> = items.into_iter().collect();
-        let mut listing = Self::under(headings);
+        let mut listing = Self::with_headings(headings);
         for printout in &items {
             listing = listing.cells(headings.map(|heading| {
-                let mut facts = printout.rows.iter();
-                let fact = facts.find(|fact| fact[0].to_uppercase().starts_with(heading));
-                fact.map(|fact| fact[1].clone()).unwrap_or_default()
+                let mut fields = printout.rows.iter();
+                let field = fields.find(|field| field[0].to_uppercase().starts_with(heading));
+                field.map(|field| field[1].clone()).unwrap_or_default()
             }));
         }
         listing.json(name, Json::Array(items))
     }
 
     /// Adds a field whose table label is its JSON name, with spaces for underscores.
-    pub fn fact(self, name: &'static str, value: impl Into<Value>) -> Self {
+    pub fn field(self, name: &'static str, value: impl Into<Value>) -> Self {
         self.labelled(name, &name.replace('_', " "), value)
     }
 
@@ -110,23 +110,23 @@ impl Printout {
     }
 
     /// Adds a field if `value` is `Some`.
-    pub fn fact_if(self, name: &'static str, value: Option<impl Into<Value>>) -> Self {
+    pub fn field_if(self, name: &'static str, value: Option<impl Into<Value>>) -> Self {
         match value {
-            Some(value) => self.fact(name, value),
+            Some(value) => self.field(name, value),
             None => self,
         }
     }
 
     /// Adds a timestamp: Unix milliseconds in JSON, a date and time in the table.
-    pub fn time(self, name: &'static str, label: &str, at: impl Into<Option<u64>>) -> Self {
-        let at = at.into();
-        self.json(name, at).row(label, or_dash(at.map(time::show)))
+    pub fn time(self, name: &'static str, label: &str, unix_ms: impl Into<Option<u64>>) -> Self {
+        let unix_ms = unix_ms.into();
+        self.json(name, unix_ms).row(label, or_dash(unix_ms.map(time::format)))
     }
 
     /// Adds a duration: milliseconds in JSON, the largest exact unit in the table.
     pub fn duration(self, name: &'static str, label: &str, ms: impl Into<Option<u64>>) -> Self {
         let ms = ms.into();
-        self.json(name, ms).row(label, or_dash(ms.map(duration::show)))
+        self.json(name, ms).row(label, or_dash(ms.map(duration::format)))
     }
 
     /// Adds a JSON-only member.
@@ -161,11 +161,11 @@ impl Printout {
     /// Adds a note below the table. A leading newline inserts a blank line above the note.
     pub fn note(mut self, note: impl Into<String>) -> Self {
         let note = note.into();
-        let (above, note) = match note.strip_prefix('\n') {
+        let (prefix, note) = match note.strip_prefix('\n') {
             Some(note) => ("\n", note),
             None => ("", note.as_str()),
         };
-        self.notes.push(format!("{above}{}", escape::line(note)));
+        self.notes.push(format!("{prefix}{}", escape::line(note)));
         self
     }
 
@@ -201,7 +201,7 @@ impl Printout {
 
     fn take_rows(&mut self, mut other: Self) -> Self {
         self.rows.append(&mut other.rows);
-        self.plainer.append(&mut other.plainer);
+        self.terminal_overrides.append(&mut other.terminal_overrides);
         self.notes.append(&mut other.notes);
         other
     }
@@ -217,14 +217,14 @@ impl Printout {
     }
 
     /// Keeps only the JSON members.
-    pub fn for_programs(self) -> Self {
+    pub fn json_only(self) -> Self {
         Self { members: self.members, ..Self::default() }
     }
 
     /// Moves the rows with these labels to the top, in this order. JSON order is unchanged.
     pub fn ordered<const N: usize>(mut self, labels: [&str; N]) -> Self {
-        let place = |row: &Vec<String>| labels.iter().position(|label| *label == row[0]);
-        self.rows.sort_by_key(|row| place(row).unwrap_or(N));
+        let rank = |row: &Vec<String>| labels.iter().position(|label| *label == row[0]);
+        self.rows.sort_by_key(|row| rank(row).unwrap_or(N));
         self
     }
 
@@ -233,9 +233,9 @@ impl Printout {
         let is_empty =
             screen.columns.is_some() && !self.headings.is_empty() && self.rows.is_empty();
         let mut rows = Cow::Borrowed(&self.rows);
-        for (label, text) in self.plainer.iter().filter(|_| screen.columns.is_some()) {
+        for (label, text) in self.terminal_overrides.iter().filter(|_| screen.columns.is_some()) {
             match rows.iter().position(|row| row[0] == *label) {
-                Some(at) => rows.to_mut()[at][1].clone_from(text),
+                Some(index) => rows.to_mut()[index][1].clone_from(text),
                 None => rows.to_mut().push(vec![(*label).to_owned(), text.clone()]),
             }
         }
@@ -245,9 +245,10 @@ impl Printout {
             table::render(&self.headings, &rows, screen)
         };
         let labels = table.lines().next().filter(|_| !self.headings.is_empty()).unwrap_or(&table);
-        let shown =
-            self.legend.iter().filter(|it| screen.columns.is_some() && labels.contains(it.0));
-        let legend: Vec<String> = shown.map(|(word, means)| format!("{word} {means}.")).collect();
+        let visible =
+            self.legend.iter().filter(|entry| screen.columns.is_some() && labels.contains(entry.0));
+        let legend: Vec<String> =
+            visible.map(|(word, meaning)| format!("{word} {meaning}.")).collect();
         let legend = (!legend.is_empty()).then(|| format!("\n{}", legend.join("\n")));
         self.notes.iter().chain(&legend).fold(table, |text, note| text + &screen.fit(note) + "\n")
     }
@@ -269,8 +270,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_line_up_and_lines_have_no_blanks_at_their_end() {
-        let table = Printout::under(["NODE", "ROLE"])
+    fn columns_align_without_trailing_spaces() {
+        let table = Printout::with_headings(["NODE", "ROLE"])
             .row("1", "leader")
             .row("200000", String::new())
             .note("2 nodes");
@@ -281,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn facts_have_no_headings() {
-        let table = Printout::default().fact("family", "ab").fact("head", 3);
+    fn fields_render_without_headings() {
+        let table = Printout::default().field("family", "ab").field("head", 3);
         assert_eq!(table.render(Screen::default()), "family  ab\nhead    3\n");
     }
 
     #[test]
-    fn only_a_terminal_shows_the_plainer_rows() {
+    fn terminal_overrides_do_not_affect_piped_output() {
         let part = Printout::default().at_terminal("user", "a\nb");
         let printout = Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND").and(part);
         let terminal = Screen { columns: Some(80), ..Screen::default() };
@@ -296,9 +297,9 @@ mod tests {
     }
 
     #[test]
-    fn a_value_stays_in_its_cell() {
+    fn cells_and_notes_are_escaped() {
         let table = Printout::default()
-            .fact("agent", "x\u{1b}[31m\nstate  DEAD")
+            .field("agent", "x\u{1b}[31m\nstate  DEAD")
             .note("\nDead: a\u{202e}b\n.");
         assert_eq!(
             table.render(Screen::default()),

@@ -8,31 +8,31 @@ use jeton_wire::refusal::{encode, message};
 use crate::output::{Printout, time};
 
 /// Formats the state of a family or a session. In JSON, the cause is in the member `dead`.
-pub fn state(dead: Option<&Refusal>) -> Printout {
-    let in_words = match dead {
+pub fn state(refusal: Option<&Refusal>) -> Printout {
+    let label = match refusal {
         None => "ACTIVE",
         Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension => "SUSPENDED",
         Some(Refusal::Expired { .. }) => "EXPIRED",
         Some(_) => "REVOKED",
     };
-    Printout::default().json("state", dead.map_or("ACTIVE", |_| "DEAD")).row("state", in_words)
+    Printout::default().json("state", refusal.map_or("ACTIVE", |_| "DEAD")).row("state", label)
 }
 
 /// Describes when and why a family or a session stopped being active.
-pub fn ending(dead: &Refusal) -> String {
-    let (Refusal::Revoked(by) | Refusal::Suspended(by)) = dead else {
-        return format!("It is not active: {}.", message(dead));
+pub fn describe_end(refusal: &Refusal) -> String {
+    let (Refusal::Revoked(by) | Refusal::Suspended(by)) = refusal else {
+        return format!("It is not active: {}.", message(refusal));
     };
-    format!("It {}", stopped(by, &causes::revocation(by, None)))
+    format!("It {}", describe_revocation(by, &causes::describe_revocation(by, None)))
 }
 
 /// Describes a revocation or suspension as a sentence fragment, such as "ended at …, because …".
-pub fn stopped(by: &RevokedBy, why: &str) -> String {
-    let at = time::show(by.at.0);
-    let reason = by.reason.as_ref().map(|it| format!(" Reason: {it}.")).unwrap_or_default();
+pub fn describe_revocation(by: &RevokedBy, explanation: &str) -> String {
+    let timestamp = time::format(by.at.0);
+    let reason = by.reason.as_ref().map(|reason| format!(" Reason: {reason}.")).unwrap_or_default();
     match by.cause {
-        RevocationCause::Suspension => format!("has been suspended since {at}.{reason}"),
-        _ => format!("ended at {at}, because {why}.{reason}"),
+        RevocationCause::Suspension => format!("has been suspended since {timestamp}.{reason}"),
+        _ => format!("ended at {timestamp}, because {explanation}.{reason}"),
     }
 }
 

@@ -10,12 +10,12 @@ use unicode_width::UnicodeWidthStr as _;
 pub const STRONG: Style = Style::new().bold();
 pub const FAINT: Style = Style::new().dimmed();
 pub const GOOD: Style = AnsiColor::Green.on_default();
-pub const DOUBTFUL: Style = AnsiColor::Yellow.on_default();
+pub const CAUTION: Style = AnsiColor::Yellow.on_default();
 pub const BAD: Style = AnsiColor::Red.on_default();
 pub const LITERAL: Style = AnsiColor::Cyan.on_default();
 
 /// The width of help texts, and the fallback if a terminal doesn't report its width.
-pub const COLUMNS: usize = 80;
+pub const DEFAULT_COLUMNS: usize = 80;
 
 /// Whether the terminal's last line shows progress.
 static SHOWS_PROGRESS: Mutex<bool> = Mutex::new(false);
@@ -28,13 +28,14 @@ pub struct Screen {
 }
 
 impl Screen {
-    pub fn of(stream: impl IsTerminal + AsFd) -> Self {
+    pub fn detect(stream: impl IsTerminal + AsFd) -> Self {
         if !stream.is_terminal() {
             return Self::default();
         }
-        let columns = terminal_size::terminal_size_of(stream).map_or(COLUMNS, |it| it.0.0.into());
-        let is_refused = std::env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty());
-        Self { columns: Some(columns), has_colour: !is_refused && !is_dumb() }
+        let columns =
+            terminal_size::terminal_size_of(stream).map_or(DEFAULT_COLUMNS, |size| size.0.0.into());
+        let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        Self { columns: Some(columns), has_colour: !no_colour && !is_dumb() }
     }
 
     /// Returns whether the terminal can overwrite earlier output.
@@ -61,7 +62,7 @@ impl Screen {
 }
 
 fn is_dumb() -> bool {
-    std::env::var_os("TERM").is_some_and(|it| it == "dumb")
+    std::env::var_os("TERM").is_some_and(|value| value == "dumb")
 }
 
 /// Wraps text at spaces. Never splits a word, even a token wider than `columns`.
@@ -83,7 +84,10 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
     if line.width() <= columns {
         return line.to_owned();
     }
-    let start = line.rmatch_indices("  ").map(|(at, _)| at + 2).find(|at| *at < columns / 2);
+    let start = line
+        .rmatch_indices("  ")
+        .map(|(offset, _)| offset + 2)
+        .find(|offset| *offset < columns / 2);
     let (label, text) = line.split_at(start.unwrap_or(0));
     let indent = label.width();
     format!("{label}{}", wrap(text, columns - indent).join(&format!("\n{:indent$}", "")))
@@ -91,20 +95,20 @@ pub fn wrap_hanging(line: &str, columns: usize) -> String {
 
 /// Redraws the progress line, if standard error supports it. An empty `text` clears the line.
 pub fn show_progress(text: &str) {
-    let screen = Screen::of(io::stderr());
-    let mut is_shown = SHOWS_PROGRESS.lock();
-    if screen.can_redraw() && (*is_shown || !text.is_empty()) {
+    let screen = Screen::detect(io::stderr());
+    let mut is_visible = SHOWS_PROGRESS.lock();
+    if screen.can_redraw() && (*is_visible || !text.is_empty()) {
         // A line that wraps could not be replaced.
-        let room = screen.columns.unwrap_or(COLUMNS).saturating_sub(1);
-        let _ = write!(io::stderr(), "\r\x1b[K{text:.room$}");
-        *is_shown = !text.is_empty();
+        let width = screen.columns.unwrap_or(DEFAULT_COLUMNS).saturating_sub(1);
+        let _ = write!(io::stderr(), "\r\x1b[K{text:.width$}");
+        *is_visible = !text.is_empty();
     }
 }
 
 /// Clears the progress line, and keeps it hidden while `print` runs.
 pub fn without_progress<T>(print: impl FnOnce() -> T) -> T {
-    let mut is_shown = SHOWS_PROGRESS.lock();
-    if std::mem::take(&mut *is_shown) {
+    let mut is_visible = SHOWS_PROGRESS.lock();
+    if std::mem::take(&mut *is_visible) {
         let _ = write!(io::stderr(), "\r\x1b[K");
     }
     print()

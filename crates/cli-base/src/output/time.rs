@@ -6,7 +6,7 @@ use jeton_client::UnixMs;
 
 /// The smallest number that is read as milliseconds. As seconds, it would be more than three
 /// thousand years away.
-const MILLISECONDS_FROM: u64 = 100_000_000_000;
+const MILLISECONDS_THRESHOLD: u64 = 100_000_000_000;
 
 /// Returns this machine's time.
 #[allow(clippy::disallowed_types, reason = "the command line has the machine's clock")]
@@ -17,30 +17,31 @@ pub fn now() -> UnixMs {
 
 /// Parses a time.
 pub fn parse(text: &str) -> Result<UnixMs, String> {
-    let wrong = || {
+    let format_error = || {
         "write Unix seconds (1800000000), milliseconds (1800000000000) or a date and time with its \
          zone (2027-01-15T08:00:00Z)"
             .to_owned()
     };
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        let number: u64 = text.parse().map_err(|_| wrong())?;
-        return Ok(UnixMs(if number < MILLISECONDS_FROM { number * 1_000 } else { number }));
+        let number: u64 = text.parse().map_err(|_| format_error())?;
+        return Ok(UnixMs(if number < MILLISECONDS_THRESHOLD { number * 1_000 } else { number }));
     }
-    date_time(text).map(UnixMs).ok_or_else(wrong)
+    parse_rfc3339(text).map(UnixMs).ok_or_else(format_error)
 }
 
 /// Parses RFC 3339 §5.6. A blank may replace the `T`, and seconds may be missing.
-fn date_time(text: &str) -> Option<u64> {
+fn parse_rfc3339(text: &str) -> Option<u64> {
     let text = text.replacen(['t', ' '], "T", 1);
-    let forms = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
-    let read = forms.iter().find_map(|form| DateTime::parse_from_str(&text, form).ok())?;
-    u64::try_from(read.timestamp_millis()).ok()
+    let patterns = ["%Y-%m-%dT%H:%M:%S%.f%#z", "%Y-%m-%dT%H:%M%#z"];
+    let parsed =
+        patterns.iter().find_map(|pattern| DateTime::parse_from_str(&text, pattern).ok())?;
+    u64::try_from(parsed.timestamp_millis()).ok()
 }
 
 /// Formats a time for a table, in UTC: `2027-01-15T08:00:00Z`.
-pub fn show(unix_ms: u64) -> String {
-    let at = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
-    at.map_or_else(|| "never".to_owned(), |at| at.to_rfc3339_opts(SecondsFormat::Secs, true))
+pub fn format(unix_ms: u64) -> String {
+    let time = i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.map_or_else(|| "never".to_owned(), |time| time.to_rfc3339_opts(SecondsFormat::Secs, true))
 }
 
 #[cfg(test)]
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_time_has_many_spellings() {
+    fn parses_seconds_milliseconds_and_rfc3339() {
         for text in [
             "1800000000",
             "1800000000000",
@@ -63,12 +64,12 @@ mod tests {
         assert_eq!(parse("1970-01-01T00:00:00.25Z"), Ok(UnixMs(250)));
         assert_eq!(parse("2000-02-29T23:59:60Z"), Ok(UnixMs(951_868_800_000)));
         assert_eq!(parse("0"), Ok(UnixMs(0)));
-        assert_eq!(show(1_800_000_000_999), "2027-01-15T08:00:00Z");
-        assert_eq!(show(u64::MAX), "never");
+        assert_eq!(format(1_800_000_000_999), "2027-01-15T08:00:00Z");
+        assert_eq!(format(u64::MAX), "never");
     }
 
     #[test]
-    fn what_is_ambiguous_or_none_is_refused() {
+    fn ambiguous_and_invalid_times_are_rejected() {
         for text in [
             "",
             "soon",

@@ -15,7 +15,7 @@ use crate::runtime::unix_signals::UnixSignals;
 /// Runs `work`. On a termination signal, cancels it and returns an error.
 pub async fn unless_interrupted<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     // Install the handlers first, so that no signal kills this process after it starts a node.
-    let mut signals = UnixSignals::ending()?;
+    let mut signals = UnixSignals::termination()?;
     let signal = tokio::select! {
         // Check signals first: the terminal also signals the nodes, and their exit must not be
         // reported as a failure.

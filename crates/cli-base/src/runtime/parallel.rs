@@ -13,46 +13,46 @@ use super::progress::Progress;
 
 /// Number of concurrent callers for benchmarks in which latency doesn't matter. With more callers,
 /// nodes batch more commands into each log entry, which raises throughput.
-pub const MANY: u32 = 4_096;
+pub const BULK_CALLERS: u32 = 4_096;
 
 /// Calls `part` for each number below `parts`, with `callers` concurrent calls, and reports
 /// progress. Starts no call after `deadline`. Returns the results in no particular order, or the
 /// first error.
-pub async fn each<T, F>(
-    doing: &str,
+pub async fn run_all<T, F>(
+    label: &str,
     parts: u32,
     callers: u32,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     part: impl Fn(u32) -> F + Clone + Send + 'static,
 ) -> Result<Vec<T>>
 where
     T: Send + 'static,
     F: Future<Output = Result<T>> + Send,
 {
-    let progress = Arc::new(Progress::new(parts, until));
+    let progress = Arc::new(Progress::new(parts, deadline));
     let mut tasks = JoinSet::new();
     for _ in 0..callers.min(parts) {
         let progress = Arc::clone(&progress);
         let part = part.clone();
         tasks.spawn(async move {
-            let mut done = Vec::new();
-            while let Some(number) = progress.take() {
-                done.push(part(number).await?);
-                progress.done();
+            let mut results = Vec::new();
+            while let Some(number) = progress.claim_next() {
+                results.push(part(number).await?);
+                progress.complete_part();
             }
-            anyhow::Ok(done)
+            anyhow::Ok(results)
         });
     }
-    let all = async {
-        let mut all = Vec::new();
-        while let Some(share) = tasks.join_next().await {
-            all.append(&mut share.context("a caller panicked")??);
+    let collect = async {
+        let mut results = Vec::new();
+        while let Some(joined) = tasks.join_next().await {
+            results.append(&mut joined.context("a caller panicked")??);
         }
-        Ok(all)
+        Ok(results)
     };
     tokio::select! {
-        all = all => all,
-        never = progress.print(doing) => match never {},
+        results = collect => results,
+        never = progress.print(label) => match never {},
     }
 }
 
@@ -64,19 +64,19 @@ mod tests {
 
     #[tokio::test]
     async fn every_part_is_done_once() {
-        let mut done = each("parts", 1_000, 7, None, async |part| Ok(part)).await.unwrap();
-        done.sort_unstable();
-        assert_eq!(done, (0..1_000).collect::<Vec<_>>());
-        assert!(each("parts", 0, 7, None, async |part| Ok(part)).await.unwrap().is_empty());
+        let mut results = run_all("parts", 1_000, 7, None, async |part| Ok(part)).await.unwrap();
+        results.sort_unstable();
+        assert_eq!(results, (0..1_000).collect::<Vec<_>>());
+        assert!(run_all("parts", 0, 7, None, async |part| Ok(part)).await.unwrap().is_empty());
     }
 
     #[tokio::test]
-    async fn the_first_failure_ends_it() {
+    async fn first_error_cancels_remaining_work() {
         let failing = |part| async move {
             ensure!(part != 3, "part {part} is rotten");
             if part > 3 { std::future::pending().await } else { Ok(part) }
         };
-        let error = each("parts", 1_000, 5, None, failing).await.unwrap_err();
+        let error = run_all("parts", 1_000, 5, None, failing).await.unwrap_err();
         assert_eq!(error.to_string(), "part 3 is rotten");
     }
 }

@@ -6,170 +6,182 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
-use crate::output::numbers::grouped;
-use crate::output::say;
+use crate::output::numbers::format_number;
+use crate::output::print_stderr;
 use crate::output::terminal::{Screen, show_progress};
 
 /// Interval between progress messages. Work that finishes sooner prints none.
-const EVERY: Duration = Duration::from_secs(3);
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Interval between redraws of a progress bar.
-const REDRAW_EVERY: Duration = Duration::from_millis(200);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The part count for work that runs until its deadline.
-pub const ENDLESS: u32 = u32::MAX;
+pub const UNLIMITED_PARTS: u32 = u32::MAX;
 
 /// Tracks the progress of equal-sized parts of work, shared by several tasks.
 #[derive(Debug)]
 pub struct Progress {
     parts: u32,
-    taken: AtomicU32,
+    claimed: AtomicU32,
     done: AtomicU32,
     /// No part begins after this time.
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Progress {
     /// Creates a tracker with no completed parts.
-    pub fn new(parts: u32, until: Option<Instant>) -> Self {
-        Self { parts, taken: AtomicU32::new(0), done: AtomicU32::new(0), until }
+    pub fn new(parts: u32, deadline: Option<Instant>) -> Self {
+        Self { parts, claimed: AtomicU32::new(0), done: AtomicU32::new(0), deadline }
     }
 
     /// Claims the next part. Returns `None` if all parts are claimed or the deadline has passed.
-    pub fn take(&self) -> Option<u32> {
-        if self.until.is_some_and(|until| Instant::now() >= until) {
+    pub fn claim_next(&self) -> Option<u32> {
+        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return None;
         }
-        let below = |taken| (taken < self.parts).then_some(taken + 1);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, below).ok()
+        let increment = |claimed| (claimed < self.parts).then_some(claimed + 1);
+        self.claimed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()
     }
 
     /// Records that a part is done.
-    pub fn done(&self) {
+    pub fn complete_part(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Reports progress until the future is dropped: as a bar at a terminal, otherwise as a line
     /// every few seconds.
-    pub async fn print(&self, doing: &str) -> Infallible {
-        if self.parts != ENDLESS && Screen::of(std::io::stderr()).can_redraw() {
-            return self.draw(doing).await;
+    pub async fn print(&self, label: &str) -> Infallible {
+        if self.parts != UNLIMITED_PARTS && Screen::detect(std::io::stderr()).can_redraw() {
+            return self.draw(label).await;
         }
-        let mut ticks = interval_at(Instant::now() + EVERY, EVERY);
+        let mut ticks = interval_at(Instant::now() + REPORT_INTERVAL, REPORT_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut before = 0;
-        let mut at = Instant::now();
+        let mut last_done = 0;
+        let mut last_report = Instant::now();
         loop {
             ticks.tick().await;
             let done = self.done.load(Ordering::Relaxed);
             let now = Instant::now();
-            let until = self.until.map(|until| until.saturating_duration_since(now));
-            say(&line(doing, done, self.parts, done - before, now - at, until));
-            (before, at) = (done, now);
+            let time_left = self.deadline.map(|time_left| time_left.saturating_duration_since(now));
+            print_stderr(&format_line(
+                label,
+                done,
+                self.parts,
+                done - last_done,
+                now - last_report,
+                time_left,
+            ));
+            (last_done, last_report) = (done, now);
         }
     }
 
-    async fn draw(&self, doing: &str) -> Infallible {
-        let bar = Bar::new(doing);
+    async fn draw(&self, label: &str) -> Infallible {
+        let bar = ProgressBar::new(label);
         loop {
-            sleep(REDRAW_EVERY).await;
+            sleep(REDRAW_INTERVAL).await;
             bar.show(self.done.load(Ordering::Relaxed).into(), self.parts.into());
         }
     }
 }
 
 /// The number of active progress bars. The spinner is hidden while there are any.
-static BARS: AtomicU32 = AtomicU32::new(0);
+static ACTIVE_BARS: AtomicU32 = AtomicU32::new(0);
 
 /// A progress bar on the terminal's last line. Clears the line on drop.
-pub struct Bar<'a> {
-    doing: &'a str,
-    began: Instant,
+pub struct ProgressBar<'a> {
+    label: &'a str,
+    started_at: Instant,
 }
 
-impl<'a> Bar<'a> {
-    pub fn new(doing: &'a str) -> Self {
-        BARS.fetch_add(1, Ordering::Relaxed);
-        Self { doing, began: Instant::now() }
+impl<'a> ProgressBar<'a> {
+    pub fn new(label: &'a str) -> Self {
+        ACTIVE_BARS.fetch_add(1, Ordering::Relaxed);
+        Self { label, started_at: Instant::now() }
     }
 
     pub fn show(&self, done: u64, parts: u64) {
-        show_progress(&bar(self.doing, done, parts, self.began.elapsed()));
+        show_progress(&format_bar(self.label, done, parts, self.started_at.elapsed()));
     }
 }
 
-impl Drop for Bar<'_> {
+impl Drop for ProgressBar<'_> {
     fn drop(&mut self) {
-        BARS.fetch_sub(1, Ordering::Relaxed);
+        ACTIVE_BARS.fetch_sub(1, Ordering::Relaxed);
         show_progress("");
     }
 }
 
 /// Runs `work` with a progress bar that fills over `duration`.
-pub async fn timed<T>(doing: &str, time: Duration, work: impl Future<Output = T>) -> T {
+pub async fn with_timer_bar<T>(
+    label: &str,
+    duration: Duration,
+    work: impl Future<Output = T>,
+) -> T {
     let draw = async {
-        let bar = Bar::new(doing);
-        while Screen::of(std::io::stderr()).can_redraw() && bar.began.elapsed() < time {
-            bar.show(bar.began.elapsed().as_millis() as u64, time.as_millis() as u64);
-            sleep(REDRAW_EVERY).await;
+        let bar = ProgressBar::new(label);
+        while Screen::detect(std::io::stderr()).can_redraw() && bar.started_at.elapsed() < duration
+        {
+            bar.show(bar.started_at.elapsed().as_millis() as u64, duration.as_millis() as u64);
+            sleep(REDRAW_INTERVAL).await;
         }
         drop(bar);
         std::future::pending().await
     };
-    tokio::select! { done = work => done, never = draw => never }
+    tokio::select! { output = work => output, never = draw => never }
 }
 
 /// Runs `work`, and shows a spinner after one second. The work may block its thread.
-pub async fn spinning<T>(doing: &'static str, work: impl Future<Output = T>) -> T {
+pub async fn with_spinner<T>(label: &'static str, work: impl Future<Output = T>) -> T {
     let spinner = tokio::spawn(async move {
-        let began = Instant::now();
+        let started_at = Instant::now();
         sleep(Duration::from_secs(1)).await;
-        for picture in "|/-\\".chars().cycle() {
-            if BARS.load(Ordering::Relaxed) == 0 {
-                show_progress(&format!("{picture} {doing}, {} s", began.elapsed().as_secs()));
+        for frame in "|/-\\".chars().cycle() {
+            if ACTIVE_BARS.load(Ordering::Relaxed) == 0 {
+                show_progress(&format!("{frame} {label}, {} s", started_at.elapsed().as_secs()));
             }
-            sleep(REDRAW_EVERY).await;
+            sleep(REDRAW_INTERVAL).await;
         }
     });
-    let done = work.await;
+    let output = work.await;
     spinner.abort();
     // Wait for the spinner, so that it can't draw after the line is cleared.
     let _ = spinner.await;
     show_progress("");
-    done
+    output
 }
 
 /// Formats a progress bar for an 80-column line.
-fn bar(doing: &str, done: u64, parts: u64, took: Duration) -> String {
-    let share = done as f64 / parts.max(done).max(1) as f64;
-    let filled = "=".repeat((share * 20.0) as usize);
-    let mut text = format!("{doing} [{filled:<20}] {:.0}%", share * 100.0);
+fn format_bar(label: &str, done: u64, parts: u64, elapsed: Duration) -> String {
+    let fraction = done as f64 / parts.max(done).max(1) as f64;
+    let filled = "=".repeat((fraction * 20.0) as usize);
+    let mut text = format!("{label} [{filled:<20}] {:.0}%", fraction * 100.0);
     if done > 0 {
-        text += &format!(", {:.0} s to go", took.as_secs_f64() * (1.0 - share) / share);
+        text += &format!(", {:.0} s to go", elapsed.as_secs_f64() * (1.0 - fraction) / fraction);
     }
     text
 }
 
 /// Formats a progress message. Estimates the remaining time from the recent rate, capped at
 /// `time_left`.
-fn line(
-    doing: &str,
+fn format_line(
+    label: &str,
     done: u32,
     parts: u32,
-    lately: u32,
-    within: Duration,
-    until: Option<Duration>,
+    recently_done: u32,
+    interval: Duration,
+    time_left: Option<Duration>,
 ) -> String {
-    let mut text = format!("{doing}: {}", grouped(done.into()));
-    if parts != ENDLESS {
-        text += &format!(" of {}", grouped(parts.into()));
+    let mut text = format!("{label}: {}", format_number(done.into()));
+    if parts != UNLIMITED_PARTS {
+        text += &format!(" of {}", format_number(parts.into()));
     }
-    if lately == 0 {
+    if recently_done == 0 {
         return format!("{text}, none recently");
     }
-    let per_s = f64::from(lately) / within.as_secs_f64();
+    let per_s = f64::from(recently_done) / interval.as_secs_f64();
     let left_s = f64::from(parts.saturating_sub(done)) / per_s;
-    let left_s = until.map_or(left_s, |until| left_s.min(until.as_secs_f64()));
+    let left_s = time_left.map_or(left_s, |time_left| left_s.min(time_left.as_secs_f64()));
     format!("{text}, {per_s:.0} a second, {left_s:.0} s to go")
 }
 
@@ -178,33 +190,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_left_follows_from_the_recent_speed() {
-        let line = |done, parts, lately, until: Option<u64>| {
-            let within = Duration::from_secs(3);
-            let until = until.map(Duration::from_secs);
-            super::line("families", done, parts, lately, within, until)
+    fn remaining_time_is_estimated_from_recent_rate() {
+        let line = |done, parts, recently_done, time_left: Option<u64>| {
+            let interval = Duration::from_secs(3);
+            let time_left = time_left.map(Duration::from_secs);
+            super::format_line("families", done, parts, recently_done, interval, time_left)
         };
         let printed = line(250_000, 1_000_000, 30_000, None);
         assert_eq!(printed, "families: 250,000 of 1,000,000, 10000 a second, 75 s to go");
         assert_eq!(line(999, 1_000, 0, None), "families: 999 of 1,000, none recently");
-        let printed = line(250_000, ENDLESS, 30_000, Some(7));
+        let printed = line(250_000, UNLIMITED_PARTS, 30_000, Some(7));
         assert_eq!(printed, "families: 250,000, 10000 a second, 7 s to go");
     }
 
     #[test]
-    fn a_bar_shows_the_share_that_is_done() {
-        let drawn = bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
+    fn bar_shows_completed_fraction() {
+        let drawn = format_bar("tokens", 250_000, 1_000_000, Duration::from_secs(10));
         assert_eq!(drawn, "tokens [=====               ] 25%, 30 s to go");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn each_part_is_taken_once_and_none_after_the_end() {
+    async fn parts_are_claimed_once_and_not_after_deadline() {
         let progress = Progress::new(3, None);
-        let taken: Vec<u32> = std::iter::from_fn(|| progress.take()).collect();
-        assert_eq!(taken, [0, 1, 2]);
+        let claimed: Vec<u32> = std::iter::from_fn(|| progress.claim_next()).collect();
+        assert_eq!(claimed, [0, 1, 2]);
         let bounded = Progress::new(3, Some(Instant::now() + Duration::from_secs(1)));
-        assert_eq!(bounded.take(), Some(0));
+        assert_eq!(bounded.claim_next(), Some(0));
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(bounded.take(), None);
+        assert_eq!(bounded.claim_next(), None);
     }
 }

@@ -12,35 +12,35 @@ pub struct UnixSignals(Vec<(&'static str, Signal)>);
 impl UnixSignals {
     /// Listens for all catchable termination signals, except those that report a fault in the
     /// process.
-    pub fn ending() -> Result<Self> {
-        Self::ending_but_hang_up()?.and("SIGHUP", SignalKind::hangup())
+    pub fn termination() -> Result<Self> {
+        Self::termination_except_sighup()?.with_signal("SIGHUP", SignalKind::hangup())
     }
 
     /// Listens for termination signals except SIGHUP, on which some commands reload their
     /// configuration.
-    pub fn ending_but_hang_up() -> Result<Self> {
-        Self::stopping()?
-            .and("SIGQUIT", SignalKind::quit())?
-            .and("SIGALRM", SignalKind::alarm())?
-            .and("SIGUSR1", SignalKind::user_defined1())?
-            .and("SIGUSR2", SignalKind::user_defined2())
+    pub fn termination_except_sighup() -> Result<Self> {
+        Self::shutdown()?
+            .with_signal("SIGQUIT", SignalKind::quit())?
+            .with_signal("SIGALRM", SignalKind::alarm())?
+            .with_signal("SIGUSR1", SignalKind::user_defined1())?
+            .with_signal("SIGUSR2", SignalKind::user_defined2())
     }
 
     /// Listens for SIGINT and SIGTERM, which request a shutdown.
-    pub fn stopping() -> Result<Self> {
+    pub fn shutdown() -> Result<Self> {
         Self(Vec::new())
-            .and("SIGINT", SignalKind::interrupt())?
-            .and("SIGTERM", SignalKind::terminate())
+            .with_signal("SIGINT", SignalKind::interrupt())?
+            .with_signal("SIGTERM", SignalKind::terminate())
     }
 
     /// Listens for SIGHUP, which requests a configuration reload.
-    pub fn reloading() -> Result<Self> {
-        Self(Vec::new()).and("SIGHUP", SignalKind::hangup())
+    pub fn reload() -> Result<Self> {
+        Self(Vec::new()).with_signal("SIGHUP", SignalKind::hangup())
     }
 
-    fn and(mut self, name: &'static str, kind: SignalKind) -> Result<Self> {
-        let watched = signal(kind).with_context(|| format!("can't watch for {name}"))?;
-        self.0.push((name, watched));
+    fn with_signal(mut self, name: &'static str, kind: SignalKind) -> Result<Self> {
+        let listener = signal(kind).with_context(|| format!("can't watch for {name}"))?;
+        self.0.push((name, listener));
         Ok(self)
     }
 

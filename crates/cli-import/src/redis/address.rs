@@ -10,7 +10,7 @@ pub struct Address {
     pub port: u16,
     pub tls: bool,
     /// The arguments of `AUTH`.
-    pub login: Vec<String>,
+    pub credentials: Vec<String>,
     pub db: u8,
 }
 
@@ -28,8 +28,8 @@ impl Address {
         let unreadable = "can't be read, perhaps since its password is not percent-encoded";
         let uri: Uri = url.parse().ok().filter(|_| !url.contains('#')).ok_or(unreadable)?;
         let authority = uri.authority().ok_or("has no host")?.as_str();
-        let (login, place) = authority.rsplit_once('@').unwrap_or(("", authority));
-        let (mut user, mut password) = login.split_once(':').unwrap_or((login, ""));
+        let (credentials, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (mut user, mut password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let path = uri.path().trim_matches('/');
         let mut databases: Vec<&str> = [path].into_iter().filter(|db| !db.is_empty()).collect();
         for pair in uri.query().unwrap_or_default().split('&') {
@@ -50,18 +50,19 @@ impl Address {
             _ => return Err("names two databases"),
         };
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let login = [user, password].into_iter().filter(|it| !it.is_empty()).map(decode).collect();
+        let credentials =
+            [user, password].into_iter().filter(|part| !part.is_empty()).map(decode).collect();
         let host = uri.host().filter(|host| !host.is_empty()).ok_or("has no host")?;
-        let port = if place.trim_end_matches(':') == host {
+        let port = if host_port.trim_end_matches(':') == host {
             6379
         } else {
             uri.port_u16().ok_or("has no valid port")?
         };
-        Ok(Self { host: host.to_owned(), port, tls, login, db })
+        Ok(Self { host: host.to_owned(), port, tls, credentials, db })
     }
 
     /// Returns this address with another host and port. An empty `host` keeps the current host.
-    pub fn beside(&self, host: &str, port: u16) -> Self {
+    pub fn with_host_port(&self, host: &str, port: u16) -> Self {
         let host = match host {
             "" => self.host.clone(),
             host if host.contains(':') => format!("[{host}]"),
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_mean_what_they_mean_to_libraries() {
+    fn urls_parse_as_in_redis_client_libraries() {
         for (url, want) in [
             ("redis://localhost", "localhost:6379 false [] 0"),
             ("redis://:p%40ss@a:1/3", "a:1 false [\"p@ss\"] 3"),
@@ -89,12 +90,21 @@ mod tests {
             ("\"valkey://a/2?db=2&socket_timeout=5&ssl=True\"", "a:6379 true [] 2"),
             ("tcp://a:1?auth=it&database=4", "a:1 false [\"it\"] 4"),
         ] {
-            let it = Address::parse(url).unwrap();
-            assert_eq!(format!("{} {} {:?} {}", it.host_port(), it.tls, it.login, it.db), want);
+            let address = Address::parse(url).unwrap();
+            assert_eq!(
+                format!(
+                    "{} {} {:?} {}",
+                    address.host_port(),
+                    address.tls,
+                    address.credentials,
+                    address.db
+                ),
+                want
+            );
         }
-        let wrong = "localhost:6379 http://a:1 redis://a:1/16 redis://a:1/x redis://a?db=x \
+        let invalid = "localhost:6379 http://a:1 redis://a:1/16 redis://a:1/x redis://a?db=x \
                      redis://a/1?db=2 redis://a:x redis://a:70000 unix:///r.sock redis://:1#b@a";
-        for url in wrong.split(' ') {
+        for url in invalid.split(' ') {
             assert!(Address::parse(url).is_err(), "{url}");
         }
     }

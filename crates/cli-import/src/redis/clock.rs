@@ -9,17 +9,17 @@ use tokio::time::{Duration, Instant};
 pub struct ClusterClock(pub UnixMs, pub Instant);
 
 impl ClusterClock {
-    pub fn at(self, instant: Instant) -> UnixMs {
+    pub fn time_at(self, instant: Instant) -> UnixMs {
         self.0.plus(DurationMs(millis(instant.duration_since(self.1))))
     }
 
     /// Converts cluster time to a local instant. Earlier times are clamped to the start of this
     /// run.
-    pub fn instant_of(self, time: UnixMs) -> Instant {
+    pub fn to_instant(self, time: UnixMs) -> Instant {
         self.1 + Duration::from_millis(time.since(self.0).0)
     }
 
     pub fn now(self) -> UnixMs {
-        self.at(Instant::now())
+        self.time_at(Instant::now())
     }
 }

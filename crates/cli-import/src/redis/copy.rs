@@ -31,21 +31,21 @@ use super::clock::ClusterClock;
 use super::journal::{Journal, Stage, hash};
 use super::keys::{Key, command};
 use super::owners::Owners;
-use super::report::{Comparison, Counts};
-use super::scan::{Page, Scan, Selection};
+use super::report::{Comparison, PassCounts};
+use super::scan::{KeyFilter, Page, Scan};
 use super::source::{Counters, RedisSource};
 use super::target::ClusterTarget;
-use super::write::{adopting, millis_until, words, write};
+use super::write::{encode_value, millis_until, with_adoption, write};
 use jeton_cli_base::runtime::progress::Progress;
 
 /// Expiry times are measured remotely, so changes within these tolerances are ignored. Shortening
 /// has the larger tolerance, because a mistake would undo an app's extension.
-const LATER: Duration = Duration::from_millis(100);
-const EARLIER: Duration = Duration::from_secs(1);
+const EXTEND_TOLERANCE: Duration = Duration::from_millis(100);
+const SHORTEN_TOLERANCE: Duration = Duration::from_secs(1);
 /// If all keys vanish at once, and at least this many, that counts as a flush instead of logouts.
-const FLUSHED_MIN: usize = 10;
+const FLUSHED_KEYS_MIN: usize = 10;
 /// Number of commands per pipeline.
-const BATCH: usize = 200;
+const BATCH_SIZE: usize = 200;
 
 /// The state of a key's copy in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +55,7 @@ enum CopyState {
     /// The tenant already had the key, or has ended it.
     Foreign,
     /// The copy has expired, and must not be recreated.
-    Lapsed,
+    Expired,
 }
 
 /// The last observed state of a Redis key.
@@ -63,21 +63,21 @@ enum CopyState {
 struct KnownKey {
     state: CopyState,
     /// The earliest time at which the key can have been created.
-    since: UnixMs,
+    earliest_creation: UnixMs,
     /// Hashes of the last written value and of its subject.
     value: u64,
     subject: Option<u64>,
     /// The key's expiry in Redis, and the expiry last set on its copy.
-    ends: Option<Instant>,
-    copy_ends: Option<Instant>,
+    expiry: Option<Instant>,
+    copy_expiry: Option<Instant>,
     shard: usize,
     /// The first and the last pass that saw the key.
     first_pass: u64,
     pass: u64,
     /// Whether the copy is retained although the key has vanished from Redis.
-    is_kept: bool,
+    is_retained: bool,
     /// Whether the key has ever existed in the cluster.
-    was_there: bool,
+    existed_in_cluster: bool,
 }
 
 /// A value to write.
@@ -94,19 +94,19 @@ pub struct Copier<'a> {
     source: RedisSource,
     target: ClusterTarget,
     owners: Owners,
-    selection: Selection<'a>,
+    selection: KeyFilter<'a>,
     known: HashMap<Bytes, KnownKey>,
     journal: Journal,
     clock: ClusterClock,
     /// Whether to recreate earlier runs' copies that were deleted or have expired (`--again`).
-    copies_again: bool,
+    recreates_copies: bool,
     pass: u64,
     /// The counters of the shards, and the cluster's time, when the previous pass began.
-    earlier: (Vec<Counters>, UnixMs),
+    previous_pass: (Vec<Counters>, UnixMs),
     /// Number of consecutive passes in which Redis listed far fewer keys than it holds.
-    short_passes: u32,
+    incomplete_passes: u32,
     /// Whether the last pass found expired copies that the next pass will recreate.
-    pub has_lapsed_keys: bool,
+    pub has_expired_copies: bool,
 }
 
 impl<'a> Copier<'a> {
@@ -125,24 +125,24 @@ impl<'a> Copier<'a> {
             journal,
             clock,
             selection: args.selection(),
-            copies_again: args.again,
+            recreates_copies: args.again,
             known: HashMap::new(),
             pass: 0,
-            earlier: (Vec::new(), args.issued_at.unwrap_or_default()),
-            short_passes: 0,
-            has_lapsed_keys: false,
+            previous_pass: (Vec::new(), args.issued_at.unwrap_or_default()),
+            incomplete_passes: 0,
+            has_expired_copies: false,
         }
     }
 
     /// Compares all keys with what was copied, and copies the differences. Once `is_stopped` is
     /// set, it fails after the current page.
-    pub async fn pass(&mut self, is_stopped: &AtomicBool) -> Result<Counts> {
+    pub async fn run_pass(&mut self, is_stopped: &AtomicBool) -> Result<PassCounts> {
         let now = self.clock.now();
         self.pass += 1;
-        self.has_lapsed_keys = false;
-        let mut counts = Counts::default();
+        self.has_expired_copies = false;
+        let mut counts = PassCounts::default();
         let before = self.source.counters().await?;
-        let size = |counters: &[Counters]| counters.iter().map(|it| it.keys).sum::<u64>();
+        let size = |counters: &[Counters]| counters.iter().map(|shard| shard.keys).sum::<u64>();
         let progress = Progress::new(u32::try_from(size(&before)).unwrap_or(u32::MAX), None);
         let is_first = self.pass == 1;
         let mut listed = 0;
@@ -150,10 +150,10 @@ impl<'a> Copier<'a> {
         let copying = async {
             while let Some(page) = scan.next_page(&mut self.source).await? {
                 self.copy(&page, &mut counts).await?;
-                self.note_copies(&page);
+                self.record_copies(&page);
                 ensure!(!is_stopped.load(Ordering::Relaxed), "it was stopped");
                 listed += page.listed;
-                (0..page.listed).for_each(|_| progress.done());
+                (0..page.listed).for_each(|_| progress.complete_part());
             }
             anyhow::Ok(())
         };
@@ -162,39 +162,43 @@ impl<'a> Copier<'a> {
             never = progress.print("copying keys"), if is_first => match never {},
         }
         let after = self.source.counters().await?;
-        let has = size(&before).min(size(&after));
-        self.short_passes = if listed < has - has / 10 { self.short_passes + 1 } else { 0 };
-        ensure!(self.short_passes < 3, "Redis has {has} keys, but lists only {listed} of them");
-        let (earlier, _) = std::mem::replace(&mut self.earlier, (before.clone(), now));
+        let key_count = size(&before).min(size(&after));
+        self.incomplete_passes =
+            if listed < key_count - key_count / 10 { self.incomplete_passes + 1 } else { 0 };
+        ensure!(
+            self.incomplete_passes < 3,
+            "Redis has {key_count} keys, but lists only {listed} of them"
+        );
+        let (earlier, _) = std::mem::replace(&mut self.previous_pass, (before.clone(), now));
         let earlier = if is_first { before } else { earlier };
         // An incomplete scan must not be mistaken for logouts.
         if self.has_seen_all() {
             self.delete(&earlier, &after, &mut counts).await?;
         } else {
-            self.earlier.0 = earlier;
+            self.previous_pass.0 = earlier;
         }
         self.save().await?;
-        self.journal.shorten().await?;
+        self.journal.compact().await?;
         Ok(counts)
     }
 
     /// Whether the last pass has seen as many keys as Redis has.
     pub fn has_seen_all(&self) -> bool {
-        self.short_passes == 0
+        self.incomplete_passes == 0
     }
 
-    async fn copy(&mut self, page: &Page, counts: &mut Counts) -> Result<()> {
-        self.recall(page, counts).await?;
+    async fn copy(&mut self, page: &Page, counts: &mut PassCounts) -> Result<()> {
+        self.restore_from_journal(page, counts).await?;
         self.drop_hidden_copies(page).await?;
         let mut changes = Vec::new();
-        let mut moves = Vec::new();
+        let mut expiry_changes = Vec::new();
         for key in &page.keys {
-            let Some(old) = self.see(key, page.shard) else { continue };
-            moves.extend(movement(key, &old).map(|condition| (key, condition)));
+            let Some(old) = self.mark_seen(key, page.shard) else { continue };
+            expiry_changes.extend(expiry_condition(key, &old).map(|condition| (key, condition)));
             let value = match &key.value {
                 Ok(value) => value,
-                Err(why) => {
-                    self.refuse(key, &why.to_string(), counts);
+                Err(reason) => {
+                    self.count_refusal(key, &reason.to_string(), counts);
                     continue;
                 }
             };
@@ -204,12 +208,12 @@ impl<'a> Copier<'a> {
                 changes.push(Change { key, value: hash, subject, old });
             }
         }
-        self.leave_out_logouts(&mut changes, counts).await?;
-        self.note_intents(&changes).await?;
+        self.drop_conflicting_changes(&mut changes, counts).await?;
+        self.record_intents(&changes).await?;
         self.write(&changes, counts).await?;
         // A write also sets the expiry.
-        moves.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
-        self.move_ends(&moves, counts).await
+        expiry_changes.retain(|(key, _)| !changes.iter().any(|change| change.key.name == key.name));
+        self.update_expiries(&expiry_changes, counts).await
     }
 
     /// Returns whether a key may be a session. Without session rules, any key may be one.
@@ -222,216 +226,234 @@ impl<'a> Copier<'a> {
     async fn drop_hidden_copies(&mut self, page: &Page) -> Result<()> {
         let is_outdated = |key: &&Key| {
             self.known.get(&key.name).filter(|old| old.subject.is_some()).is_some_and(|old| {
-                movement(key, old).is_some()
+                expiry_condition(key, old).is_some()
                     || key.value.as_ref().is_ok_and(|value| value_hash(key, value) != old.value)
             })
         };
         let names: Vec<_> = page.keys.iter().filter(is_outdated).map(|key| &key.name).collect();
-        let questions: Vec<_> = names.iter().map(|name| command("JETON.OWNER", name)).collect();
+        let queries: Vec<_> = names.iter().map(|name| command("JETON.OWNER", name)).collect();
         let mut deletions = Vec::new();
-        for (name, answer) in names.into_iter().zip(self.target.ask(&questions).await?) {
-            if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] = fields(&answer)?
+        for (name, reply) in names.into_iter().zip(self.target.pipeline(&queries).await?) {
+            if let [_, RedisAnswer::Text(state), _, RedisAnswer::Text(user), ..] =
+                owner_fields(&reply)?
                 && state == "SUSPENDED"
                 && let Some(known) = self.known.get_mut(name)
                 && known.subject == Some(user_hash(name, user))
             {
-                (known.state, known.since) = (CopyState::Missing, self.earlier.1);
+                (known.state, known.earliest_creation) = (CopyState::Missing, self.previous_pass.1);
                 deletions.push(command("DEL", name));
             }
         }
-        self.target.numbers(&deletions).await.map(drop)
+        self.target.query_integers(&deletions).await.map(drop)
     }
 
-    fn unknown(&self, key: &Key, shard: usize) -> KnownKey {
+    fn initial_state(&self, key: &Key, shard: usize) -> KnownKey {
         KnownKey {
             state: CopyState::Missing,
-            since: self.earlier.1,
+            earliest_creation: self.previous_pass.1,
             value: 0,
             subject: None,
-            ends: key.ends,
-            copy_ends: None,
+            expiry: key.expiry,
+            copy_expiry: None,
             shard,
             first_pass: self.pass,
             pass: 0,
-            is_kept: false,
-            was_there: false,
+            is_retained: false,
+            existed_in_cluster: false,
         }
     }
 
     /// Marks a key as seen. Returns its previous state, or `None` if this pass already saw it.
-    fn see(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
+    fn mark_seen(&mut self, key: &Key, shard: usize) -> Option<KnownKey> {
         let pass = self.pass;
-        let ends = key.ends;
-        let unknown = self.unknown(key, shard);
+        let expiry = key.expiry;
+        let unknown = self.initial_state(key, shard);
         let known = self.known.entry(key.name.clone()).or_insert(unknown);
-        let old = std::mem::replace(known, KnownKey { ends, pass, is_kept: false, ..*known });
+        let old = std::mem::replace(known, KnownKey { expiry, pass, is_retained: false, ..*known });
         (old.pass < pass).then_some(old)
     }
 
     /// Updates the expiry of each copy, using the given `PEXPIRE` condition.
-    async fn move_ends(
+    async fn update_expiries(
         &mut self,
-        moves: &[(&Key, &'static str)],
-        counts: &mut Counts,
+        expiry_changes: &[(&Key, &'static str)],
+        counts: &mut PassCounts,
     ) -> Result<()> {
-        let set_end = |(key, condition): &(&Key, &'static str)| {
-            let left = millis_until(key.ends.unwrap_or_else(Instant::now));
-            vec!["PEXPIRE".into(), key.name.clone(), left, Bytes::from(*condition)]
+        let expire_command = |(key, condition): &(&Key, &'static str)| {
+            let ttl = millis_until(key.expiry.unwrap_or_else(Instant::now));
+            vec!["PEXPIRE".into(), key.name.clone(), ttl, Bytes::from(*condition)]
         };
-        let commands =
-            moves.iter().map(set_end).chain(moves.iter().map(|it| command("EXISTS", &it.0.name)));
-        let answers = self.target.numbers(&commands.collect::<Vec<_>>()).await?;
-        for (((key, _), moved), exists) in moves.iter().zip(&answers).zip(&answers[moves.len()..]) {
+        let commands = expiry_changes
+            .iter()
+            .map(expire_command)
+            .chain(expiry_changes.iter().map(|change| command("EXISTS", &change.0.name)));
+        let replies = self.target.query_integers(&commands.collect::<Vec<_>>()).await?;
+        for (((key, _), moved), exists) in
+            expiry_changes.iter().zip(&replies).zip(&replies[expiry_changes.len()..])
+        {
             let Some(old) = self.known.get(&key.name).copied() else { continue };
-            let state = if *exists == 0 { self.miss(&old, counts) } else { old.state };
-            self.known.insert(key.name.clone(), KnownKey { state, copy_ends: key.ends, ..old });
+            let state =
+                if *exists == 0 { self.handle_missing_copy(&old, counts) } else { old.state };
+            self.known.insert(key.name.clone(), KnownKey { state, copy_expiry: key.expiry, ..old });
             counts.extended += moved;
         }
         Ok(())
     }
 
-    fn refuse(&self, key: &Key, why: &str, counts: &mut Counts) {
-        *counts.refused.of(&key.name, &self.owners.rules).entry(why.to_owned()).or_default() += 1;
+    fn count_refusal(&self, key: &Key, reason: &str, counts: &mut PassCounts) {
+        *counts
+            .refused
+            .entry(&key.name, &self.owners.rules)
+            .entry(reason.to_owned())
+            .or_default() += 1;
     }
 
-    fn settle(&mut self, change: &Change<'_>, state: CopyState, is_there: bool) {
-        let subject = change.subject.as_ref().map(|it| user_hash(&change.key.name, it.as_str()));
+    fn record_outcome(&mut self, change: &Change<'_>, state: CopyState, exists: bool) {
+        let subject =
+            change.subject.as_ref().map(|user| user_hash(&change.key.name, user.as_str()));
         if let Some(known) = self.known.get_mut(&change.key.name) {
             let value = change.value;
-            let copy_ends = change.key.ends;
-            let was_there = known.was_there || is_there;
-            *known = KnownKey { state, value, subject, copy_ends, was_there, ..*known };
+            let copy_expiry = change.key.expiry;
+            let existed_in_cluster = known.existed_in_cluster || exists;
+            *known = KnownKey { state, value, subject, copy_expiry, existed_in_cluster, ..*known };
         }
     }
 
     /// Returns the earliest possible login time for a key that is new or has changed its user.
     fn login_time(&self, old: &KnownKey) -> UnixMs {
-        if old.state == CopyState::Missing { old.since } else { self.earlier.1 }
+        if old.state == CopyState::Missing { old.earliest_creation } else { self.previous_pass.1 }
     }
 
     /// Removes the changes that would undo a logout or a login in the cluster.
-    async fn leave_out_logouts(
+    async fn drop_conflicting_changes(
         &mut self,
         changes: &mut Vec<Change<'_>>,
-        counts: &mut Counts,
+        counts: &mut PassCounts,
     ) -> Result<()> {
         let mut new = vec![];
         let mut logins = vec![];
         let mut saved = vec![];
-        let mut questions = vec![];
-        for (place, Change { key, subject, old, .. }) in changes.iter().enumerate() {
+        let mut queries = vec![];
+        for (index, Change { key, subject, old, .. }) in changes.iter().enumerate() {
             let is_new = old.state == CopyState::Missing;
             if let Some(subject) = subject
                 .as_ref()
-                .filter(|it| is_new || old.subject != Some(user_hash(&key.name, it.as_str())))
+                .filter(|user| is_new || old.subject != Some(user_hash(&key.name, user.as_str())))
             {
-                new.push(place);
+                new.push(index);
                 logins.push((subject, self.login_time(old)));
             }
             if !is_new && !self.owners.rules.is_empty() {
-                saved.push(place);
-                questions.push(command("JETON.OWNER", &key.name));
+                saved.push(index);
+                queries.push(command("JETON.OWNER", &key.name));
             }
         }
         let revoked = new.into_iter().zip(self.owners.are_logged_out(&logins).await?);
-        let mut left_out: BTreeSet<usize> = revoked.filter(|it| it.1).map(|it| it.0).collect();
-        counts.logged_out += left_out.len() as u64;
-        for (place, answer) in saved.into_iter().zip(self.target.ask(&questions).await?) {
-            let Change { key, subject, old, .. } = &changes[place];
+        let mut conflicts: BTreeSet<usize> =
+            revoked.filter(|pair| pair.1).map(|pair| pair.0).collect();
+        counts.logged_out += conflicts.len() as u64;
+        for (index, reply) in saved.into_iter().zip(self.target.pipeline(&queries).await?) {
+            let Change { key, subject, old, .. } = &changes[index];
             // The reply holds the key's state and subject. An absent key can't conflict.
-            let owner = match fields(&answer)? {
+            let owner = match owner_fields(&reply)? {
                 [_, _, _, RedisAnswer::Text(subject), ..] => Some(user_hash(&key.name, subject)),
                 [_, RedisAnswer::Text(state), ..] if state == "NO_OWNER" => None,
                 _ => continue,
             };
-            let named = subject.as_ref().map(|it| user_hash(&key.name, it.as_str()));
-            left_out.extend((owner != old.subject && owner != named).then_some(place));
+            let new_owner = subject.as_ref().map(|user| user_hash(&key.name, user.as_str()));
+            conflicts.extend((owner != old.subject && owner != new_owner).then_some(index));
         }
-        for place in left_out.into_iter().rev() {
-            let change = changes.remove(place);
-            self.settle(&change, CopyState::Foreign, false);
+        for index in conflicts.into_iter().rev() {
+            let change = changes.remove(index);
+            self.record_outcome(&change, CopyState::Foreign, false);
         }
         Ok(())
     }
 
     /// Returns the new state of a copy that an update found missing. `old` is the key's state
     /// before this pass.
-    fn miss(&mut self, old: &KnownKey, counts: &mut Counts) -> CopyState {
-        let has_expired = old.copy_ends.is_some_and(|ends| ends <= Instant::now());
+    fn handle_missing_copy(&mut self, old: &KnownKey, counts: &mut PassCounts) -> CopyState {
+        let has_expired = old.copy_expiry.is_some_and(|expiry| expiry <= Instant::now());
         if old.state != CopyState::Copied {
             old.state
         } else if !has_expired {
             CopyState::Foreign
         } else if !self.may_be_session(old.subject) {
-            self.has_lapsed_keys = true;
+            self.has_expired_copies = true;
             CopyState::Missing
         } else {
             // An app may have ended the session before it expired, so don't recreate it.
-            counts.lapsed += 1;
-            CopyState::Lapsed
+            counts.expired += 1;
+            CopyState::Expired
         }
     }
 
     /// Writes the values, and returns one reply per change.
     async fn send(&mut self, changes: &[Change<'_>]) -> Result<Vec<RedisAnswer>> {
         let mut commands = Vec::new();
-        let mut last_ones = Vec::new();
+        let mut reply_indexes = Vec::new();
         for Change { key, old, .. } in changes {
-            let again = old.state != CopyState::Missing;
+            let is_update = old.state != CopyState::Missing;
             if let Ok(value) = &key.value {
-                commands.extend(write(&key.name, value, key.ends, self.login_time(old), again));
+                commands.extend(write(
+                    &key.name,
+                    value,
+                    key.expiry,
+                    self.login_time(old),
+                    is_update,
+                ));
             }
-            last_ones.push(commands.len() - 1);
+            reply_indexes.push(commands.len() - 1);
         }
-        let mut answers = self.target.ask(&commands).await?;
+        let mut replies = self.target.pipeline(&commands).await?;
         let mut refused = Vec::new();
         let mut retries = Vec::new();
-        for (change, &last) in changes.iter().zip(&last_ones) {
-            if matches!(answers[last], RedisAnswer::Error(_)) && commands[last][0] == "SET" {
+        for (change, &last) in changes.iter().zip(&reply_indexes) {
+            if matches!(replies[last], RedisAnswer::Error(_)) && commands[last][0] == "SET" {
                 refused.push(last);
-                retries.push(adopting(&commands[last], self.login_time(&change.old)));
+                retries.push(with_adoption(&commands[last], self.login_time(&change.old)));
             }
         }
-        for (last, answer) in refused.into_iter().zip(self.target.ask(&retries).await?) {
-            answers[last] = answer;
+        for (last, reply) in refused.into_iter().zip(self.target.pipeline(&retries).await?) {
+            replies[last] = reply;
         }
-        Ok(last_ones.into_iter().map(|last| answers[last].clone()).collect())
+        Ok(reply_indexes.into_iter().map(|last| replies[last].clone()).collect())
     }
 
-    async fn write(&mut self, changes: &[Change<'_>], counts: &mut Counts) -> Result<()> {
-        let answers = self.send(changes).await?;
+    async fn write(&mut self, changes: &[Change<'_>], counts: &mut PassCounts) -> Result<()> {
+        let replies = self.send(changes).await?;
         let mut extensions = Vec::new();
         let ended = RedisAnswer::from(RedisError::new(&RedisError::OwnerRevoked.to_string()));
-        for (change, answer) in changes.iter().zip(&answers) {
+        for (change, reply) in changes.iter().zip(&replies) {
             let key = change.key;
             let is_new = change.old.state == CopyState::Missing;
-            let answer = match answer {
+            let reply = match reply {
                 RedisAnswer::List(executed) => executed.last().unwrap_or(&RedisAnswer::NilList),
-                answer => answer,
+                reply => reply,
             };
-            match answer {
+            match reply {
                 RedisAnswer::Ok => {
                     counts.copied += 1;
                     let state = if is_new { CopyState::Copied } else { change.old.state };
-                    self.settle(change, state, true);
+                    self.record_outcome(change, state, true);
                 }
                 RedisAnswer::Nil if !is_new => {
-                    let state = self.miss(&change.old, counts);
-                    counts.there += 1;
-                    self.settle(change, state, false);
+                    let state = self.handle_missing_copy(&change.old, counts);
+                    counts.existing += 1;
+                    self.record_outcome(change, state, false);
                 }
                 // Never retry a session that has ended in the cluster: a retry might revive it.
-                answer if *answer == RedisAnswer::Nil || *answer == ended => {
-                    counts.there += 1;
-                    self.settle(change, CopyState::Foreign, true);
-                    extensions.extend(key.ends.map(|_| (key, "GT")));
+                reply if *reply == RedisAnswer::Nil || *reply == ended => {
+                    counts.existing += 1;
+                    self.record_outcome(change, CopyState::Foreign, true);
+                    extensions.extend(key.expiry.map(|_| (key, "GT")));
                 }
                 // The next pass tries again.
-                RedisAnswer::Error(error) => self.refuse(key, &error.to_string(), counts),
-                other => self.refuse(key, &format!("the node answered {other:?}"), counts),
+                RedisAnswer::Error(error) => self.count_refusal(key, &error.to_string(), counts),
+                other => self.count_refusal(key, &format!("the node answered {other:?}"), counts),
             }
         }
-        self.move_ends(&extensions, counts).await
+        self.update_expiries(&extensions, counts).await
     }
 
     /// Deletes the copies of keys that a logout has removed from Redis.
@@ -439,46 +461,46 @@ impl<'a> Copier<'a> {
         &mut self,
         earlier: &[Counters],
         now: &[Counters],
-        counts: &mut Counts,
+        counts: &mut PassCounts,
     ) -> Result<()> {
         let pass = self.pass;
-        let passed = Instant::now();
-        let has_expired = |key: &KnownKey| key.ends.is_some_and(|ends| ends <= passed);
+        let checked_at = Instant::now();
+        let has_expired = |key: &KnownKey| key.expiry.is_some_and(|expiry| expiry <= checked_at);
         for (name, _) in self.known.extract_if(|_, key| key.pass < pass && has_expired(key)) {
             self.journal.advance(&name, Stage::Copied, Stage::Deleted);
         }
         for (shard, (now, earlier)) in now.iter().zip(earlier).enumerate() {
-            let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_kept);
+            let keys = || self.known.values().filter(|key| key.shard == shard && !key.is_retained);
             let gone = keys().filter(|key| key.pass < pass).count();
             let is_emptied = if now.has_flushed(earlier) {
                 now.keys < earlier.keys.div_ceil(2)
                     || gone > 0 && keys().all(|key| key.pass < pass || key.first_pass == pass)
             } else {
-                gone >= FLUSHED_MIN && gone == keys().count()
+                gone >= FLUSHED_KEYS_MIN && gone == keys().count()
             };
             ensure!(!is_emptied, "Redis was emptied, which is not a logout");
         }
         let mut deletions = Vec::new();
         self.known.retain(|name, key| {
-            if key.pass == pass || key.is_kept {
+            if key.pass == pass || key.is_retained {
                 return true;
             }
             let now = &now[key.shard];
             let earlier = &earlier[key.shard];
-            key.is_kept =
-                now.has_flushed(earlier) || now.may_have_evicted(earlier, key.ends.is_some());
-            counts.kept += u64::from(key.is_kept && key.state != CopyState::Missing);
-            let is_logout = !key.is_kept && name.len() <= KEY_NAME_BYTES_MAX;
+            key.is_retained =
+                now.has_flushed(earlier) || now.may_have_evicted(earlier, key.expiry.is_some());
+            counts.retained += u64::from(key.is_retained && key.state != CopyState::Missing);
+            let is_logout = !key.is_retained && name.len() <= KEY_NAME_BYTES_MAX;
             deletions.extend(is_logout.then(|| name.clone()));
-            key.is_kept
+            key.is_retained
         });
         self.delete_copies(&deletions, counts).await
     }
 
-    async fn delete_copies(&mut self, names: &[Bytes], counts: &mut Counts) -> Result<()> {
-        for names in names.chunks(BATCH) {
+    async fn delete_copies(&mut self, names: &[Bytes], counts: &mut PassCounts) -> Result<()> {
+        for names in names.chunks(BATCH_SIZE) {
             let commands: Vec<_> = names.iter().map(|name| command("DEL", name)).collect();
-            counts.deleted += self.target.numbers(&commands).await?.iter().sum::<u64>();
+            counts.deleted += self.target.query_integers(&commands).await?.iter().sum::<u64>();
             for name in names {
                 self.journal.advance(name, Stage::Copied, Stage::Deleted);
             }
@@ -490,24 +512,24 @@ impl<'a> Copier<'a> {
     pub async fn compare(&mut self) -> Result<Comparison> {
         let mut comparison = Comparison { in_redis: 0, in_jeton: 0 };
         let is_current = |key: &KnownKey| {
-            key.pass == self.pass && key.ends.is_none_or(|ends| ends > Instant::now())
+            key.pass == self.pass && key.expiry.is_none_or(|expiry| expiry > Instant::now())
         };
         let mut names = self.known.iter().filter(|(_, key)| is_current(key)).peekable();
         while names.peek().is_some() {
-            let batch: Vec<_> = names.by_ref().take(BATCH).collect();
-            let kept = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
-            let kept: Vec<&Bytes> = kept.map(|(name, _)| *name).collect();
+            let batch: Vec<_> = names.by_ref().take(BATCH_SIZE).collect();
+            let valid_names = batch.iter().filter(|(name, _)| name.len() <= KEY_NAME_BYTES_MAX);
+            let valid_names: Vec<&Bytes> = valid_names.map(|(name, _)| *name).collect();
             comparison.in_redis += batch.len() as u64;
             comparison.in_jeton +=
-                self.target.has_keys(&kept).await?.into_iter().map(u64::from).sum::<u64>();
+                self.target.has_keys(&valid_names).await?.into_iter().map(u64::from).sum::<u64>();
         }
         Ok(comparison)
     }
 }
 
 fn value_hash(key: &Key, value: &KeyValue) -> u64 {
-    let (command, mut words) = words(value);
-    words.extend([command, if key.ends.is_some() { "ends" } else { "lasts" }].map(Bytes::from));
+    let (command, mut words) = encode_value(value);
+    words.extend([command, if key.expiry.is_some() { "ends" } else { "lasts" }].map(Bytes::from));
     hash(&key.name, &words)
 }
 
@@ -516,20 +538,25 @@ fn user_hash(name: &[u8], user: impl AsRef<[u8]>) -> u64 {
 }
 
 /// Returns the names and values in a `JETON.OWNER` reply.
-fn fields(answer: &RedisAnswer) -> Result<&[RedisAnswer]> {
-    match answer {
+fn owner_fields(reply: &RedisAnswer) -> Result<&[RedisAnswer]> {
+    match reply {
         RedisAnswer::List(fields) => Ok(fields),
-        _ => bail!("the node did not return a key's owner: {answer:?}"),
+        _ => bail!("the node did not return a key's owner: {reply:?}"),
     }
 }
 
 /// Returns the `PEXPIRE` condition (`LT` or `GT`) for the copy if the key's expiry has changed.
-fn movement(key: &Key, old: &KnownKey) -> Option<&'static str> {
-    let ends = key.ends?;
-    let copy_ends = old.copy_ends?;
+fn expiry_condition(key: &Key, old: &KnownKey) -> Option<&'static str> {
+    let expiry = key.expiry?;
+    let copy_expiry = old.copy_expiry?;
     match old.state {
         CopyState::Missing => None,
-        _ if old.ends.is_some_and(|ended| ends + key.unsure + EARLIER < ended) => Some("LT"),
-        _ => (ends > copy_ends + LATER).then_some("GT"),
+        _ if old
+            .expiry
+            .is_some_and(|ended| expiry + key.expiry_uncertainty + SHORTEN_TOLERANCE < ended) =>
+        {
+            Some("LT")
+        }
+        _ => (expiry > copy_expiry + EXTEND_TOLERANCE).then_some("GT"),
     }
 }

@@ -15,11 +15,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::clock::ClusterClock;
 
-const KIND: &str = "jeton.import.redis";
-const LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
+const RECORD_KIND: &str = "jeton.import.redis";
+const RECORD_LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 /// The maximum number of entries per record, and of records per response.
-const ENTRIES_MAX: usize = 2_000;
-const RECORDS_MAX: u32 = 16;
+const ENTRIES_PER_RECORD: usize = 2_000;
+const RECORDS_PER_PAGE: u32 = 16;
 /// The journal is compacted when it exceeds twice its minimum size by this many records.
 const SPARE_RECORDS: usize = 100;
 
@@ -27,11 +27,11 @@ const SPARE_RECORDS: usize = 100;
 type StoredEntry = [[u8; 8]; 8];
 
 /// Hashes `parts` together with a key's name. The hash is stable across runs.
-pub fn hash<W: AsRef<[u8]>>(name: &[u8], words: &[W]) -> u64 {
+pub fn hash<W: AsRef<[u8]>>(name: &[u8], parts: &[W]) -> u64 {
     let mut hash = Sha256::new();
-    for word in words.iter().map(AsRef::as_ref).chain([name]) {
-        hash.update((word.len() as u64).to_be_bytes());
-        hash.update(word);
+    for part in parts.iter().map(AsRef::as_ref).chain([name]) {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
     }
     u64::from_be_bytes(*hash.finalize().first_chunk().expect("a SHA-256 has 32 bytes"))
 }
@@ -49,45 +49,48 @@ pub enum Stage {
 
 /// Describes the last write to a key's copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Written {
+pub struct CopyRecord {
     pub stage: Stage,
     pub value: u64,
     pub subject: Option<u64>,
-    pub ends: Option<UnixMs>,
+    pub expiry: Option<UnixMs>,
     /// A hash that changes when the source server restarts or fails over.
-    pub life: Option<u64>,
+    pub incarnation: Option<u64>,
 }
 
-impl Written {
+impl CopyRecord {
     pub fn has_expired(&self, now: UnixMs) -> bool {
-        self.ends.is_some_and(|ends| ends <= now)
+        self.expiry.is_some_and(|expiry| expiry <= now)
     }
 }
 
 #[derive(Clone, Copy)]
 struct Entry {
-    written: Written,
+    copy: CopyRecord,
     /// A hash of the source server's address.
     source: u64,
-    at: UnixMs,
+    recorded_at: UnixMs,
     /// Whether this run has found the key in Redis.
-    is_met: bool,
+    is_seen: bool,
 }
 
 impl Entry {
-    fn read(stored: &StoredEntry) -> Option<(u64, Self)> {
-        let [name, stage, value, subject, ends, life, source, at] = stored.map(u64::from_be_bytes);
-        let [subject, ends, life] = [subject, ends, life].map(|it| (it != 0).then_some(it));
+    fn decode(stored: &StoredEntry) -> Option<(u64, Self)> {
+        let [name, stage, value, subject, expiry, incarnation, source, recorded_at] =
+            stored.map(u64::from_be_bytes);
+        let [subject, expiry, incarnation] =
+            [subject, expiry, incarnation].map(|number| (number != 0).then_some(number));
         let stages = [Stage::Intended, Stage::Refused, Stage::Copied, Stage::Deleted];
-        let stage = stages.into_iter().find(|it| *it as u64 == stage)?;
-        let written = Written { stage, value, subject, ends: ends.map(UnixMs), life };
-        Some((name, Self { written, source, at: UnixMs(at), is_met: false }))
+        let stage = stages.into_iter().find(|candidate| *candidate as u64 == stage)?;
+        let copy = CopyRecord { stage, value, subject, expiry: expiry.map(UnixMs), incarnation };
+        Some((name, Self { copy, source, recorded_at: UnixMs(recorded_at), is_seen: false }))
     }
 
-    fn stored(&self, name: u64) -> StoredEntry {
-        let Written { stage, value, subject, ends, life } = self.written;
-        let [subject, ends, life] = [subject, ends.map(|it| it.0), life].map(|it| it.unwrap_or(0));
-        [name, stage as u64, value, subject, ends, life, self.source, self.at.0]
+    fn encode(&self, name: u64) -> StoredEntry {
+        let CopyRecord { stage, value, subject, expiry, incarnation } = self.copy;
+        let [subject, expiry, incarnation] =
+            [subject, expiry.map(|field| field.0), incarnation].map(|field| field.unwrap_or(0));
+        [name, stage as u64, value, subject, expiry, incarnation, self.source, self.recorded_at.0]
             .map(u64::to_be_bytes)
     }
 }
@@ -108,7 +111,7 @@ pub struct Journal {
 
 impl Journal {
     /// Loads the journal of earlier runs. `source` is the address of Redis.
-    pub async fn read(
+    pub async fn load(
         tenant: Tenant,
         db: u8,
         source: &str,
@@ -116,23 +119,24 @@ impl Journal {
         timeout: Duration,
     ) -> Result<Self> {
         let index = digest([db]);
-        let source = id(source.as_bytes());
+        let source = name_hash(source.as_bytes());
         let mut entries = HashMap::new();
         let mut records = Vec::new();
         let mut next = None::<String>;
         loop {
-            let page = tenant.find_records(KIND, index, next.as_deref(), RECORDS_MAX, timeout);
+            let page =
+                tenant.find_records(RECORD_KIND, index, next.as_deref(), RECORDS_PER_PAGE, timeout);
             let page = page.await.context("the journal of earlier imports can't be read")?.value;
             for record in page.records {
                 let (numbers, rest) = record.value.as_chunks();
                 let (stored, more) = numbers.as_chunks();
-                let read: Option<Vec<_>> = stored.iter().map(Entry::read).collect();
-                let Some(read) = read.filter(|_| rest.is_empty() && more.is_empty()) else {
-                    bail!("a record of the kind {KIND} is not from this release: delete it");
+                let decoded: Option<Vec<_>> = stored.iter().map(Entry::decode).collect();
+                let Some(decoded) = decoded.filter(|_| rest.is_empty() && more.is_empty()) else {
+                    bail!("a record of the kind {RECORD_KIND} is not from this release: delete it");
                 };
-                for (name, new) in read {
+                for (name, new) in decoded {
                     let known = entries.entry(name).or_insert(new);
-                    *known = std::cmp::max_by_key(*known, new, |it| it.at);
+                    *known = std::cmp::max_by_key(*known, new, |entry| entry.recorded_at);
                 }
                 records.push(record.key);
             }
@@ -163,73 +167,82 @@ impl Journal {
 
     /// Marks a key as seen, and returns an earlier run's record of it. Later calls for the same key
     /// return `None`.
-    pub fn meet(&mut self, name: &[u8]) -> Option<Written> {
-        let entry = self.entries.get_mut(&id(name)).filter(|it| !it.is_met)?;
-        entry.is_met = true;
+    pub fn mark_seen(&mut self, name: &[u8]) -> Option<CopyRecord> {
+        let entry = self.entries.get_mut(&name_hash(name)).filter(|entry| !entry.is_seen)?;
+        entry.is_seen = true;
         self.aliases.insert(entry.source);
-        Some(entry.written).filter(|it| it.stage != Stage::Refused)
+        Some(entry.copy).filter(|copy| copy.stage != Stage::Refused)
     }
 
     /// Returns the incarnation of this Redis at the time of the latest copy.
-    pub fn last_life(&self) -> Option<u64> {
-        let is_copy = |it: &&Entry| it.source == self.source && it.written.stage == Stage::Copied;
-        self.entries.values().filter(is_copy).max_by_key(|it| it.at)?.written.life
+    pub fn last_incarnation(&self) -> Option<u64> {
+        let is_copy =
+            |entry: &&Entry| entry.source == self.source && entry.copy.stage == Stage::Copied;
+        self.entries
+            .values()
+            .filter(is_copy)
+            .max_by_key(|entry| entry.recorded_at)?
+            .copy
+            .incarnation
     }
 
-    pub fn has_unmet_keys(&self) -> bool {
-        self.entries.values().any(|it| !it.is_met)
+    pub fn has_unseen_keys(&self) -> bool {
+        self.entries.values().any(|entry| !entry.is_seen)
     }
 
     /// Whether an earlier run has copied a key from this Redis, and this run has not found it.
     pub fn has_vanished(&self, name: &[u8]) -> bool {
-        self.entries.get(&id(name)).is_some_and(|it| {
-            let may_be_copied = matches!(it.written.stage, Stage::Intended | Stage::Copied);
-            may_be_copied && !it.is_met && self.aliases.contains(&it.source)
+        self.entries.get(&name_hash(name)).is_some_and(|entry| {
+            let may_be_copied = matches!(entry.copy.stage, Stage::Intended | Stage::Copied);
+            may_be_copied && !entry.is_seen && self.aliases.contains(&entry.source)
         })
     }
 
-    pub fn note(&mut self, name: &[u8], written: Written) {
-        let name = id(name);
+    pub fn record(&mut self, name: &[u8], copy: CopyRecord) {
+        let name = name_hash(name);
         let now = self.clock.now();
         let old = self.entries.get(&name);
-        if old.is_none_or(|old| old.written != written) {
-            let at = old.map_or(now, |old| now.max(UnixMs(old.at.0 + 1)));
-            let entry = Entry { written, source: self.source, at, is_met: true };
+        if old.is_none_or(|old| old.copy != copy) {
+            let recorded_at = old.map_or(now, |old| now.max(UnixMs(old.recorded_at.0 + 1)));
+            let entry = Entry { copy, source: self.source, recorded_at, is_seen: true };
             self.entries.insert(name, entry);
-            self.unsaved.push(entry.stored(name));
+            self.unsaved.push(entry.encode(name));
         }
     }
 
     /// Moves a key to `stage` if it is currently in the stage `from`.
     pub fn advance(&mut self, name: &[u8], from: Stage, stage: Stage) {
-        if let Some(old) = self.entries.get(&id(name)).filter(|it| it.written.stage == from) {
-            self.note(name, Written { stage, ..old.written });
+        if let Some(old) =
+            self.entries.get(&name_hash(name)).filter(|entry| entry.copy.stage == from)
+        {
+            self.record(name, CopyRecord { stage, ..old.copy });
         }
     }
 
     /// Rewrites the journal if it has far more records than it needs.
-    pub async fn shorten(&mut self) -> Result<()> {
+    pub async fn compact(&mut self) -> Result<()> {
         let old = self.records.len();
         let now = self.clock.now();
-        if old <= 2 * self.entries.len() / ENTRIES_MAX + SPARE_RECORDS {
+        if old <= 2 * self.entries.len() / ENTRIES_PER_RECORD + SPARE_RECORDS {
             return Ok(());
         }
         // Keep the entries of expired copies until the key ends in Redis, which may have renewed
         // it.
-        self.entries.retain(|_, Entry { written, .. }| {
-            matches!(written.stage, Stage::Intended | Stage::Copied) || !written.has_expired(now)
+        self.entries.retain(|_, Entry { copy, .. }| {
+            matches!(copy.stage, Stage::Intended | Stage::Copied) || !copy.has_expired(now)
         });
-        self.unsaved = self.entries.iter().map(|(name, it)| it.stored(*name)).collect();
+        self.unsaved = self.entries.iter().map(|(name, entry)| entry.encode(*name)).collect();
         self.save().await?;
         self.delete_oldest(old).await
     }
 
     /// Writes the unsaved entries to the cluster.
     pub async fn save(&mut self) -> Result<()> {
-        for entries in self.unsaved.chunks(ENTRIES_MAX) {
+        for entries in self.unsaved.chunks(ENTRIES_PER_RECORD) {
             let mut key = KeyDigest([0; 16]);
             getrandom::fill(&mut key.0)?;
-            let record = NewRecord::new(KIND, key).index_key(self.index).lifetime(LIFETIME);
+            let record =
+                NewRecord::new(RECORD_KIND, key).index_key(self.index).lifetime(RECORD_LIFETIME);
             let record = record.value(entries.as_flattened().concat());
             let stored = self.tenant.put_record(record, self.timeout).await;
             stored.context("the import can't record which keys it has copied")?;
@@ -240,7 +253,7 @@ impl Journal {
     }
 
     async fn delete_oldest(&mut self, count: usize) -> Result<()> {
-        let delete = |key| self.tenant.delete_record(KIND, key, None, self.timeout);
+        let delete = |key| self.tenant.delete_record(RECORD_KIND, key, None, self.timeout);
         for keys in self.records[..count].chunks(SPARE_RECORDS) {
             futures::future::try_join_all(keys.iter().copied().map(delete)).await?;
         }
@@ -249,6 +262,6 @@ impl Journal {
     }
 }
 
-fn id(name: &[u8]) -> u64 {
+fn name_hash(name: &[u8]) -> u64 {
     hash::<&str>(name, &[])
 }

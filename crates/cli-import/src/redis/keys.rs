@@ -10,13 +10,13 @@ use tokio::time::{Duration, Instant};
 use super::server::RedisServer;
 
 /// The `COUNT` argument of each `SCAN`.
-const PAGE: &str = "200";
-const TYPES: [KeyType; 5] =
+const SCAN_COUNT: &str = "200";
+const SUPPORTED_TYPES: [KeyType; 5] =
     [KeyType::Text, KeyType::Hash, KeyType::List, KeyType::Set, KeyType::Sorted];
 
 /// The reason why a key can't be imported.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum UnsupportedKey {
     #[error("the import copies values and collections of at most {KEY_VALUE_BYTES_MAX} bytes")]
     TooLarge,
     #[error("a name has at most {KEY_NAME_BYTES_MAX} bytes")]
@@ -30,18 +30,21 @@ pub enum Obstacle {
 /// A key read from Redis.
 pub struct Key {
     pub name: Bytes,
-    pub value: Result<KeyValue, Obstacle>,
+    pub value: Result<KeyValue, UnsupportedKey>,
     /// A lower bound on the key's expiry time.
-    pub ends: Option<Instant>,
+    pub expiry: Option<Instant>,
     /// How much later the key may expire: the round-trip time of the read.
-    pub unsure: Duration,
+    pub expiry_uncertainty: Duration,
 }
 
 /// Scans one page of key names. Also returns the next cursor, or `None` after the last page.
-pub async fn names(server: &mut RedisServer, cursor: &str) -> Result<(Option<String>, Vec<Bytes>)> {
-    if let RedisAnswer::List(answer) = server.ask(&["SCAN", cursor, "COUNT", PAGE]).await?
-        && let Ok([RedisAnswer::Text(next), names]) = <[_; 2]>::try_from(answer)
-        && let Some(names) = texts(names)
+pub async fn scan_names(
+    server: &mut RedisServer,
+    cursor: &str,
+) -> Result<(Option<String>, Vec<Bytes>)> {
+    if let RedisAnswer::List(reply) = server.query(&["SCAN", cursor, "COUNT", SCAN_COUNT]).await?
+        && let Ok([RedisAnswer::Text(next), names]) = <[_; 2]>::try_from(reply)
+        && let Some(names) = into_strings(names)
     {
         return Ok(((next != "0").then(|| String::from_utf8_lossy(&next).into_owned()), names));
     }
@@ -67,33 +70,34 @@ async fn read_once(
     names: Vec<Bytes>,
     keys: &mut Vec<Key>,
 ) -> Result<Vec<Bytes>> {
-    let types = ask_each(server, names.iter().map(|name| command("TYPE", name))).await?;
+    let types = query_keys(server, names.iter().map(|name| command("TYPE", name))).await?;
     let mut plans = Vec::new();
-    for (name, answer) in names.into_iter().zip(types) {
-        let Some(RedisAnswer::Word(word)) = answer else { bail!("Redis doesn't answer TYPE") };
-        let kind = TYPES.into_iter().find(|kind| kind.name() == &*word);
-        let kind = kind.ok_or_else(|| Obstacle::Type(word.to_string()));
+    for (name, reply) in names.into_iter().zip(types) {
+        let Some(RedisAnswer::Word(word)) = reply else { bail!("Redis doesn't answer TYPE") };
+        let kind = SUPPORTED_TYPES.into_iter().find(|kind| kind.name() == &*word);
+        let kind = kind.ok_or_else(|| UnsupportedKey::Type(word.to_string()));
         let is_short = name.len() <= KEY_NAME_BYTES_MAX;
         if &*word != "none" {
-            plans.push((name, if is_short { kind } else { Err(Obstacle::NameTooLong) }));
+            plans.push((name, if is_short { kind } else { Err(UnsupportedKey::NameTooLong) }));
         }
     }
     // Reading a huge key would stall Redis.
-    let lengths = commands_for(&plans, |kind| commands(kind).0);
-    let lengths = ask_each(server, lengths).await?;
-    for (plan, length) in plans.iter_mut().map(|it| &mut it.1).filter(|it| it.is_ok()).zip(lengths)
+    let lengths = commands_for(&plans, |kind| read_commands(kind).0);
+    let lengths = query_keys(server, lengths).await?;
+    for (plan, length) in
+        plans.iter_mut().map(|plan| &mut plan.1).filter(|plan| plan.is_ok()).zip(lengths)
     {
-        let each = if *plan == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
-        if matches!(length, Some(RedisAnswer::Int(it)) if it > (KEY_VALUE_BYTES_MAX / each) as i64)
-        {
-            *plan = Err(Obstacle::TooLarge);
+        let element_bytes = if *plan == Ok(KeyType::Text) { 1 } else { KEY_ELEMENT_BYTES };
+        let len_max = (KEY_VALUE_BYTES_MAX / element_bytes) as i64;
+        if matches!(length, Some(RedisAnswer::Int(len)) if len > len_max) {
+            *plan = Err(UnsupportedKey::TooLarge);
         }
     }
-    let asked = Instant::now();
-    let reads = commands_for(&plans, |kind| commands(kind).1);
+    let sent_at = Instant::now();
+    let reads = commands_for(&plans, |kind| read_commands(kind).1);
     let reads = reads.chain(plans.iter().map(|(name, _)| command("PTTL", name)));
-    let mut values = ask_each(server, reads).await?;
-    let unsure = asked.elapsed();
+    let mut values = query_keys(server, reads).await?;
+    let expiry_uncertainty = sent_at.elapsed();
     let mut changed = Vec::new();
     let lifetimes = values.split_off(values.len() - plans.len());
     let mut values = values.into_iter();
@@ -105,22 +109,22 @@ async fn read_once(
             }
             Ok((_, Some(RedisAnswer::Nil))) => continue,
             Ok((_, Some(RedisAnswer::List(parts)))) if parts.is_empty() => continue,
-            Ok((kind, Some(answer))) => {
-                Ok(value(kind, answer).context("Redis sent a broken value")?)
+            Ok((kind, Some(reply))) => {
+                Ok(parse_value(kind, reply).context("Redis sent a broken value")?)
             }
-            Err(obstacle) => Err(obstacle),
+            Err(reason) => Err(reason),
         };
-        let ends = match lifetime {
+        let expiry = match lifetime {
             Some(RedisAnswer::Int(-2)) => continue,
             Some(RedisAnswer::Int(-1)) => None,
-            Some(RedisAnswer::Int(left @ 0..)) => {
-                asked.checked_add(Duration::from_millis(left.cast_unsigned()))
+            Some(RedisAnswer::Int(ttl_ms @ 0..)) => {
+                sent_at.checked_add(Duration::from_millis(ttl_ms.cast_unsigned()))
             }
             _ => bail!("Redis doesn't answer PTTL"),
         };
         let is_large = value.as_ref().is_ok_and(|value| value.bytes() > KEY_VALUE_BYTES_MAX);
-        let value = if is_large { Err(Obstacle::TooLarge) } else { value };
-        keys.push(Key { name, value, ends, unsure });
+        let value = if is_large { Err(UnsupportedKey::TooLarge) } else { value };
+        keys.push(Key { name, value, expiry, expiry_uncertainty });
     }
     Ok(changed)
 }
@@ -135,17 +139,17 @@ async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Res
         commands.push(head.into_iter().chain(hash.keys().cloned()).collect::<Vec<_>>());
         hashes.push(key);
     }
-    for (key, answer) in hashes.into_iter().zip(server.try_ask(&commands).await?) {
-        match answer {
+    for (key, reply) in hashes.into_iter().zip(server.pipeline(&commands).await?) {
+        match reply {
             RedisAnswer::List(lifetimes) => {
-                if lifetimes.iter().any(|it| !matches!(it, RedisAnswer::Int(..0))) {
-                    key.value = Err(Obstacle::FieldLifetimes);
+                if lifetimes.iter().any(|ttl| !matches!(ttl, RedisAnswer::Int(..0))) {
+                    key.value = Err(UnsupportedKey::FieldLifetimes);
                 }
             }
             RedisAnswer::Error(error) => match error.to_string() {
                 error if error.starts_with("ERR unknown command") => {}
                 error if error.starts_with("WRONGTYPE") => {}
-                error => return Err(server.refusal("HPTTL", &error)),
+                error => return Err(server.explain_error("HPTTL", &error)),
             },
             _ => bail!("Redis doesn't answer HPTTL"),
         }
@@ -154,7 +158,7 @@ async fn find_field_lifetimes(server: &mut RedisServer, keys: &mut [Key]) -> Res
 }
 
 /// Returns the length command and the read command for a key type.
-pub fn commands(kind: KeyType) -> (&'static str, &'static str) {
+pub fn read_commands(kind: KeyType) -> (&'static str, &'static str) {
     match kind {
         KeyType::Text => ("STRLEN", "GET"),
         KeyType::Hash => ("HLEN", "HGETALL"),
@@ -165,7 +169,7 @@ pub fn commands(kind: KeyType) -> (&'static str, &'static str) {
 }
 
 fn commands_for(
-    plans: &[(Bytes, Result<KeyType, Obstacle>)],
+    plans: &[(Bytes, Result<KeyType, UnsupportedKey>)],
     words: fn(KeyType) -> &'static str,
 ) -> impl Iterator<Item = Vec<Bytes>> {
     plans.iter().filter_map(move |(name, plan)| Some(command(words(*plan.as_ref().ok()?), name)))
@@ -179,34 +183,34 @@ pub fn command(words: &str, name: &Bytes) -> Vec<Bytes> {
 }
 
 /// Pipelines commands. A `WRONGTYPE` reply becomes `None`, and any other error fails the call.
-async fn ask_each(
+async fn query_keys(
     server: &mut RedisServer,
     commands: impl Iterator<Item = Vec<Bytes>>,
 ) -> Result<Vec<Option<RedisAnswer>>> {
     let commands: Vec<_> = commands.collect();
-    let answers = server.try_ask(&commands).await?;
-    let check = |(answer, command): (RedisAnswer, Vec<Bytes>)| match answer {
+    let replies = server.pipeline(&commands).await?;
+    let check = |(reply, command): (RedisAnswer, Vec<Bytes>)| match reply {
         RedisAnswer::Error(error) if error.to_string().starts_with("WRONGTYPE") => Ok(None),
         RedisAnswer::Error(error) => {
-            Err(server.refusal(&String::from_utf8_lossy(&command[0]), &error.to_string()))
+            Err(server.explain_error(&String::from_utf8_lossy(&command[0]), &error.to_string()))
         }
-        answer => Ok(Some(answer)),
+        reply => Ok(Some(reply)),
     };
-    answers.into_iter().zip(commands).map(check).collect()
+    replies.into_iter().zip(commands).map(check).collect()
 }
 
 /// Returns the elements of a reply that is an array of strings.
-pub fn texts(answer: RedisAnswer) -> Option<Vec<Bytes>> {
-    let RedisAnswer::List(parts) = answer else { return None };
+pub fn into_strings(reply: RedisAnswer) -> Option<Vec<Bytes>> {
+    let RedisAnswer::List(parts) = reply else { return None };
     let text = |part| if let RedisAnswer::Text(text) = part { Some(text) } else { None };
     parts.into_iter().map(text).collect()
 }
 
-fn value(kind: KeyType, answer: RedisAnswer) -> Option<KeyValue> {
-    if let (KeyType::Text, RedisAnswer::Text(text)) = (kind, &answer) {
+fn parse_value(kind: KeyType, reply: RedisAnswer) -> Option<KeyValue> {
+    if let (KeyType::Text, RedisAnswer::Text(text)) = (kind, &reply) {
         return Some(KeyValue::Text(text.clone()));
     }
-    let parts = texts(answer)?;
+    let parts = into_strings(reply)?;
     let (pairs, rest) = parts.as_chunks::<2>();
     let scored = |[member, score]: &[Bytes; 2]| {
         Some((member.clone(), std::str::from_utf8(score).ok()?.parse().ok()?))

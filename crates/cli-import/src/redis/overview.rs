@@ -4,31 +4,32 @@ use std::collections::BTreeMap;
 
 use jeton_core::command::OwnerRule;
 use jeton_core::limits::KEY_VALUE_BYTES_MAX;
-use jeton_core::redis::owner::{OwnerFinding, PlaceContent};
+use jeton_core::redis::owner::{OwnerFinding, PathContent};
 
-use super::keys::{Key, Obstacle};
+use super::keys::{Key, UnsupportedKey};
 use super::owners::Owners;
 use jeton_cli_base::output::Printout;
 
 /// Above this many groups, only one-word prefixes start a new group. Above twice as many, new
 /// prefixes count as "(other)".
 const GROUPS_MAX: usize = 50;
-const OTHER: &str = "(other)";
+const OTHER_GROUP: &str = "(other)";
 
 /// A map from key prefixes to values.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct ByPrefix<T>(pub BTreeMap<String, T>);
 
 impl<T: Default> ByPrefix<T> {
-    pub fn of(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
-        let fits =
+    pub fn entry(&mut self, name: &[u8], rules: &[OwnerRule]) -> &mut T {
+        let matches_rule =
             |rule: &&OwnerRule| !rule.prefix.is_empty() && name.starts_with(rule.prefix.as_bytes());
-        let ruled = rules.iter().find(fits).map(|rule| rule.prefix.to_string());
-        let has_room =
+        let rule_prefix = rules.iter().find(matches_rule).map(|rule| rule.prefix.to_string());
+        let has_capacity =
             |(prefix, max): &(String, usize)| self.0.len() < *max || self.0.contains_key(prefix);
         let guessed = [(prefix(name, 2), GROUPS_MAX), (prefix(name, 1), 2 * GROUPS_MAX)];
-        let found = ruled.or_else(|| guessed.into_iter().find(has_room).map(|(prefix, _)| prefix));
-        self.0.entry(found.unwrap_or_else(|| OTHER.to_owned())).or_default()
+        let group = rule_prefix
+            .or_else(|| guessed.into_iter().find(has_capacity).map(|(prefix, _)| prefix));
+        self.0.entry(group.unwrap_or_else(|| OTHER_GROUP.to_owned())).or_default()
     }
 }
 
@@ -47,12 +48,12 @@ fn prefix(name: &[u8], words: usize) -> String {
     let parts = name.split_inclusive(separators);
     let parts = parts.take_while(|part| part.ends_with(separators) && is_word(part));
     let prefix: String = parts.take(words).collect();
-    if prefix.is_empty() { OTHER.to_owned() } else { prefix }
+    if prefix.is_empty() { OTHER_GROUP.to_owned() } else { prefix }
 }
 
 /// A dry run's counts for the keys of one prefix.
 #[derive(Default)]
-pub struct Findings {
+pub struct PrefixStats {
     keys: u64,
     too_large: u64,
     nearly_too_large: u64,
@@ -67,29 +68,30 @@ pub struct Findings {
 /// The result of a dry run.
 #[derive(Default)]
 pub struct Overview {
-    prefixes: ByPrefix<Findings>,
-    obstacles: BTreeMap<String, u64>,
+    prefixes: ByPrefix<PrefixStats>,
+    unsupported_reasons: BTreeMap<String, u64>,
 }
 
 impl Overview {
     pub fn add(&mut self, key: &Key, owners: &Owners) {
-        let found = self.prefixes.of(&key.name, &owners.rules);
-        found.keys += 1;
+        let stats = self.prefixes.entry(&key.name, &owners.rules);
+        stats.keys += 1;
         let value = match &key.value {
             Ok(value) => value,
-            Err(obstacle) => {
-                let is_size = matches!(obstacle, Obstacle::TooLarge | Obstacle::NameTooLong);
-                *if is_size { &mut found.too_large } else { &mut found.unsupported } += 1;
-                *self.obstacles.entry(obstacle.to_string()).or_default() += 1;
+            Err(reason) => {
+                let is_size =
+                    matches!(reason, UnsupportedKey::TooLarge | UnsupportedKey::NameTooLong);
+                *if is_size { &mut stats.too_large } else { &mut stats.unsupported } += 1;
+                *self.unsupported_reasons.entry(reason.to_string()).or_default() += 1;
                 return;
             }
         };
-        found.nearly_too_large += u64::from(value.bytes() > KEY_VALUE_BYTES_MAX / 4 * 3);
+        stats.nearly_too_large += u64::from(value.bytes() > KEY_VALUE_BYTES_MAX / 4 * 3);
         match owners.find(&key.name, value) {
-            OwnerFinding::Read(PlaceContent::Subject(_)) => found.with_user += 1,
+            OwnerFinding::Read(PathContent::Subject(_)) => stats.with_user += 1,
             OwnerFinding::Read(content) => {
-                found.without_user += 1;
-                found.unreadable += u64::from(content != PlaceContent::Nothing);
+                stats.without_user += 1;
+                stats.unreadable += u64::from(content != PathContent::Nothing);
             }
             _ => {}
         }
@@ -97,22 +99,23 @@ impl Overview {
 
     /// Whether there are keys, and all of them can be copied.
     pub fn is_success(&self) -> bool {
-        !self.prefixes.0.is_empty() && self.obstacles.is_empty()
+        !self.prefixes.0.is_empty() && self.unsupported_reasons.is_empty()
     }
 
     /// Formats the overview, with `notes` before the summary line.
     pub fn printout(&self, has_rules: bool, notes: Vec<String>) -> Printout {
-        let rows = self.prefixes.0.iter().map(|(prefix, found)| {
+        let rows = self.prefixes.0.iter().map(|(prefix, stats)| {
             let counts = [
-                ("keys", found.keys),
-                ("too_large", found.too_large),
-                ("nearly_too_large", found.nearly_too_large),
-                ("unsupported", found.unsupported),
-                ("with_user", found.with_user),
-                ("without_user", found.without_user),
-                ("unreadable", found.unreadable),
+                ("keys", stats.keys),
+                ("too_large", stats.too_large),
+                ("nearly_too_large", stats.nearly_too_large),
+                ("unsupported", stats.unsupported),
+                ("with_user", stats.with_user),
+                ("without_user", stats.without_user),
+                ("unreadable", stats.unreadable),
             ];
-            let cells = [prefix.clone()].into_iter().chain(counts.map(|(_, it)| it.to_string()));
+            let cells =
+                [prefix.clone()].into_iter().chain(counts.map(|(_, count)| count.to_string()));
             let row = Printout::default().cells(cells).json("prefix", &**prefix);
             counts.into_iter().fold(row, |row, (name, count)| row.json(name, count))
         });
@@ -126,18 +129,18 @@ impl Overview {
             "NO USER",
             "UNREADABLE",
         ];
-        let keys: u64 = self.prefixes.0.values().map(|found| found.keys).sum();
-        let refused: u64 = self.obstacles.values().sum();
+        let keys: u64 = self.prefixes.0.values().map(|stats| stats.keys).sum();
+        let refused: u64 = self.unsupported_reasons.values().sum();
         let no_rules = "No session has a user, so no revocation will end one: set redis_subjects.";
-        Printout::under(headings)
+        Printout::with_headings(headings)
             .json("result", "DRY_RUN")
             .json("keys", keys)
             .json("refused", refused)
             .parts("prefixes", rows)
             .notes(
-                self.obstacles
+                self.unsupported_reasons
                     .iter()
-                    .map(|(why, count)| format!("{count} can't be copied: {why}.")),
+                    .map(|(reason, count)| format!("{count} can't be copied: {reason}.")),
             )
             .notes((!has_rules).then_some(no_rules))
             .notes(notes)
@@ -158,15 +161,15 @@ mod tests {
             ("user:12345:tokens", "user:"),
             ("laravel_cache_4f7a", "laravel_cache_"),
             ("revoked", "revoked"),
-            ("4f7a0c-11aa-42", OTHER),
-            ("abcdefghijklmnopqrstuv", OTHER),
+            ("4f7a0c-11aa-42", OTHER_GROUP),
+            ("abcdefghijklmnopqrstuv", OTHER_GROUP),
         ] {
             assert_eq!(prefix(name.as_bytes(), 2), want);
         }
         let mut counts = ByPrefix::<u64>::default();
         for number in 0..1_000_u32 {
             let word: String = number.to_string().bytes().map(|b| char::from(b + 49)).collect();
-            *counts.of(format!("user:{word}:x").as_bytes(), &[]) += 1;
+            *counts.entry(format!("user:{word}:x").as_bytes(), &[]) += 1;
         }
         assert_eq!((counts.0.len(), counts.0["user:"]), (GROUPS_MAX + 1, 950));
     }

@@ -10,7 +10,7 @@ use jeton_core::budget::{Budget, Work};
 use jeton_core::command::OwnerRule;
 use jeton_core::limits::{ACCESS_CHECKS_MAX, ACCESS_SKEW};
 use jeton_core::redis::KeyValue;
-use jeton_core::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
+use jeton_core::redis::owner::{KeyRules, OwnerFinding, PathContent};
 use jeton_core::reply::RedisAnswer;
 
 use super::target::ClusterTarget;
@@ -24,14 +24,16 @@ pub struct Owners {
 
 impl Owners {
     /// Fetches the rules from a node. A node of release 0.2 returns none.
-    pub async fn ask(
+    pub async fn fetch(
         target: &mut ClusterTarget,
         tenant: Tenant,
         timeout: Duration,
     ) -> Result<Self> {
-        let entries = match target.ask(&[vec!["JETON.SUBJECTS"]]).await?.pop() {
+        let entries = match target.pipeline(&[vec!["JETON.SUBJECTS"]]).await?.pop() {
             Some(RedisAnswer::List(entries)) => entries,
-            Some(RedisAnswer::Error(it)) if it.to_string().contains("unknown command") => vec![],
+            Some(RedisAnswer::Error(error)) if error.to_string().contains("unknown command") => {
+                vec![]
+            }
             other => bail!("the node did not return its redis_subjects: {other:?}"),
         };
         let mut rules = Vec::new();
@@ -43,19 +45,19 @@ impl Owners {
     }
 
     pub fn find(&self, name: &Bytes, value: &KeyValue) -> OwnerFinding {
-        KeyRules::of(&self.rules, name).find(value, &Budget::new(Work::UNLIMITED))
+        KeyRules::new(&self.rules, name).find(value, &Budget::new(Work::UNLIMITED))
     }
 
     pub fn subject(&self, name: &Bytes, value: &KeyValue) -> Option<SubjectId> {
         match self.find(name, value) {
-            OwnerFinding::Read(PlaceContent::Subject(subject)) => Some(subject),
+            OwnerFinding::Read(PathContent::Subject(subject)) => Some(subject),
             _ => None,
         }
     }
 
     /// Returns, for each session, whether its user was revoked after its earliest possible start.
     pub async fn are_logged_out(&self, sessions: &[(&SubjectId, UnixMs)]) -> Result<Vec<bool>> {
-        let mut answers = Vec::with_capacity(sessions.len());
+        let mut logged_out = Vec::with_capacity(sessions.len());
         for sessions in sessions.chunks(ACCESS_CHECKS_MAX) {
             let claims = sessions.iter().map(|(subject, since)| Claims {
                 subject: Some(subject.as_str()),
@@ -65,12 +67,13 @@ impl Owners {
             });
             let claims: Vec<_> = claims.collect();
             // A local check could miss a logout that is in flight.
-            let newest = Consistency::Bounded(Duration::ZERO);
-            let read = self.tenant.check_access(&claims, newest, self.timeout);
+            let consistency = Consistency::Bounded(Duration::ZERO);
+            let read = self.tenant.check_access(&claims, consistency, self.timeout);
             // A suspension masks revocations here, so `JETON.ADOPT` checks such sessions later.
-            let is_revoked = |it| matches!(it, Access::Denied(by) if by.basis != Basis::Suspension);
-            answers.extend(read.await?.value.into_iter().map(is_revoked));
+            let is_revoked =
+                |access| matches!(access, Access::Denied(by) if by.basis != Basis::Suspension);
+            logged_out.extend(read.await?.value.into_iter().map(is_revoked));
         }
-        Ok(answers)
+        Ok(logged_out)
     }
 }

@@ -7,23 +7,23 @@ use jeton_cli_base::output::Printout;
 
 /// The counters of one or more passes.
 #[derive(Default, Clone, PartialEq, Eq)]
-pub struct Counts {
+pub struct PassCounts {
     pub copied: u64,
     /// Keys that the tenant already had.
-    pub there: u64,
+    pub existing: u64,
     /// Keys whose lifetime was extended.
     pub extended: u64,
     pub deleted: u64,
     /// Sessions that were skipped because their users have logged out in the cluster.
     pub logged_out: u64,
     /// Copies that were retained because their keys may have been evicted or flushed.
-    pub kept: u64,
+    pub retained: u64,
     /// Copies of possible sessions that expired just before Redis renewed their keys.
-    pub lapsed: u64,
+    pub expired: u64,
     /// Copies of earlier runs that the cluster has ended.
     pub ended: u64,
     /// Keys that were skipped because copying them might undo a logout since an earlier run.
-    pub doubted: u64,
+    pub uncertain: u64,
     /// Copies from earlier runs that were retained although Redis no longer has their keys.
     pub vanished: u64,
     /// Keys that the first pass has copied from a Redis that has restarted since an earlier run.
@@ -40,18 +40,18 @@ pub struct Comparison {
     pub in_jeton: u64,
 }
 
-impl Counts {
+impl PassCounts {
     /// Adds the counters of a later pass.
     pub fn add(&mut self, later: &Self) {
         self.copied += later.copied;
-        self.there += later.there;
+        self.existing += later.existing;
         self.extended += later.extended;
         self.deleted += later.deleted;
         self.logged_out += later.logged_out;
-        self.kept += later.kept;
-        self.lapsed += later.lapsed;
+        self.retained += later.retained;
+        self.expired += later.expired;
         self.ended += later.ended;
-        self.doubted += later.doubted;
+        self.uncertain += later.uncertain;
         self.refused.clone_from(&later.refused);
     }
 
@@ -60,42 +60,54 @@ impl Counts {
     }
 
     pub fn printout(&self) -> Printout {
-        let Self { copied, there, extended, deleted, logged_out, kept, lapsed, refused, .. } = self;
+        let Self {
+            copied,
+            existing,
+            extended,
+            deleted,
+            logged_out,
+            retained,
+            expired,
+            refused,
+            ..
+        } = self;
         let refusals = refused.0.iter().flat_map(|(prefix, reasons)| {
-            reasons.iter().map(move |(why, count)| format!("{count} not copied ({prefix}): {why}"))
+            reasons
+                .iter()
+                .map(move |(reason, count)| format!("{count} not copied ({prefix}): {reason}"))
         });
-        let left_out = format!(
+        let logout_note = format!(
             "{logged_out} sessions were left out: their users were revoked in Jeton, and they may \
              be older than that. --issued-at gives them a time"
         );
         let evicted = format!(
-            "{kept} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
+            "{retained} keys vanished while Redis evicted keys or emptied a database. Jeton keeps \
              them, although some may be logouts. Raise maxmemory, and flush nothing during the move"
         );
         Printout::default()
             .cells([
                 format!("{copied} copied"),
-                format!("{there} there already"),
+                format!("{existing} there already"),
                 format!("{extended} extended"),
                 format!("{deleted} deleted"),
             ])
             .json("copied", *copied)
-            .json("there", *there)
+            .json("there", *existing)
             .json("extended", *extended)
             .json("deleted", *deleted)
             .json("refused", self.refused_keys())
             .json("logged_out", *logged_out)
-            .json("kept", *kept)
-            .json("lapsed", *lapsed)
+            .json("kept", *retained)
+            .json("lapsed", *expired)
             .json("ended", self.ended)
-            .json("doubted", self.doubted)
+            .json("doubted", self.uncertain)
             .json("vanished", self.vanished)
             .json("after_restart", self.after_restart)
             .notes(refusals)
-            .notes((*logged_out > 0).then_some(left_out))
-            .notes((*kept > 0).then_some(evicted))
+            .notes((*logged_out > 0).then_some(logout_note))
+            .notes((*retained > 0).then_some(evicted))
             .notes(self.notes_on_earlier_runs())
-            .notes((*lapsed > 0).then(|| format!("{lapsed} copies expired before their renewal")))
+            .notes((*expired > 0).then(|| format!("{expired} copies expired before their renewal")))
     }
 
     fn notes_on_earlier_runs(&self) -> impl Iterator<Item = String> {
@@ -106,7 +118,7 @@ impl Counts {
                  that run was a rehearsal, add --again",
             ),
             (
-                self.doubted,
+                self.uncertain,
                 "keys are in doubt, because a logout, a restart of Redis or a change of \
                  redis_subjects may have come since an earlier run. If no app has used Jeton, and \
                  Redis has lost no data, add --again",
@@ -122,39 +134,37 @@ impl Counts {
                  has undone logouts itself: revoke the users who have logged out lately",
             ),
         ];
-        notes.into_iter().filter(|it| it.0 > 0).map(|(count, text)| format!("{count} {text}"))
+        notes.into_iter().filter(|note| note.0 > 0).map(|(count, text)| format!("{count} {text}"))
     }
 
     /// Returns the final report, with `notes` before its summary line, and whether the run
     /// succeeded.
-    pub fn conclude(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
+    pub fn final_report(&self, comparison: &Comparison, notes: Vec<String>) -> (Printout, bool) {
         let Comparison { in_redis, in_jeton } = comparison;
         let refused = self.refused_keys();
-        let compared = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
+        let summary = format!("Jeton has {in_jeton} of the {in_redis} keys that Redis had");
         let (result, last_line) = if refused > 0 {
             (
                 "INCOMPLETE",
                 format!(
-                    "The import is incomplete: {refused} keys are missing or outdated. {compared}."
+                    "The import is incomplete: {refused} keys are missing or outdated. {summary}."
                 ),
             )
-        } else if let missed @ 1.. = self.kept + self.vanished + self.after_restart {
-            ("UNCERTAIN", format!("{compared}, but may have missed up to {missed} logouts."))
-        } else if let lost @ 1.. = self.lapsed + self.doubted {
-            (
-                "UNCERTAIN",
-                format!("{compared}, and may have lost up to {lost} sessions or changes."),
-            )
-        } else if *in_redis + self.copied + self.there == 0 {
+        } else if let missed @ 1.. = self.retained + self.vanished + self.after_restart {
+            ("UNCERTAIN", format!("{summary}, but may have missed up to {missed} logouts."))
+        } else if let lost @ 1.. = self.expired + self.uncertain {
+            ("UNCERTAIN", format!("{summary}, and may have lost up to {lost} sessions or changes."))
+        } else if *in_redis + self.copied + self.existing == 0 {
             ("EMPTY", "Nothing was imported: Redis has no such keys in this database.".to_owned())
         } else if *in_jeton == 0 && self.copied == 0 {
-            ("NONE_ACTIVE", format!("Nothing was imported: {compared}."))
-        } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.there == 0 {
-            ("UNCERTAIN", format!("{compared}. Has the cluster lost its data, or was it flushed?"))
+            ("NONE_ACTIVE", format!("Nothing was imported: {summary}."))
+        } else if in_jeton + self.logged_out < in_redis / 10 || self.ended > 1 && self.existing == 0
+        {
+            ("UNCERTAIN", format!("{summary}. Has the cluster lost its data, or was it flushed?"))
         } else if in_jeton < in_redis {
-            ("IMPORTED", format!("{compared}. The others have ended in Jeton."))
+            ("IMPORTED", format!("{summary}. The others have ended in Jeton."))
         } else {
-            ("IMPORTED", format!("{compared}."))
+            ("IMPORTED", format!("{summary}."))
         };
         let printout = self.printout().json("result", result);
         let printout = printout.json("in_redis", *in_redis).json("in_jeton", *in_jeton);

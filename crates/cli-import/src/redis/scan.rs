@@ -8,16 +8,16 @@ use super::source::RedisSource;
 
 /// The key filter given by `--prefix` and `--except-prefix`.
 #[derive(Clone, Copy)]
-pub struct Selection<'a> {
+pub struct KeyFilter<'a> {
     pub prefixes: &'a [String],
-    pub excepted: &'a [String],
+    pub excluded: &'a [String],
 }
 
-impl Selection<'_> {
+impl KeyFilter<'_> {
     pub fn contains(self, name: &Bytes) -> bool {
-        let begins = |prefix: &String| name.starts_with(prefix.as_bytes());
-        (self.prefixes.is_empty() || self.prefixes.iter().any(begins))
-            && !self.excepted.iter().any(begins)
+        let has_prefix = |prefix: &String| name.starts_with(prefix.as_bytes());
+        (self.prefixes.is_empty() || self.prefixes.iter().any(has_prefix))
+            && !self.excluded.iter().any(has_prefix)
     }
 }
 
@@ -31,22 +31,23 @@ pub struct Page {
 
 /// A cursor over the keys of all shards. Redis may return a key more than once.
 pub struct Scan<'a> {
-    selection: Selection<'a>,
+    selection: KeyFilter<'a>,
     shard: usize,
     cursor: Option<String>,
 }
 
 impl<'a> Scan<'a> {
-    pub fn new(selection: Selection<'a>) -> Self {
+    pub fn new(selection: KeyFilter<'a>) -> Self {
         Self { selection, shard: 0, cursor: None }
     }
 
     pub async fn next_page(&mut self, source: &mut RedisSource) -> Result<Option<Page>> {
         let shard = self.shard;
-        let Some(server) = source.shards.get_mut(shard).map(|it| &mut it.server) else {
+        let Some(server) = source.shards.get_mut(shard).map(|shard| &mut shard.server) else {
             return Ok(None);
         };
-        let (next, mut names) = keys::names(server, self.cursor.as_deref().unwrap_or("0")).await?;
+        let (next, mut names) =
+            keys::scan_names(server, self.cursor.as_deref().unwrap_or("0")).await?;
         self.shard += usize::from(next.is_none());
         self.cursor = next;
         let listed = names.len() as u64;

@@ -14,9 +14,9 @@ use jeton_cli_base::with;
 
 /// Options for connecting to Redis servers.
 #[derive(Clone)]
-pub struct Access {
+pub struct ConnectOptions {
     pub authorities: Option<PathBuf>,
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 /// The fields of an `INFO` reply.
@@ -37,7 +37,7 @@ impl Info {
     pub fn databases(&self) -> impl Iterator<Item = (u32, u64)> {
         self.0
             .keys()
-            .filter_map(|it| Some((it.strip_prefix("db")?.parse().ok()?, self.number(it)?)))
+            .filter_map(|name| Some((name.strip_prefix("db")?.parse().ok()?, self.number(name)?)))
     }
 }
 
@@ -46,75 +46,75 @@ impl Info {
 pub struct RedisServer {
     pub address: Address,
     connection: RedisConnection,
-    access: Access,
+    options: ConnectOptions,
     /// Identifies the server process. Empty until `INFO` has been read.
     run_id: String,
 }
 
 impl RedisServer {
-    pub async fn connect(address: Address, access: &Access) -> Result<Self> {
-        let place = address.host_port();
-        let authorities = access.authorities.clone();
+    pub async fn connect(address: Address, options: &ConnectOptions) -> Result<Self> {
+        let endpoint = address.host_port();
+        let authorities = options.authorities.clone();
         let tls = address.tls.then(|| with!(Tls::new().or_1_2(), authorities = authorities));
-        let connection = timeout(access.patience, RedisConnection::connect(&place, tls)).await;
+        let connection = timeout(options.timeout, RedisConnection::connect(&endpoint, tls)).await;
         let connection = connection.map_err(std::io::Error::from).flatten();
-        let connection = connection.with_context(|| format!("can't reach Redis at {place}"))?;
-        let login = [&["AUTH".to_owned()], &address.login[..]].concat();
-        let greeting = [
-            (!address.login.is_empty()).then_some(login),
+        let connection = connection.with_context(|| format!("can't reach Redis at {endpoint}"))?;
+        let login = [&["AUTH".to_owned()], &address.credentials[..]].concat();
+        let handshake = [
+            (!address.credentials.is_empty()).then_some(login),
             (address.db > 0).then(|| vec!["SELECT".to_owned(), address.db.to_string()]),
         ];
         let mut server =
-            Self { address, connection, access: access.clone(), run_id: String::new() };
-        for answer in server.send(&greeting.into_iter().flatten().collect::<Vec<_>>()).await? {
-            if let RedisAnswer::Error(error) = answer {
-                bail!("Redis at {place} refuses the connection: {error}");
+            Self { address, connection, options: options.clone(), run_id: String::new() };
+        for reply in server.send(&handshake.into_iter().flatten().collect::<Vec<_>>()).await? {
+            if let RedisAnswer::Error(error) = reply {
+                bail!("Redis at {endpoint} refuses the connection: {error}");
             }
         }
         Ok(server)
     }
 
     /// Pipelines commands. The caller must check the replies for errors.
-    pub async fn try_ask<W: AsRef<[u8]>>(
+    pub async fn pipeline<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
     ) -> Result<Vec<RedisAnswer>> {
         match self.send(commands).await {
             Err(_) if self.reconnect().await => self.send(commands).await,
-            answers => answers,
+            replies => replies,
         }
     }
 
     async fn send<W: AsRef<[u8]>>(&mut self, commands: &[Vec<W>]) -> Result<Vec<RedisAnswer>> {
-        let answers = timeout(self.access.patience, self.connection.ask(commands)).await;
-        answers.map_err(std::io::Error::from).flatten().with_context(|| {
+        let replies = timeout(self.options.timeout, self.connection.ask(commands)).await;
+        replies.map_err(std::io::Error::from).flatten().with_context(|| {
             format!("lost the connection to Redis at {}", self.address.host_port())
         })
     }
 
     /// Reconnects, and returns whether the server is still the same process.
     async fn reconnect(&mut self) -> bool {
-        let Ok(mut new) = Self::connect(self.address.clone(), &self.access).await else {
+        let Ok(mut new) = Self::connect(self.address.clone(), &self.options).await else {
             return false;
         };
         let is_same = |info: &[u8]| String::from_utf8_lossy(info).contains(&self.run_id);
-        let answers = new.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
-        let is_same = matches!(&answers[..], [RedisAnswer::Text(info)] if is_same(info));
+        let replies = new.send(&[vec!["INFO", "server"]]).await.unwrap_or_default();
+        let is_same = matches!(&replies[..], [RedisAnswer::Text(info)] if is_same(info));
         self.connection = new.connection;
         is_same && !self.run_id.is_empty()
     }
 
     /// Sends one command. Fails on an error reply.
-    pub async fn ask(&mut self, command: &[&str]) -> Result<RedisAnswer> {
-        match self.try_ask(&[command.to_vec()]).await?.pop().context("no answer")? {
-            RedisAnswer::Error(error) => Err(self.refusal(command[0], &error.to_string())),
-            answer => Ok(answer),
+    pub async fn query(&mut self, command: &[&str]) -> Result<RedisAnswer> {
+        match self.pipeline(&[command.to_vec()]).await?.pop().context("no answer")? {
+            RedisAnswer::Error(error) => Err(self.explain_error(command[0], &error.to_string())),
+            reply => Ok(reply),
         }
     }
 
     /// Converts an error reply into an error with advice for the user.
-    pub fn refusal(&self, command: &str, error: &str) -> anyhow::Error {
-        let (said, advice) = match error.split(' ').next().unwrap_or_default() {
+    pub fn explain_error(&self, command: &str, error: &str) -> anyhow::Error {
+        let (message, advice) = match error.split(' ').next().unwrap_or_default() {
             // Redact the message: it contains the key's name, which may be a session secret.
             "NOPERM" if error.contains(" key") && !error.contains("command") => (
                 "NOPERM the user may not read a key",
@@ -129,16 +129,16 @@ impl RedisServer {
             }
             _ => (error, "Import again when Redis answers"),
         };
-        let place = self.address.host_port();
-        let said = said.trim_end_matches('.');
-        anyhow!("Redis at {place} refuses {command}: {said}. {advice}")
+        let endpoint = self.address.host_port();
+        let message = message.trim_end_matches('.');
+        anyhow!("Redis at {endpoint} refuses {command}: {message}. {advice}")
     }
 
     /// Reads `INFO`. Fails unless the server is a Redis with up-to-date data.
     pub async fn info(&mut self) -> Result<Info> {
         let mut info = Info::default();
         for command in [&["INFO"][..], &["INFO", "commandstats"]] {
-            let RedisAnswer::Text(text) = self.ask(command).await? else {
+            let RedisAnswer::Text(text) = self.query(command).await? else {
                 bail!("Redis sent an unexpected answer to INFO");
             };
             let text = String::from_utf8_lossy(&text);
@@ -146,29 +146,32 @@ impl RedisServer {
             info.0.extend(fields.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
         info.text("run_id").clone_into(&mut self.run_id);
-        let place = self.address.host_port();
+        let endpoint = self.address.host_port();
         // `REDIS_URL` may already point to Jeton.
         let is_jeton = !info.text("jeton_version").is_empty();
-        ensure!(!is_jeton, "{place} is Jeton, not Redis: name the Redis to import from");
+        ensure!(!is_jeton, "{endpoint} is Jeton, not Redis: name the Redis to import from");
         ensure!(
             info.number("sentinel_masters").is_none(),
-            "{place} is a Sentinel: name the primary"
+            "{endpoint} is a Sentinel: name the primary"
         );
-        ensure!(info.text("loading") != "1", "Redis at {place} is loading its data: wait for that");
+        ensure!(
+            info.text("loading") != "1",
+            "Redis at {endpoint} is loading its data: wait for that"
+        );
         // A primary sends a heartbeat every 10 s, but a replica times out only after 60 s.
         let is_linked = info.text("master_link_status") == "up"
             && info.number("master_last_io_seconds_ago").is_none_or(|seconds| seconds < 25);
         ensure!(
             info.text("role") != "slave" || is_linked,
-            "Redis at {place} is a replica that is cut off from its primary, so it lacks the \
+            "Redis at {endpoint} is a replica that is cut off from its primary, so it lacks the \
              latest logouts: name the primary"
         );
         Ok(info)
     }
 
     /// Returns whether the server is a standalone primary. Requires no ACL permissions.
-    pub async fn is_plain_primary(&mut self) -> Result<bool> {
-        let Some(RedisAnswer::List(hello)) = self.try_ask(&[vec!["HELLO", "2"]]).await?.pop()
+    pub async fn is_standalone_primary(&mut self) -> Result<bool> {
+        let Some(RedisAnswer::List(hello)) = self.pipeline(&[vec!["HELLO", "2"]]).await?.pop()
         else {
             return Ok(false);
         };

@@ -8,13 +8,13 @@ use jeton_core::reply::RedisAnswer;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::address::Address;
-use super::server::{Access, Info, RedisServer};
+use super::server::{ConnectOptions, Info, RedisServer};
 
 /// The number of hash slots in a Redis Cluster.
-const SLOTS: i64 = 16_384;
+const SLOT_COUNT: i64 = 16_384;
 
 /// Timeout for a replica to catch up with its primary.
-const LAG_MAX: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Ranges of slots, each with the host and port of its primary.
 type SlotMap = Vec<((i64, i64), String, u16)>;
@@ -34,11 +34,11 @@ pub struct Counters {
 
 impl Counters {
     /// Whether a key may have been evicted since `earlier`.
-    pub fn may_have_evicted(&self, earlier: &Self, has_end: bool) -> bool {
-        let is_spared = !has_end && self.evicts_only_expiring && earlier.evicts_only_expiring;
+    pub fn may_have_evicted(&self, earlier: &Self, has_expiry: bool) -> bool {
+        let is_exempt = !has_expiry && self.evicts_only_expiring && earlier.evicts_only_expiring;
         self.commands < earlier.commands
             || self.was_reset != earlier.was_reset
-            || !is_spared && (self.evicted.is_none() || self.evicted != earlier.evicted)
+            || !is_exempt && (self.evicted.is_none() || self.evicted != earlier.evicted)
     }
 
     /// Whether some database was emptied since `earlier`.
@@ -67,46 +67,57 @@ pub struct RedisSource {
 
 impl RedisSource {
     /// Connects to all shards. Follow mode requires access to their statistics.
-    pub async fn connect(address: Address, access: &Access, follows: bool) -> Result<Self> {
-        let mut first = RedisServer::connect(address.clone(), access).await?;
+    pub async fn connect(
+        address: Address,
+        options: &ConnectOptions,
+        follows: bool,
+    ) -> Result<Self> {
+        let mut first = RedisServer::connect(address.clone(), options).await?;
         let mut source =
             Self { shards: Vec::new(), slots: Vec::new(), other_databases: BTreeMap::new() };
-        let may_ask = !matches!(first.try_ask(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
-        if !may_ask && !follows && first.is_plain_primary().await? {
+        let can_read_info =
+            !matches!(first.pipeline(&[vec!["INFO"]]).await?[..], [RedisAnswer::Error(_)]);
+        if !can_read_info && !follows && first.is_standalone_primary().await? {
             source.shards.push(Shard { server: first, primary: None, identity: None });
             return Ok(source);
         }
         if first.info().await?.text("cluster_enabled") != "1" {
-            source.add(first, access, follows).await?;
+            source.add_shard(first, options, follows).await?;
             return Ok(source);
         }
         source.slots = slots(&mut first).await?;
-        let mut places: Vec<_> = source.slots.iter().map(|it| (it.1.clone(), it.2)).collect();
-        places.sort();
-        places.dedup();
-        for (host, port) in places {
-            let server = RedisServer::connect(address.beside(&host, port), access).await;
+        let mut endpoints: Vec<_> =
+            source.slots.iter().map(|range| (range.1.clone(), range.2)).collect();
+        endpoints.sort();
+        endpoints.dedup();
+        for (host, port) in endpoints {
+            let server = RedisServer::connect(address.with_host_port(&host, port), options).await;
             let mut server = server.context("a shard of the cluster is missing")?;
             // Keys of a migrating slot may be on a node that has no slots yet.
-            let nodes = server.ask(&["CLUSTER", "NODES"]).await?;
+            let nodes = server.query(&["CLUSTER", "NODES"]).await?;
             ensure!(
-                matches!(nodes, RedisAnswer::Text(it) if !it.contains(&b'>')),
+                matches!(nodes, RedisAnswer::Text(text) if !text.contains(&b'>')),
                 "the cluster is being resharded: import when that has finished"
             );
-            source.add(server, access, follows).await?;
+            source.add_shard(server, options, follows).await?;
         }
         // Nodes may report different addresses for each other, so always query the same node.
         source.slots = slots(&mut source.shards[0].server).await?;
         Ok(source)
     }
 
-    async fn add(&mut self, mut server: RedisServer, access: &Access, follows: bool) -> Result<()> {
+    async fn add_shard(
+        &mut self,
+        mut server: RedisServer,
+        options: &ConnectOptions,
+        follows: bool,
+    ) -> Result<()> {
         let info = server.info().await?;
         for (db, keys) in info.databases().filter(|(db, _)| *db != u32::from(server.address.db)) {
             *self.other_databases.entry(db).or_default() += keys;
         }
         let primary = match info.text("role") {
-            "slave" => match primary_of(&server, &info, access).await {
+            "slave" => match connect_to_primary(&server, &info, options).await {
                 Err(_) if !follows => None,
                 found => Some(found.context(
                     "only the primary knows which keys were evicted, and this replica's primary \
@@ -121,16 +132,16 @@ impl RedisSource {
 
     /// Reads the counters of all shards. Fails after a restart, failover or resharding.
     pub async fn counters(&mut self) -> Result<Vec<Counters>> {
-        let mut all = Vec::new();
+        let mut counters = Vec::new();
         for shard in &mut self.shards {
-            all.push(shard.counters().await?);
+            counters.push(shard.counters().await?);
         }
         ensure!(
             self.slots.is_empty() || slots(&mut self.shards[0].server).await? == self.slots,
             "the cluster was resharded, or has a new primary: import \
              again when the cluster is stable"
         );
-        Ok(all)
+        Ok(counters)
     }
 }
 
@@ -138,13 +149,13 @@ impl Shard {
     /// Waits until a replica has reached its primary's current replication offset.
     async fn catch_up(&mut self) -> Result<()> {
         let Some(primary) = &mut self.primary else { return Ok(()) };
-        let wanted = primary.info().await?.number("master_repl_offset");
-        let since = Instant::now();
-        while self.server.info().await?.number("slave_repl_offset") < wanted {
-            let place = self.server.address.host_port();
+        let target_offset = primary.info().await?.number("master_repl_offset");
+        let started_at = Instant::now();
+        while self.server.info().await?.number("slave_repl_offset") < target_offset {
+            let endpoint = self.server.address.host_port();
             ensure!(
-                since.elapsed() < LAG_MAX,
-                "Redis at {place} lags behind its primary: name the primary"
+                started_at.elapsed() < CATCH_UP_TIMEOUT,
+                "Redis at {endpoint} lags behind its primary: name the primary"
             );
             sleep(Duration::from_millis(50)).await;
         }
@@ -153,7 +164,7 @@ impl Shard {
 
     async fn counters(&mut self) -> Result<Counters> {
         self.catch_up().await?;
-        let RedisAnswer::Int(keys @ 0..) = self.server.ask(&["DBSIZE"]).await? else {
+        let RedisAnswer::Int(keys @ 0..) = self.server.query(&["DBSIZE"]).await? else {
             bail!("Redis sent an unexpected answer to DBSIZE");
         };
         let keys = keys.cast_unsigned();
@@ -185,13 +196,17 @@ impl Shard {
     }
 }
 
-async fn primary_of(replica: &RedisServer, info: &Info, access: &Access) -> Result<RedisServer> {
+async fn connect_to_primary(
+    replica: &RedisServer,
+    info: &Info,
+    options: &ConnectOptions,
+) -> Result<RedisServer> {
     let address =
-        replica.address.beside(info.text("master_host"), info.text("master_port").parse()?);
-    let mut primary = RedisServer::connect(address, access).await?;
-    let its = primary.info().await?;
-    let is_same = its.text("master_replid") == info.text("master_replid");
-    ensure!(is_same && its.text("role") == "master", "another server has answered");
+        replica.address.with_host_port(info.text("master_host"), info.text("master_port").parse()?);
+    let mut primary = RedisServer::connect(address, options).await?;
+    let primary_info = primary.info().await?;
+    let is_same = primary_info.text("master_replid") == info.text("master_replid");
+    ensure!(is_same && primary_info.text("role") == "master", "another server has answered");
     Ok(primary)
 }
 
@@ -202,7 +217,7 @@ fn identity(info: &Info) -> String {
 
 async fn slots(server: &mut RedisServer) -> Result<SlotMap> {
     use RedisAnswer::{Int, List, Nil, Text};
-    let read = |range: &RedisAnswer| {
+    let parse_range = |range: &RedisAnswer| {
         let List(range) = range else { return None };
         let [Int(first), Int(last), List(primary), ..] = &range[..] else { return None };
         let (host, port) = match &primary[..] {
@@ -212,8 +227,8 @@ async fn slots(server: &mut RedisServer) -> Result<SlotMap> {
         };
         Some(((*first, *last), host, u16::try_from(*port).ok()?))
     };
-    let slots: Option<SlotMap> = match server.ask(&["CLUSTER", "SLOTS"]).await? {
-        List(ranges) => ranges.iter().map(read).collect(),
+    let slots: Option<SlotMap> = match server.query(&["CLUSTER", "SLOTS"]).await? {
+        List(ranges) => ranges.iter().map(parse_range).collect(),
         _ => None,
     };
     let mut slots = slots.context("Redis sent an unexpected answer to CLUSTER SLOTS")?;
@@ -221,8 +236,8 @@ async fn slots(server: &mut RedisServer) -> Result<SlotMap> {
     let sizes = slots.iter().map(|((first, last), ..)| i128::from(*last) - i128::from(*first) + 1);
     let served: i128 = sizes.sum();
     ensure!(
-        served == SLOTS.into(),
-        "the cluster serves {served} of {SLOTS} slots: repair it first"
+        served == SLOT_COUNT.into(),
+        "the cluster serves {served} of {SLOT_COUNT} slots: repair it first"
     );
     Ok(slots)
 }

@@ -10,12 +10,12 @@ use jeton_core::reply::RedisAnswer;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clock::ClusterClock;
-use super::keys::{command, texts};
+use super::keys::{command, into_strings};
 
 /// Delay before a retry.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Prefixes of retryable errors: an unavailable node, or an unknown outcome.
-const PASSING: [&str; 3] = ["CLUSTERDOWN", "LOADING", "ERR outcome unknown"];
+const TRANSIENT_ERRORS: [&str; 3] = ["CLUSTERDOWN", "LOADING", "ERR outcome unknown"];
 
 /// A Redis-protocol connection to the tenant that receives the keys.
 pub struct ClusterTarget {
@@ -23,77 +23,84 @@ pub struct ClusterTarget {
     tenant: TenantId,
     db: u8,
     /// The timeouts for one attempt, and for all attempts together.
-    patience: Duration,
-    pub outage_max: Duration,
+    attempt_timeout: Duration,
+    pub outage_timeout: Duration,
     connection: Option<RedisConnection>,
 }
 
 impl ClusterTarget {
-    pub fn new(config: Config, tenant: TenantId, db: u8, patience: Duration) -> Self {
-        Self { config, tenant, db, patience, outage_max: patience, connection: None }
+    pub fn new(config: Config, tenant: TenantId, db: u8, attempt_timeout: Duration) -> Self {
+        Self {
+            config,
+            tenant,
+            db,
+            attempt_timeout,
+            outage_timeout: attempt_timeout,
+            connection: None,
+        }
     }
 
     /// Pipelines commands, and retries on transient errors. A command may run more than once.
-    pub async fn ask<W: AsRef<[u8]>>(
+    pub async fn pipeline<W: AsRef<[u8]>>(
         &mut self,
         commands: &[Vec<W>],
     ) -> anyhow::Result<Vec<RedisAnswer>> {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        let until = Instant::now() + self.outage_max;
+        let deadline = Instant::now() + self.outage_timeout;
         loop {
-            let why = match timeout(self.patience, self.try_once(commands)).await {
-                Ok(Ok(answers)) => match answers.iter().find_map(transient_error) {
-                    None => return Ok(answers),
-                    Some(why) => why,
+            let reason = match timeout(self.attempt_timeout, self.try_once(commands)).await {
+                Ok(Ok(replies)) => match replies.iter().find_map(transient_error) {
+                    None => return Ok(replies),
+                    Some(reason) => reason,
                 },
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "no answer in time".to_owned(),
             };
             self.connection = None;
-            if Instant::now() >= until {
-                bail!("the cluster refused the keys: {why}");
+            if Instant::now() >= deadline {
+                bail!("the cluster refused the keys: {reason}");
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Reads the cluster's current time with `TIME`. The status reports only the last write's time.
     pub async fn clock(&mut self) -> anyhow::Result<ClusterClock> {
-        let answers = self.ask(&[vec!["TIME"]]).await?;
+        let replies = self.pipeline(&[vec!["TIME"]]).await?;
         let number = |text| str::from_utf8(text).ok()?.parse::<u64>().ok();
-        if let [RedisAnswer::List(time)] = &answers[..]
+        if let [RedisAnswer::List(time)] = &replies[..]
             && let [RedisAnswer::Text(seconds), RedisAnswer::Text(micros)] = &time[..]
             && let Some((seconds, micros)) = number(seconds).zip(number(micros))
         {
             return Ok(ClusterClock(UnixMs(seconds * 1_000 + micros / 1_000), Instant::now()));
         }
-        bail!("the node sent an unexpected reply to TIME: {answers:?}")
+        bail!("the node sent an unexpected reply to TIME: {replies:?}")
     }
 
     /// Pipelines commands that must return integers.
-    pub async fn numbers(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Vec<u64>> {
-        let number = |answer| match answer {
+    pub async fn query_integers(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Vec<u64>> {
+        let number = |reply| match reply {
             RedisAnswer::Int(number) => Ok(number.unsigned_abs()),
             RedisAnswer::Error(error) => bail!("the cluster refused the keys: {error}"),
             other => bail!("the node answered {other:?}"),
         };
-        self.ask(commands).await?.into_iter().map(number).collect()
+        self.pipeline(commands).await?.into_iter().map(number).collect()
     }
 
     /// Returns, for each name, whether the tenant has the key, even if a suspension hides it.
     pub async fn has_keys(&mut self, names: &[&Bytes]) -> anyhow::Result<Vec<bool>> {
-        let questions: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
-        let counts = self.numbers(&questions).await?;
+        let queries: Vec<_> = names.iter().map(|name| command("EXISTS", name)).collect();
+        let counts = self.query_integers(&queries).await?;
         let mut found: Vec<bool> = counts.into_iter().map(|count| count > 0).collect();
         let missing: Vec<usize> = (0..names.len()).filter(|&index| !found[index]).collect();
-        let questions: Vec<_> =
+        let queries: Vec<_> =
             missing.iter().map(|&index| command("JETON.OWNER", names[index])).collect();
         let suspended = RedisAnswer::Text("SUSPENDED".into());
-        for (index, answer) in missing.into_iter().zip(self.ask(&questions).await?) {
+        for (index, reply) in missing.into_iter().zip(self.pipeline(&queries).await?) {
             found[index] =
-                matches!(answer, RedisAnswer::List(fields) if fields.get(1) == Some(&suspended));
+                matches!(reply, RedisAnswer::List(fields) if fields.get(1) == Some(&suspended));
         }
         Ok(found)
     }
@@ -101,14 +108,15 @@ impl ClusterTarget {
     /// Lists the next names, including those that a suspension hides. Returns the next cursor,
     /// unless this was the last page.
     pub async fn scan(&mut self, cursor: &Bytes) -> anyhow::Result<(Option<Bytes>, Vec<Bytes>)> {
-        let mut answers = self.ask(&[command("SCAN COUNT 200 INCLUDE SUSPENDED", cursor)]).await?;
+        let mut replies =
+            self.pipeline(&[command("SCAN COUNT 200 INCLUDE SUSPENDED", cursor)]).await?;
         // Nodes before release 0.4.0 don't support `INCLUDE SUSPENDED`.
-        if answers == [RedisAnswer::from(RedisError::new(&RedisError::Syntax.to_string()))] {
-            answers = self.ask(&[command("SCAN COUNT 200", cursor)]).await?;
+        if replies == [RedisAnswer::from(RedisError::new(&RedisError::Syntax.to_string()))] {
+            replies = self.pipeline(&[command("SCAN COUNT 200", cursor)]).await?;
         }
-        let [RedisAnswer::List(page)] = &answers[..] else { bail!("SCAN failed: {answers:?}") };
+        let [RedisAnswer::List(page)] = &replies[..] else { bail!("SCAN failed: {replies:?}") };
         if let [RedisAnswer::Text(next), names] = &page[..]
-            && let Some(names) = texts(names.clone())
+            && let Some(names) = into_strings(names.clone())
         {
             return Ok(((next != "0").then(|| next.clone()), names));
         }
@@ -118,8 +126,8 @@ impl ClusterTarget {
     /// Whether the database has any key, even if a suspension hides it.
     pub async fn has_any_key(&mut self) -> anyhow::Result<bool> {
         let mut cursor = Some(Bytes::from("0"));
-        while let Some(at) = cursor {
-            let (next, names) = self.scan(&at).await?;
+        while let Some(current) = cursor {
+            let (next, names) = self.scan(&current).await?;
             if !names.is_empty() {
                 return Ok(true);
             }
@@ -147,8 +155,8 @@ impl ClusterTarget {
     }
 }
 
-fn transient_error(answer: &RedisAnswer) -> Option<String> {
-    let RedisAnswer::Error(error) = answer else { return None };
+fn transient_error(reply: &RedisAnswer) -> Option<String> {
+    let RedisAnswer::Error(error) = reply else { return None };
     let error = error.to_string();
-    PASSING.iter().any(|begin| error.starts_with(begin)).then_some(error)
+    TRANSIENT_ERRORS.iter().any(|prefix| error.starts_with(prefix)).then_some(error)
 }

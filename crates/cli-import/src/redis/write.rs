@@ -5,15 +5,15 @@ use jeton_client::UnixMs;
 use jeton_core::redis::KeyValue;
 use tokio::time::Instant;
 
-use super::keys::{command, commands};
+use super::keys::{command, read_commands};
 
 /// The maximum number of a collection's arguments per command. Lua's limit is 8,000.
-const WORDS_MAX: usize = 4_000;
+const ARGUMENTS_MAX: usize = 4_000;
 /// The temporary key in which a collection is built. Other clients never see it.
-const DRAFT: &str = "jeton:import:draft";
+const DRAFT_KEY: &str = "jeton:import:draft";
 
 /// Renames the draft to the key, if the draft is complete and the key's existence is as expected.
-const REPLACE: &str = "\
+const REPLACE_SCRIPT: &str = "\
     local draft, is_expected = KEYS[2], redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) \
     local added = redis.pcall(ARGV[6], draft, unpack(ARGV, 7)) \
     if is_expected and redis.call(ARGV[3], draft) == tonumber(ARGV[4]) then \
@@ -26,25 +26,30 @@ const REPLACE: &str = "\
     return type(added) == 'table' and added or redis.error_reply('ERR the copy is incomplete')";
 
 /// Adopts a key, then runs a command. A cluster that can't adopt keys runs only the command.
-const ADOPT: &str =
+const ADOPT_SCRIPT: &str =
     "redis.pcall('JETON.ADOPT', KEYS[1], ARGV[1]) return redis.call(unpack(ARGV, 2))";
 
 /// Wraps the `SET` of [`write`] in `JETON.ADOPT`, so that it also works for a suspended user, and
 /// for a name that an earlier copy has closed. This is slower, so only retries use it.
-pub fn adopting(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
-    let script: [Bytes; 5] =
-        ["EVAL".into(), ADOPT.into(), "1".into(), set[1].clone(), since.0.to_string().into()];
+pub fn with_adoption(set: &[Bytes], since: UnixMs) -> Vec<Bytes> {
+    let script: [Bytes; 5] = [
+        "EVAL".into(),
+        ADOPT_SCRIPT.into(),
+        "1".into(),
+        set[1].clone(),
+        since.0.to_string().into(),
+    ];
     [&script[..], set].concat()
 }
 
 /// Formats the milliseconds until `expiry` as a command argument.
-pub fn millis_until(end: Instant) -> Bytes {
+pub fn millis_until(expiry: Instant) -> Bytes {
     // A lifetime of zero is an error.
-    end.duration_since(Instant::now()).as_millis().max(1).to_string().into()
+    expiry.duration_since(Instant::now()).as_millis().max(1).to_string().into()
 }
 
 /// Returns the command that creates a value, and its arguments after the key's name.
-pub fn words(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
+pub fn encode_value(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
     match value {
         KeyValue::Text(text) => ("SET", vec![text.clone()]),
         KeyValue::List(list) => ("RPUSH", list.iter().cloned().collect()),
@@ -65,30 +70,35 @@ pub fn words(value: &KeyValue) -> (&'static str, Vec<Bytes>) {
 pub fn write(
     name: &Bytes,
     value: &KeyValue,
-    ends: Option<Instant>,
+    expiry: Option<Instant>,
     since: UnixMs,
-    again: bool,
+    is_update: bool,
 ) -> Vec<Vec<Bytes>> {
-    let (add, words) = words(value);
-    let left = ends.map(millis_until);
+    let (add, arguments) = encode_value(value);
+    let ttl = expiry.map(millis_until);
     let count = match value {
         KeyValue::Text(_) => {
-            let left = left.into_iter().flat_map(|left| ["PX".into(), left]);
-            let set = command(add, name).into_iter().chain(words).chain(left);
-            return vec![set.chain([if again { "XX" } else { "NX" }.into()]).collect()];
+            let ttl = ttl.into_iter().flat_map(|ttl| ["PX".into(), ttl]);
+            let set = command(add, name).into_iter().chain(arguments).chain(ttl);
+            return vec![set.chain([if is_update { "XX" } else { "NX" }.into()]).collect()];
         }
-        KeyValue::List(_) | KeyValue::Set(_) => words.len(),
-        KeyValue::Hash(_) | KeyValue::Sorted(_) => words.len() / 2,
+        KeyValue::List(_) | KeyValue::Set(_) => arguments.len(),
+        KeyValue::Hash(_) | KeyValue::Sorted(_) => arguments.len() / 2,
     };
-    let mut parts: Vec<&[Bytes]> = words.chunks(WORDS_MAX).collect();
-    let mut script: Vec<Bytes> = vec!["EVAL".into(), REPLACE.into(), "2".into(), name.clone()];
-    script.extend([DRAFT.into(), u8::from(again).to_string().into(), left.unwrap_or_default()]);
-    script.extend([commands(value.kind()).0.into(), count.to_string().into()]);
+    let mut parts: Vec<&[Bytes]> = arguments.chunks(ARGUMENTS_MAX).collect();
+    let mut script: Vec<Bytes> =
+        vec!["EVAL".into(), REPLACE_SCRIPT.into(), "2".into(), name.clone()];
+    script.extend([
+        DRAFT_KEY.into(),
+        u8::from(is_update).to_string().into(),
+        ttl.unwrap_or_default(),
+    ]);
+    script.extend([read_commands(value.kind()).0.into(), count.to_string().into()]);
     script.extend([since.0.to_string().into(), add.into()]);
     script.extend_from_slice(parts.pop().unwrap_or_default());
     if parts.is_empty() {
         return vec![script];
     }
-    let parts = parts.into_iter().map(|part| [&command(add, &DRAFT.into()), part].concat());
+    let parts = parts.into_iter().map(|part| [&command(add, &DRAFT_KEY.into()), part].concat());
     [vec!["MULTI".into()]].into_iter().chain(parts).chain([script, vec!["EXEC".into()]]).collect()
 }

@@ -4,21 +4,21 @@
 
 use std::io::BufRead;
 
-use super::lines::{BYTES_MAX, Lines};
+use super::lines::{LINE_BYTES_MAX, LineReader};
 
 /// A row of a table.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Cells {
+pub struct CsvRow {
     /// The line on which the row starts.
     pub line: usize,
     pub cells: Vec<String>,
     /// Whether the row ends with a line break.
-    pub is_closed: bool,
+    pub is_terminated: bool,
 }
 
 /// Skips to the first line whose names `is_header` accepts. Returns its separator and its names.
-pub fn header(
-    lines: &mut Lines<impl BufRead>,
+pub fn find_header(
+    lines: &mut LineReader<impl BufRead>,
     is_header: &dyn Fn(&[String]) -> bool,
 ) -> Result<Option<(char, Vec<String>)>, String> {
     while let Some(line) = lines.next_line()? {
@@ -28,9 +28,9 @@ pub fn header(
         let count = |separator: &char| line.matches(*separator).count();
         // Defaults to the comma if the line has no separator.
         let separator = ['│', '|', '\t', ';', ','].into_iter().max_by_key(count).unwrap_or(',');
-        let mut row = OpenRow::default();
-        row.add(&line, separator);
-        let names: Vec<String> = row.close().iter().map(|name| name.trim().to_owned()).collect();
+        let mut row = RowBuilder::default();
+        row.push_line(&line, separator);
+        let names: Vec<String> = row.finish().iter().map(|name| name.trim().to_owned()).collect();
         if is_header(&names) {
             return Ok(Some((separator, names)));
         }
@@ -39,20 +39,23 @@ pub fn header(
 }
 
 /// Returns the next data row, skipping blank lines and decoration.
-pub fn next_row(lines: &mut Lines<impl BufRead>, separator: char) -> Result<Option<Cells>, String> {
-    let mut row = OpenRow::default();
+pub fn next_row(
+    lines: &mut LineReader<impl BufRead>,
+    separator: char,
+) -> Result<Option<CsvRow>, String> {
+    let mut row = RowBuilder::default();
     let mut line = lines.number;
     let mut bytes = 0;
     while let Some(text) = lines.next_line()? {
-        row.add(&text, separator);
+        row.push_line(&text, separator);
         bytes += text.len();
-        if row.is_quoted && bytes > BYTES_MAX {
+        if row.is_quoted && bytes > LINE_BYTES_MAX {
             break;
         }
         if !row.is_quoted {
-            let cells = std::mem::take(&mut row).close();
+            let cells = std::mem::take(&mut row).finish();
             if !is_decoration(&cells) {
-                return Ok(Some(Cells { line, cells, is_closed: text.ends_with('\n') }));
+                return Ok(Some(CsvRow { line, cells, is_terminated: text.ends_with('\n') }));
             }
             line = lines.number;
             bytes = 0;
@@ -78,14 +81,14 @@ fn is_decoration(cells: &[String]) -> bool {
 
 /// A row whose lines are still being read.
 #[derive(Default)]
-struct OpenRow {
+struct RowBuilder {
     cells: Vec<String>,
     cell: String,
     is_quoted: bool,
 }
 
-impl OpenRow {
-    fn add(&mut self, line: &str, separator: char) {
+impl RowBuilder {
+    fn push_line(&mut self, line: &str, separator: char) {
         let mut characters = line.chars().peekable();
         while let Some(character) = characters.next() {
             match (self.is_quoted, character) {
@@ -105,7 +108,7 @@ impl OpenRow {
         }
     }
 
-    fn close(mut self) -> Vec<String> {
+    fn finish(mut self) -> Vec<String> {
         self.cells.push(self.cell);
         self.cells
     }

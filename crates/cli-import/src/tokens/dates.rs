@@ -8,13 +8,13 @@ use jeton_client::UnixMs;
 use jeton_cli_base::output::time;
 
 /// 2001-01-01. A smaller number is probably a count of days, or of seconds from now.
-const EARLIEST: u64 = 978_307_200_000;
+const UNIX_MS_MIN: u64 = 978_307_200_000;
 /// 2200-01-01. A larger number is in another unit.
-const LATEST_NUMBER: u64 = 7_258_118_400_000;
+const UNIX_MS_MAX: u64 = 7_258_118_400_000;
 /// The expiry time of a token that never expires.
 pub const NEVER: UnixMs = UnixMs(u64::MAX);
 
-const FORMS: &str = "is not a time: write it like 2027-01-15T08:00:00Z, or as Unix seconds";
+const FORMAT_ERROR: &str = "is not a time: write it like 2027-01-15T08:00:00Z, or as Unix seconds";
 
 /// The order of day and month in dates like 3/4/2027.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -35,8 +35,8 @@ pub enum FileTime {
 
 impl DateOrder {
     /// Infers the order from a date in which one number can't be a month.
-    pub fn shown_by(text: &str) -> Option<Self> {
-        let (date, _) = split(text);
+    pub fn infer(text: &str) -> Option<Self> {
+        let (date, _) = split_date(text);
         match numbers(date, &['/', '-'])? {
             [13..=31, ..=12, 1_000..3_000] => Some(Self::Dmy),
             [..=12, 13..=31, 1_000..3_000] => Some(Self::Mdy),
@@ -49,7 +49,7 @@ impl DateOrder {
 pub fn is_date(text: &str) -> bool {
     // Versions have dots, too, but no leading zeros.
     let numbers =
-        numbers(split(text).0, if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] });
+        numbers(split_date(text).0, if text.len() < 10 { &['-', '/'] } else { &['-', '/', '.'] });
     matches!(numbers, Some([2_001..3_000, 1..=12, 1..=31] | [1..=31, 1..=31, 2_001..3_000]))
 }
 
@@ -63,38 +63,39 @@ pub fn parse(text: &str, order: Option<DateOrder>) -> Result<FileTime, &'static 
     // Some programs write seconds with a fraction.
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((&text, "0"));
     let (unix_ms, has_zone) = if is_digits(whole) && is_digits(fraction) {
-        (number(whole)?, true)
+        (parse_unix_time(whole)?, true)
     } else {
-        date_time(&text, order)?
+        parse_date_time(&text, order)?
     };
     match u64::try_from(unix_ms) {
-        Ok(unix_ms @ EARLIEST..) if has_zone => Ok(FileTime::Exact(UnixMs(unix_ms))),
-        Ok(unix_ms @ EARLIEST..) => Ok(FileTime::Local(UnixMs(unix_ms))),
+        Ok(unix_ms @ UNIX_MS_MIN..) if has_zone => Ok(FileTime::Exact(UnixMs(unix_ms))),
+        Ok(unix_ms @ UNIX_MS_MIN..) => Ok(FileTime::Local(UnixMs(unix_ms))),
         _ if unix_ms == 0 => Err("is 0, which means 1970: leave it empty if there is no such time"),
         _ => Err("is before 2001: if it counts days or seconds from now, export it as a date"),
     }
 }
 
-fn number(digits: &str) -> Result<i64, &'static str> {
-    let plausible = time::parse(digits).ok().filter(|at| at.0 < LATEST_NUMBER);
-    let late = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
-    plausible.map(|at| at.0.cast_signed()).ok_or(late)
+fn parse_unix_time(digits: &str) -> Result<i64, &'static str> {
+    let plausible = time::parse(digits).ok().filter(|timestamp| timestamp.0 < UNIX_MS_MAX);
+    let too_late = "is after 2200: write Unix seconds or milliseconds, not a finer unit";
+    plausible.map(|timestamp| timestamp.0.cast_signed()).ok_or(too_late)
 }
 
 /// Parses a date and time. Returns Unix milliseconds, and `false` if a time zone is missing.
-fn date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'static str> {
-    if let Ok(mail) = DateTime::parse_from_rfc2822(text) {
-        return Ok((mail.timestamp_millis(), true));
+fn parse_date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'static str> {
+    if let Ok(rfc2822) = DateTime::parse_from_rfc2822(text) {
+        return Ok((rfc2822.timestamp_millis(), true));
     }
-    let (date, rest) = split(text);
-    let date = date_of(date, order)?;
+    let (date, rest) = split_date(text);
+    let date = parse_date(date, order)?;
     // A date without a time is too coarse for the time zone to matter.
     if rest.is_empty() {
         return Ok((date.and_time(NaiveTime::MIN).and_utc().timestamp_millis(), true));
     }
-    let forms = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
-    let read = forms.iter().find_map(|form| NaiveTime::parse_and_remainder(rest, form).ok());
-    let (time, zone) = read.ok_or(FORMS)?;
+    let patterns = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
+    let parsed =
+        patterns.iter().find_map(|pattern| NaiveTime::parse_and_remainder(rest, pattern).ok());
+    let (time, zone) = parsed.ok_or(FORMAT_ERROR)?;
     let local = date.and_time(time);
     // Go writes both offset and name.
     let mut words = zone.split_whitespace();
@@ -102,17 +103,21 @@ fn date_time(text: &str, order: Option<DateOrder>) -> Result<(i64, bool), &'stat
         (None, _) => return Ok((local.and_utc().timestamp_millis(), false)),
         (Some("UTC" | "GMT"), None) => "Z",
         (Some(offset), name) if !name.is_some_and(|name| name.contains(':')) => offset,
-        _ => return Err(FORMS),
+        _ => return Err(FORMAT_ERROR),
     };
-    let at = DateTime::parse_from_str(&format!("{local}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
+    let timestamp =
+        DateTime::parse_from_str(&format!("{local}{offset}"), "%Y-%m-%d %H:%M:%S%.f%#z");
     let unknown = "has an unknown time zone: export it in UTC, or with an offset like +01:00";
-    Ok((at.map_err(|_| unknown)?.timestamp_millis(), true))
+    Ok((timestamp.map_err(|_| unknown)?.timestamp_millis(), true))
 }
 
-fn date_of(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static str> {
+fn parse_date(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static str> {
     let Some([first, second, third]) = numbers(text, &['-', '/', '.']) else {
-        let forms = ["%d-%b-%y", "%d-%b-%Y"];
-        return forms.iter().find_map(|it| NaiveDate::parse_from_str(text, it).ok()).ok_or(FORMS);
+        let patterns = ["%d-%b-%y", "%d-%b-%Y"];
+        return patterns
+            .iter()
+            .find_map(|pattern| NaiveDate::parse_from_str(text, pattern).ok())
+            .ok_or(FORMAT_ERROR);
     };
     let year = if third < 100 { 2_000 + third } else { third };
     let has_year_first = text.find(['-', '/', '.']) >= Some(4);
@@ -124,15 +129,21 @@ fn date_of(text: &str, order: Option<DateOrder>) -> Result<NaiveDate, &'static s
         Some(DateOrder::Mdy) => (year, first, second),
         None => return Err("may begin with the day or the month: add --date-order dmy or mdy"),
     };
-    NaiveDate::from_ymd_opt(year.cast_signed(), month, day).filter(|_| year <= 9_999).ok_or(FORMS)
+    NaiveDate::from_ymd_opt(year.cast_signed(), month, day)
+        .filter(|_| year <= 9_999)
+        .ok_or(FORMAT_ERROR)
 }
 
 /// Splits a text into its date and the rest.
-fn split(text: &str) -> (&str, &str) {
-    let is_t = |at: usize| text[at + 1..].starts_with(|c: char| c.is_ascii_digit());
-    let ends = |(at, c): &(usize, char)| c.is_whitespace() || "Tt".contains(*c) && is_t(*at);
-    match text.char_indices().find(ends) {
-        Some((at, c)) => (text[..at].trim_end_matches(','), text[at + c.len_utf8()..].trim()),
+fn split_date(text: &str) -> (&str, &str) {
+    let precedes_digit = |index: usize| text[index + 1..].starts_with(|c: char| c.is_ascii_digit());
+    let is_separator = |(index, c): &(usize, char)| {
+        c.is_whitespace() || "Tt".contains(*c) && precedes_digit(*index)
+    };
+    match text.char_indices().find(is_separator) {
+        Some((index, c)) => {
+            (text[..index].trim_end_matches(','), text[index + c.len_utf8()..].trim())
+        }
         None => (text, ""),
     }
 }
@@ -151,10 +162,10 @@ pub fn is_digits(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    const AT: UnixMs = UnixMs(1_800_000_000_000);
+    const EXPECTED_TIME: UnixMs = UnixMs(1_800_000_000_000);
 
     #[test]
-    fn one_time_has_many_spellings() {
+    fn common_timestamp_formats_are_parsed() {
         for text in [
             "1800000000",
             "1800000000.75",
@@ -168,7 +179,7 @@ mod tests {
             "2027-01-15 03:00:00.0000000 -05:00",
             "Fri, 15 Jan 2027 08:00:00 GMT",
         ] {
-            assert_eq!(parse(text, None), Ok(FileTime::Exact(AT)), "{text}");
+            assert_eq!(parse(text, None), Ok(FileTime::Exact(EXPECTED_TIME)), "{text}");
         }
         for text in [
             "2027-01-15 08:00:00",
@@ -180,17 +191,21 @@ mod tests {
             "1/15/2027, 8:00 am",
             "15-Jan-27 08:00",
         ] {
-            assert_eq!(parse(text, DateOrder::shown_by(text)), Ok(FileTime::Local(AT)), "{text}");
+            assert_eq!(
+                parse(text, DateOrder::infer(text)),
+                Ok(FileTime::Local(EXPECTED_TIME)),
+                "{text}"
+            );
         }
-        let midnight = UnixMs(AT.0 - 8 * 3_600_000);
+        let midnight = UnixMs(EXPECTED_TIME.0 - 8 * 3_600_000);
         assert_eq!(parse("2027-01-15", None), Ok(FileTime::Exact(midnight)));
         assert_eq!(parse("1/15/27 12:00 AM", Some(DateOrder::Mdy)), Ok(FileTime::Local(midnight)));
         assert_eq!(parse("infinity", None), Ok(FileTime::Exact(NEVER)));
     }
 
     #[test]
-    fn what_is_in_another_unit_or_ambiguous_is_an_error() {
-        for (words, texts) in [
+    fn wrong_units_and_ambiguous_dates_are_rejected() {
+        for (message, texts) in [
             ("before 2001", "60000.5;20640304;2592000;1;1970-01-02;1969-01-01;202703041000"),
             ("after 2200", "1800000000000000;20270115080000;99999999999;638400000000000000000"),
             ("1970", "0;0.0"),
@@ -199,7 +214,7 @@ mod tests {
             ("not a time", "soon;-1;1.8E+09;00:00.0;2027-02-30;58000-01-01;0000-00-00 00:00:00;é"),
         ] {
             for text in texts.split(';') {
-                assert!(parse(text, None).is_err_and(|why| why.contains(words)), "{text}");
+                assert!(parse(text, None).is_err_and(|error| error.contains(message)), "{text}");
             }
         }
     }

@@ -8,20 +8,20 @@ use jeton_core::ids::{DurationMs, millis};
 use super::columns::Columns;
 use super::dates::{self, DateOrder, FileTime, NEVER};
 use super::frameworks::Quirk;
-use super::names::{Field, plain};
+use super::names::{Field, normalize};
 use super::rows::Row;
-use super::values::{self, LeftOut};
+use super::values::{self, SkipReason};
 
 /// The largest offset of any time zone from UTC.
-const ZONE_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
+const UTC_OFFSET_MAX: DurationMs = DurationMs::from_secs(14 * 60 * 60);
 /// How far the old store's clock may be ahead.
-const AHEAD_MAX: DurationMs = DurationMs::from_secs(5 * 60);
+const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(5 * 60);
 
 /// The length of a whole SHA-256 in base64.
 const SHA256_CHARS_MIN: usize = 43;
 
 /// Parses the rows of one file.
-pub struct Reading {
+pub struct RowParser {
     pub columns: Columns,
     /// The default client for rows without one.
     pub client: Option<String>,
@@ -40,7 +40,7 @@ pub struct Reading {
 
 /// A token to import.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub struct TokenEntry {
     pub digest: OpaqueDigest,
     /// Whether the file has only half of a SHA-256, which looks like an MD5.
     pub has_half_digest: bool,
@@ -57,9 +57,9 @@ pub struct Entry {
 /// The result of parsing a row.
 #[derive(Debug)]
 pub enum RowContent {
-    Active(Box<Entry>),
+    Active(Box<TokenEntry>),
     /// A skipped row. Has the token's digest if an earlier import may have stored it as active.
-    LeftOut(LeftOut, Option<OpaqueDigest>),
+    Skipped(SkipReason, Option<OpaqueDigest>),
 }
 
 /// A cell whose column is mapped to a field.
@@ -70,7 +70,7 @@ struct Cell<'a> {
     value: &'a str,
 }
 
-impl Reading {
+impl RowParser {
     /// Checks that tokens with an issue time also have an expiry or a lifetime.
     pub fn check_lifetime(&self) -> Result<(), String> {
         let issued = self.columns.fields.iter().find(|(_, field)| **field == Field::IssuedAt);
@@ -86,58 +86,63 @@ impl Reading {
     }
 
     /// Parses a row. An error never contains the token.
-    pub fn read(&self, row: &Row) -> Result<RowContent, String> {
+    pub fn parse(&self, row: &Row) -> Result<RowContent, String> {
         let cells = row.cells.iter().filter_map(|(column, value)| {
             Some(Cell { column, field: self.columns.fields.get(column)?, value })
         });
         let cells: Vec<Cell<'_>> = cells.collect();
-        if row.is_open && row.cells.last().is_some_and(|it| self.columns.fields.contains_key(&it.0))
+        if row.may_be_truncated
+            && row.cells.last().is_some_and(|cell| self.columns.fields.contains_key(&cell.0))
         {
             return Err("the file ends before its last value: if it is not cut off, add a line \
                         break at its end"
                 .to_owned());
         }
         let digest = self.digest(&cells);
-        if cells.iter().any(|it| *it.field == Field::Type && values::is_other_type(it.value))
+        if cells.iter().any(|cell| *cell.field == Field::Type && values::is_other_type(cell.value))
             || self.columns.has_access_tokens && matches!(digest, Ok(None))
         {
-            return Ok(RowContent::LeftOut(LeftOut::NoRefreshToken, None));
+            return Ok(RowContent::Skipped(SkipReason::NoRefreshToken, None));
         }
-        let end = match self.end_by_state(&cells)? {
-            Err(why) => return Ok(RowContent::LeftOut(why, digest.ok().flatten())),
+        let end = match self.evaluate_states(&cells)? {
+            Err(reason) => return Ok(RowContent::Skipped(reason, digest.ok().flatten())),
             Ok(end) => end,
         };
         let issued_at = self.issued_at(&cells)?;
         let mut entry =
             self.entry(&cells, digest?.ok_or("it has neither a token nor a digest")?)?;
-        let own = only(&cells, &Field::Token)?.and_then(values::own_expiry).unwrap_or(NEVER);
-        let end = end.min(own).min(self.expires_at(&cells, issued_at)?);
+        let jwt_expiry =
+            unique_value(&cells, &Field::Token)?.and_then(values::jwt_expiry).unwrap_or(NEVER);
+        let end = end.min(jwt_expiry).min(self.expires_at(&cells, issued_at)?);
         if end <= self.now {
             // A mistyped `--lifetime` must not revoke previously imported tokens.
-            let is_stated =
-                self.lifetime.is_none() || filled(&cells, &Field::ExpiresAt).count() > 0;
-            return Ok(RowContent::LeftOut(LeftOut::Expired, is_stated.then_some(entry.digest)));
+            let is_explicit =
+                self.lifetime.is_none() || non_empty_cells(&cells, &Field::ExpiresAt).count() > 0;
+            return Ok(RowContent::Skipped(
+                SkipReason::Expired,
+                is_explicit.then_some(entry.digest),
+            ));
         }
         let end = if self.is_sliding { self.scheduled_revocation(cells)? } else { end };
         entry.expires_at = Some(end).filter(|end| *end != NEVER);
-        entry.issued_at = issued_at.map(|(_, at)| self.earliest(at));
+        entry.issued_at = issued_at.map(|(_, timestamp)| self.earliest(timestamp));
         Ok(RowContent::Active(Box::new(entry)))
     }
 
     fn digest(&self, cells: &[Cell<'_>]) -> Result<Option<OpaqueDigest>, String> {
         let is_blob = self.columns.has_quirk(Quirk::Blobs);
-        match only(cells, &Field::Token)? {
-            Some(token) => values::of_token(&values::blob(token, is_blob)).map(Some),
-            None => only(cells, &Field::Digest)?.map(values::of_hash).transpose(),
+        match unique_value(cells, &Field::Token)? {
+            Some(token) => values::digest_token(&values::decode_blob(token, is_blob)).map(Some),
+            None => unique_value(cells, &Field::Digest)?.map(values::parse_digest).transpose(),
         }
     }
 
     /// Builds the entry, leaving its timestamps unset.
-    fn entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<Entry, String> {
-        let subject = only(cells, &Field::Subject)?;
+    fn entry(&self, cells: &[Cell<'_>], digest: OpaqueDigest) -> Result<TokenEntry, String> {
+        let subject = unique_value(cells, &Field::Subject)?;
         let subject =
             subject.ok_or("it names no subject: add a column, or --column subject=NAME")?;
-        let client = only(cells, &Field::Client)?.or(self.client.as_deref());
+        let client = unique_value(cells, &Field::Client)?.or(self.client.as_deref());
         let client = client.ok_or("it names no client: add a column, or give --client")?;
         if [subject, client].into_iter().any(values::is_mangled_number) {
             return Err(
@@ -146,21 +151,25 @@ impl Reading {
                     .to_owned(),
             );
         }
-        let is_no_id = |id: &&str| values::is_wrapped(id) || ["None", "NaN", "#N/A"].contains(id);
-        if let Some(id) = [subject, client].into_iter().find(is_no_id) {
+        let is_invalid_id =
+            |id: &&str| values::is_wrapped(id) || ["None", "NaN", "#N/A"].contains(id);
+        if let Some(id) = [subject, client].into_iter().find(is_invalid_id) {
             return Err(format!("its subject or client is {id}: export the bare id as text"));
         }
-        let device = only(cells, &Field::Device)?.map(DeviceId::new).transpose();
+        let device = unique_value(cells, &Field::Device)?.map(DeviceId::new).transpose();
         let mut attributes = Vec::new();
         for Cell { field, .. } in cells {
             if let Field::Attribute(name) = field {
-                attributes.extend(only(cells, field)?.map(|it| (name.clone(), it.to_owned())));
+                attributes.extend(
+                    unique_value(cells, field)?.map(|value| (name.clone(), value.to_owned())),
+                );
             }
         }
-        Ok(Entry {
+        Ok(TokenEntry {
             digest,
-            has_half_digest: filled(cells, &Field::Token).count() == 0
-                && filled(cells, &Field::Digest).any(|it| it.value.len() < SHA256_CHARS_MIN),
+            has_half_digest: non_empty_cells(cells, &Field::Token).count() == 0
+                && non_empty_cells(cells, &Field::Digest)
+                    .any(|cell| cell.value.len() < SHA256_CHARS_MIN),
             subject: SubjectId::new(subject).map_err(|error| format!("its subject: {error}"))?,
             client: ClientId::new(client).map_err(|error| format!("its client: {error}"))?,
             device: device.map_err(|error| format!("its device: {error}"))?,
@@ -171,13 +180,16 @@ impl Reading {
     }
 
     /// Evaluates the state columns. Returns when the token ends, or why it has already ended.
-    fn end_by_state(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, LeftOut>, String> {
-        let states = cells.iter().filter(|it| it.field.is_state()).map(|it| self.state(*it));
+    fn evaluate_states(&self, cells: &[Cell<'_>]) -> Result<Result<UnixMs, SkipReason>, String> {
+        let states = cells
+            .iter()
+            .filter(|cell| cell.field.is_state())
+            .map(|cell| self.evaluate_state(*cell));
         let states: Vec<_> = states.collect();
         // A column that ends the token is enough, even if another one is not understood.
-        for why in [LeftOut::Revoked, LeftOut::Expired] {
-            if states.contains(&Ok(Err(why))) {
-                return Ok(Err(why));
+        for reason in [SkipReason::Revoked, SkipReason::Expired] {
+            if states.contains(&Ok(Err(reason))) {
+                return Ok(Err(reason));
             }
         }
         let ends = states.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -187,12 +199,13 @@ impl Reading {
     /// Returns the time of an active token's scheduled revocation, or [`NEVER`].
     fn scheduled_revocation(&self, mut cells: Vec<Cell<'_>>) -> Result<UnixMs, String> {
         cells.retain(|cell| *cell.field != Field::Expired);
-        Ok(self.end_by_state(&cells)?.unwrap_or(self.now))
+        Ok(self.evaluate_states(&cells)?.unwrap_or(self.now))
     }
 
-    fn state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, LeftOut>, String> {
+    fn evaluate_state(&self, cell: Cell<'_>) -> Result<Result<UnixMs, SkipReason>, String> {
         let Cell { column, field, value } = cell;
-        let ended = if *field == Field::Expired { LeftOut::Expired } else { LeftOut::Revoked };
+        let ended =
+            if *field == Field::Expired { SkipReason::Expired } else { SkipReason::Revoked };
         let unknown = |hint: &str| {
             // A short value can't be a token.
             let value = if value.len() < OPAQUE_BYTES_MIN {
@@ -202,39 +215,43 @@ impl Reading {
             };
             format!("\"{column}\" contains {value}, which is not understood: {hint}")
         };
-        let has_ended = match (field, values::truth(value)) {
-            (Field::Active, truth) => !truth.ok_or_else(|| unknown("write true or false"))?,
+        let has_ended = match (field, values::parse_bool(value)) {
+            (Field::Active, flag) => !flag.ok_or_else(|| unknown("write true or false"))?,
             (Field::Status, _) => {
                 let hint = format!(
                     "write active or revoked. If 1 means active, add --column active={column}. If \
                      the column is about something else, add --ignore {column}"
                 );
-                let status = values::status(value).ok_or_else(|| unknown(&hint))?;
+                let status = values::parse_status(value).ok_or_else(|| unknown(&hint))?;
                 return Ok(status.map_or(Ok(NEVER), Err));
             }
             // Keycloak's offline tokens are refresh tokens, too.
             (Field::Type, _)
-                if self.columns.marking.contains(column)
-                    && !["refresh", "offline"].iter().any(|it| plain(value).contains(it)) =>
+                if self.columns.type_columns.contains(column)
+                    && !["refresh", "offline"]
+                        .iter()
+                        .any(|keyword| normalize(value).contains(keyword)) =>
             {
                 let hint = format!("export only refresh tokens, or add --ignore {column}");
                 return Err(unknown(&hint));
             }
             (Field::Type, _) => false,
             (Field::Required, _) => value.is_empty(),
-            (_, Some(truth)) => truth,
-            _ if values::is_no_time(value) => false,
+            (_, Some(flag)) => flag,
+            _ if values::is_null_time(value) => false,
             (Field::ReplacedBy, _) if values::is_placeholder(value) => {
                 return Err(unknown("leave it empty if the token has no successor"));
             }
             (Field::ReplacedBy, _) => true,
-            (Field::Expired, _) => return self.time(cell).map(Ok),
+            (Field::Expired, _) => return self.parse_time(cell).map(Ok),
             _ => match dates::parse(value, self.order()) {
                 // Some servers schedule revocations. The margin rules out a time zone offset.
-                Ok(FileTime::Exact(at) | FileTime::Local(at)) if at > self.now.plus(ZONE_MAX) => {
-                    return self.time(cell).map(Ok);
+                Ok(FileTime::Exact(timestamp) | FileTime::Local(timestamp))
+                    if timestamp > self.now.plus(UTC_OFFSET_MAX) =>
+                {
+                    return self.parse_time(cell).map(Ok);
                 }
-                read if read.is_ok() || dates::is_date(value) => true,
+                parsed if parsed.is_ok() || dates::is_date(value) => true,
                 _ => {
                     return Err(unknown(
                         "write true, false or a time from 2001 on, or leave it empty",
@@ -248,16 +265,16 @@ impl Reading {
     /// Returns the row's earliest issue time, and its column.
     fn issued_at<'a>(&self, cells: &[Cell<'a>]) -> Result<Option<(&'a str, FileTime)>, String> {
         let mut times = Vec::new();
-        for Cell { column, value, .. } in filled(cells, &Field::IssuedAt) {
-            let at =
-                dates::parse(value, self.order()).map_err(|why| format!("\"{column}\" {why}"))?;
-            if self.earliest(at) > self.now.plus(AHEAD_MAX) {
+        for Cell { column, value, .. } in non_empty_cells(cells, &Field::IssuedAt) {
+            let timestamp = dates::parse(value, self.order())
+                .map_err(|reason| format!("\"{column}\" {reason}"))?;
+            if self.earliest(timestamp) > self.now.plus(CLOCK_SKEW_MAX) {
                 return Err(format!("\"{column}\" is in the future: is its time zone right?"));
             }
-            times.push((column, at));
+            times.push((column, timestamp));
         }
-        let first = times.into_iter().min_by_key(|(_, at)| self.earliest(*at));
-        Ok(first.or(self.issued_at.map(|at| ("--issued-at", FileTime::Exact(at)))))
+        let first = times.into_iter().min_by_key(|(_, timestamp)| self.earliest(*timestamp));
+        Ok(first.or(self.issued_at.map(|timestamp| ("--issued-at", FileTime::Exact(timestamp)))))
     }
 
     fn expires_at(
@@ -265,20 +282,21 @@ impl Reading {
         cells: &[Cell<'_>],
         issued_at: Option<(&str, FileTime)>,
     ) -> Result<UnixMs, String> {
-        let ends = filled(cells, &Field::ExpiresAt).map(|cell| self.time(cell));
+        let ends = non_empty_cells(cells, &Field::ExpiresAt).map(|cell| self.parse_time(cell));
         if let Some(end) = ends.collect::<Result<Vec<_>, _>>()?.into_iter().min() {
             return Ok(end);
         }
-        let own = only(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
-            Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),
-            _ => Err("its lifetime is not a number of seconds above 0"),
-        });
-        let own = own.transpose()?;
-        let lifetime = own.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
+        let row_lifetime =
+            unique_value(cells, &Field::Lifetime)?.map(|seconds| match seconds.parse() {
+                Ok(seconds @ 1..=u32::MAX) => Ok(Duration::from_secs(seconds.into())),
+                _ => Err("its lifetime is not a number of seconds above 0"),
+            });
+        let row_lifetime = row_lifetime.transpose()?;
+        let lifetime = row_lifetime.or(self.lifetime).filter(|lifetime| *lifetime != Duration::MAX);
         let Some(lifetime) = lifetime else { return Ok(NEVER) };
         let from = match issued_at {
-            Some((column, at)) => self.exact(column, at)?,
-            None if own.is_some() || self.columns.has(&Field::IssuedAt) => {
+            Some((column, timestamp)) => self.to_utc(column, timestamp)?,
+            None if row_lifetime.is_some() || self.columns.has(&Field::IssuedAt) => {
                 return Err("it has a lifetime, but no time of issue: add --issued-at".to_owned());
             }
             None => self.now,
@@ -290,35 +308,36 @@ impl Reading {
         self.date_order.or(self.columns.date_order)
     }
 
-    fn time(&self, Cell { column, value, .. }: Cell<'_>) -> Result<UnixMs, String> {
-        let at = dates::parse(value, self.order()).map_err(|why| format!("\"{column}\" {why}"))?;
-        self.exact(column, at)
+    fn parse_time(&self, Cell { column, value, .. }: Cell<'_>) -> Result<UnixMs, String> {
+        let timestamp =
+            dates::parse(value, self.order()).map_err(|reason| format!("\"{column}\" {reason}"))?;
+        self.to_utc(column, timestamp)
     }
 
-    fn exact(&self, column: &str, at: FileTime) -> Result<UnixMs, String> {
-        match at {
+    fn to_utc(&self, column: &str, timestamp: FileTime) -> Result<UnixMs, String> {
+        match timestamp {
             FileTime::Local(_) if !self.utc => {
                 Err(format!("\"{column}\" has no time zone: add --utc if it is in UTC"))
             }
-            FileTime::Exact(at) | FileTime::Local(at) => Ok(at),
+            FileTime::Exact(timestamp) | FileTime::Local(timestamp) => Ok(timestamp),
         }
     }
 
-    fn earliest(&self, at: FileTime) -> UnixMs {
-        match at {
-            FileTime::Local(at) if !self.utc => at.minus(ZONE_MAX),
-            FileTime::Exact(at) | FileTime::Local(at) => at,
+    fn earliest(&self, timestamp: FileTime) -> UnixMs {
+        match timestamp {
+            FileTime::Local(timestamp) if !self.utc => timestamp.minus(UTC_OFFSET_MAX),
+            FileTime::Exact(timestamp) | FileTime::Local(timestamp) => timestamp,
         }
     }
 }
 
-fn filled<'a>(cells: &[Cell<'a>], field: &Field) -> impl Iterator<Item = Cell<'a>> {
+fn non_empty_cells<'a>(cells: &[Cell<'a>], field: &Field) -> impl Iterator<Item = Cell<'a>> {
     cells.iter().copied().filter(move |cell| cell.field == field && !cell.value.is_empty())
 }
 
 /// Returns the value of a field. Fails if the field's columns disagree.
-fn only<'a>(cells: &[Cell<'a>], field: &Field) -> Result<Option<&'a str>, String> {
-    let mut cells = filled(cells, field);
+fn unique_value<'a>(cells: &[Cell<'a>], field: &Field) -> Result<Option<&'a str>, String> {
+    let mut cells = non_empty_cells(cells, field);
     let Some(Cell { column, value, .. }) = cells.next() else { return Ok(None) };
     let is_list =
         || value.starts_with('[') && serde_json::from_str::<serde_json::Value>(value).is_ok();

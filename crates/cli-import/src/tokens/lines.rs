@@ -3,42 +3,43 @@
 use std::io::{self, BufRead, Read};
 
 /// The maximum size of a line, or of a multi-line row.
-pub const BYTES_MAX: usize = 16 << 20;
+pub const LINE_BYTES_MAX: usize = 16 << 20;
 
 /// A reader that tracks the line number. Its errors concern the whole file.
-pub struct Lines<R> {
-    text: R,
+pub struct LineReader<R> {
+    reader: R,
     /// The byte that ends a line.
-    end: u8,
+    terminator: u8,
     /// The number of the line that is read next.
     pub number: usize,
 }
 
-impl<R: BufRead> Lines<R> {
-    pub fn new(mut text: R) -> Result<Self, String> {
-        let first = text.fill_buf().map_err(|error| error.to_string())?;
+impl<R: BufRead> LineReader<R> {
+    pub fn new(mut reader: R) -> Result<Self, String> {
+        let first = reader.fill_buf().map_err(|error| error.to_string())?;
         // Old Mac programs end lines with a carriage return alone.
-        let end = if first.contains(&b'\r') && !first.contains(&b'\n') { b'\r' } else { b'\n' };
-        Ok(Self { text, end, number: 1 })
+        let terminator =
+            if first.contains(&b'\r') && !first.contains(&b'\n') { b'\r' } else { b'\n' };
+        Ok(Self { reader, terminator, number: 1 })
     }
 
     /// Returns the next line. It ends with `\n`, unless the text ends without a line break.
     pub fn next_line(&mut self) -> Result<Option<String>, String> {
         let mut line = Vec::new();
         let number = self.number;
-        let mut limited = self.text.by_ref().take(BYTES_MAX as u64);
-        match limited.read_until(self.end, &mut line).map_err(|error| error.to_string())? {
+        let mut limited = self.reader.by_ref().take(LINE_BYTES_MAX as u64);
+        match limited.read_until(self.terminator, &mut line).map_err(|error| error.to_string())? {
             0 => return Ok(None),
-            BYTES_MAX => return Err(format!("line {number} has more than 16 MiB")),
+            LINE_BYTES_MAX => return Err(format!("line {number} has more than 16 MiB")),
             _ => {}
         }
-        if line.pop_if(|last| *last == self.end).is_some() {
+        if line.pop_if(|last| *last == self.terminator).is_some() {
             line.pop_if(|last| *last == b'\r');
             line.push(b'\n');
             self.number += 1;
         }
-        let wrong = |_| format!("line {number} is not UTF-8: save the file as UTF-8");
-        String::from_utf8(line).map(Some).map_err(wrong)
+        let encoding_error = |_| format!("line {number} is not UTF-8: save the file as UTF-8");
+        String::from_utf8(line).map(Some).map_err(encoding_error)
     }
 
     /// Skips whitespace and the bytes in `skipped`. Returns the next byte without consuming it.
@@ -59,14 +60,14 @@ impl<R: BufRead> Lines<R> {
 
     /// Returns the buffered bytes without consuming them.
     pub fn buffered(&mut self) -> Result<&[u8], String> {
-        self.text.fill_buf().map_err(|error| error.to_string())
+        self.reader.fill_buf().map_err(|error| error.to_string())
     }
 }
 
-impl<R: BufRead> Read for Lines<R> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let count = self.text.read(into)?;
-        self.number += into[..count].iter().filter(|byte| **byte == self.end).count();
+impl<R: BufRead> Read for LineReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.reader.read(buffer)?;
+        self.number += buffer[..count].iter().filter(|byte| **byte == self.terminator).count();
         Ok(count)
     }
 }

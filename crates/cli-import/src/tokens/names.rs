@@ -72,64 +72,67 @@ const FIELDS: [(Field, &str, &str); 15] = [
     (Field::Status, "status", "status state"),
     (Field::Type, "type", "type kind tokentype tokenuse purpose context"),
 ];
-const BEFORE: [&str; 7] = ["", "token", "is", "was", "has", "hasbeen", "date"];
-const AFTER: [&str; 8] = ["at", "on", "date", "time", "datetime", "timestamp", "ts", "flag"];
-const UNITS: [&str; 5] = ["utc", "ms", "millis", "unix", "epoch"];
+const NAME_PREFIXES: [&str; 7] = ["", "token", "is", "was", "has", "hasbeen", "date"];
+const NAME_SUFFIXES: [&str; 8] =
+    ["at", "on", "date", "time", "datetime", "timestamp", "ts", "flag"];
+const UNIT_SUFFIXES: [&str; 5] = ["utc", "ms", "millis", "unix", "epoch"];
 
 /// Prefixes of columns that describe a grant's other tokens.
-const OTHER_TOKENS: [&str; 6] =
+const OTHER_TOKEN_PREFIXES: [&str; 6] =
     ["accesstoken", "idtoken", "oidcidtoken", "authorizationcode", "usercode", "devicecode"];
 /// Prefixes of columns that record a token's use.
-const OF_USE: [&str; 6] = ["last", "updated", "modified", "accessed", "authtime", "authenticated"];
+const USAGE_PREFIXES: [&str; 6] =
+    ["last", "updated", "modified", "accessed", "authtime", "authenticated"];
 /// Substrings that suggest a state or expiry column.
-const TELLING_PARTS: &str = "revok revoc expir delet invalid disabl blacklist denylist consumed \
+const STATE_SUBSTRINGS: &str = "revok revoc expir delet invalid disabl blacklist denylist consumed \
     redeem status lifetime maxage logout loggedout signedout notbefore cancel terminat suspend \
     supersed deactiv inactiv successor nexttoken newtoken usecount canrefresh isloggedin revog \
     widerruf";
 /// Words that suggest a state or expiry column. Matched as whole words, because they also occur
 /// inside unrelated words.
-const TELLING_WORDS: &str = "active valid validity state used spent enabled blocked locked banned \
+const STATE_WORDS: &str = "active valid validity state used spent enabled blocked locked banned \
     archived rotated replaced removed until till ttl exp nbf end ends ended dead deadline timeout \
     closed void voided del latest retired denied killed purged obsolete stale reused burned usable \
     uses child exchanged refreshed trashed aktiv actif activo ativo attivo gesperrt";
 /// Full names that suggest a state column. Most are default names of computed SQL columns, which
 /// may hold any condition.
-const TELLING_NAMES: [&str; 8] =
+const STATE_NAMES: [&str; 8] =
     ["column", "exists", "case", "bool", "coalesce", "allowed", "available", "tokenversion"];
 
 /// How well a name matches its field. Within a row, only the best-ranked columns are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     /// Mapped explicitly by `--column`.
-    Chosen,
+    Explicit,
     /// A specific name: `refresh_token` wins over `token`, and `client_id` over `application_id`.
     Exact,
-    Usual,
+    Common,
 }
 
 /// The classification of a column by its name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Meaning {
+pub enum ColumnKind {
     Field(Field, Rank),
     /// The column describes another token, or the token's use.
-    Harmless,
+    Irrelevant,
     /// The name suggests a state or an expiry, but matches no field.
-    Telling,
+    PossibleState,
     Unknown,
 }
 
 impl Field {
     /// Finds a field by the name that `--column` gives.
     pub fn parse(name: &str) -> Option<Self> {
-        let listed = FIELDS.into_iter().find(|(_, own, _)| plain(own) == plain(name));
-        listed.map(|(field, ..)| field).or_else(|| match meaning(name) {
-            Meaning::Field(field, _) => Some(field),
+        let listed =
+            FIELDS.into_iter().find(|(_, field_name, _)| normalize(field_name) == normalize(name));
+        listed.map(|(field, ..)| field).or_else(|| match classify(name) {
+            ColumnKind::Field(field, _) => Some(field),
             _ => None,
         })
     }
 
     /// Lists the field names that `--column` accepts.
-    pub fn all() -> String {
+    pub fn list_names() -> String {
         FIELDS.map(|(_, name, _)| name).join(", ") + ", attribute.NAME"
     }
 
@@ -155,62 +158,70 @@ impl fmt::Display for Field {
 }
 
 /// Lowercases a name, and removes everything but letters and digits.
-pub fn plain(name: &str) -> String {
+pub fn normalize(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
 /// Classifies a column by its name.
-pub fn meaning(name: &str) -> Meaning {
+pub fn classify(name: &str) -> ColumnKind {
     if let Some(attribute) = name.trim().strip_prefix("attribute.") {
-        return Meaning::Field(Field::Attribute(attribute.to_owned()), Rank::Exact);
+        return ColumnKind::Field(Field::Attribute(attribute.to_owned()), Rank::Exact);
     }
-    let plain = plain(name);
-    let own = plain.strip_prefix("refresh");
-    let found = match own.map(|rest| rest.trim_start_matches("token")) {
+    let normalized = normalize(name);
+    let after_refresh = normalized.strip_prefix("refresh");
+    let found = match after_refresh.map(|rest| rest.trim_start_matches("token")) {
         Some("expiresin" | "ttl" | "lifetime") => Some(Field::Lifetime),
         // Spring stores the token's invalidation flag in this column.
         Some("metadata") => Some(Field::Revoked),
-        _ => listed(own.unwrap_or(&plain)),
+        _ => find_field(after_refresh.unwrap_or(&normalized)),
     };
-    let begins = |list: &[&str]| list.iter().any(|begin| plain.starts_with(begin));
-    let is_exact = own.is_some() || ["subject", "sub", "client", "clientid"].contains(&&*plain);
+    let has_prefix = |list: &[&str]| list.iter().any(|prefix| normalized.starts_with(prefix));
+    let is_exact =
+        after_refresh.is_some() || ["subject", "sub", "client", "clientid"].contains(&&*normalized);
     match found {
-        Some(field) => Meaning::Field(field, if is_exact { Rank::Exact } else { Rank::Usual }),
-        None if begins(&OTHER_TOKENS) => Meaning::Harmless,
-        None if begins(&OF_USE) && !has_telling_part(&plain) => Meaning::Harmless,
-        None if has_telling_part(&plain) || has_telling_word(name) => Meaning::Telling,
-        None if TELLING_NAMES.contains(&&*plain) => Meaning::Telling,
-        None => Meaning::Unknown,
+        Some(field) => ColumnKind::Field(field, if is_exact { Rank::Exact } else { Rank::Common }),
+        None if has_prefix(&OTHER_TOKEN_PREFIXES) => ColumnKind::Irrelevant,
+        None if has_prefix(&USAGE_PREFIXES) && !has_state_substring(&normalized) => {
+            ColumnKind::Irrelevant
+        }
+        None if has_state_substring(&normalized) || has_state_word(name) => {
+            ColumnKind::PossibleState
+        }
+        None if STATE_NAMES.contains(&&*normalized) => ColumnKind::PossibleState,
+        None => ColumnKind::Unknown,
     }
 }
 
-fn listed(plain: &str) -> Option<Field> {
-    let without_unit = UNITS.iter().find_map(|unit| plain.strip_suffix(unit)).unwrap_or(plain);
-    let stems = AFTER.iter().filter_map(|after| without_unit.strip_suffix(after));
+fn find_field(normalized: &str) -> Option<Field> {
+    let without_unit =
+        UNIT_SUFFIXES.iter().find_map(|unit| normalized.strip_suffix(unit)).unwrap_or(normalized);
+    let stems = NAME_SUFFIXES.iter().filter_map(|suffix| without_unit.strip_suffix(suffix));
     // Only times, states and digests take affixes: `user_date` is not a user.
-    let has_forms = |field: &Field| {
+    let allows_affixes = |field: &Field| {
         field.is_state() && *field != Field::Type
             || [Field::ExpiresAt, Field::IssuedAt, Field::Digest].contains(field)
     };
     let forms: Vec<&str> = ([without_unit].into_iter().chain(stems))
-        .flat_map(|stem| BEFORE.iter().filter_map(|before| stem.strip_prefix(before)))
+        .flat_map(|stem| NAME_PREFIXES.iter().filter_map(|prefix| stem.strip_prefix(prefix)))
         .collect();
     let is_named = |(field, _, names): &(Field, &str, &str)| {
-        let fits = |name| name == plain || has_forms(field) && forms.contains(&name);
-        names.split_whitespace().any(fits)
+        let is_match = |name| name == normalized || allows_affixes(field) && forms.contains(&name);
+        names.split_whitespace().any(is_match)
     };
     FIELDS.into_iter().find(is_named).map(|(field, ..)| field)
 }
 
-fn has_telling_part(plain: &str) -> bool {
-    TELLING_PARTS.split_whitespace().any(|part| plain.contains(part))
+fn has_state_substring(normalized: &str) -> bool {
+    STATE_SUBSTRINGS.split_whitespace().any(|part| normalized.contains(part))
 }
 
-fn has_telling_word(name: &str) -> bool {
-    let humps = name.as_bytes().chunk_by(|a, b| !a.is_ascii_lowercase() || !b.is_ascii_uppercase());
-    let mut words = humps.flat_map(|hump| hump.split(|byte| !byte.is_ascii_alphanumeric()));
+fn has_state_word(name: &str) -> bool {
+    let segments =
+        name.as_bytes().chunk_by(|a, b| !a.is_ascii_lowercase() || !b.is_ascii_uppercase());
+    let mut words =
+        segments.flat_map(|segment| segment.split(|byte| !byte.is_ascii_alphanumeric()));
     words.any(|word| {
-        TELLING_WORDS.split_whitespace().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes()))
+        STATE_WORDS.split_whitespace().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes()))
     })
 }
 
@@ -219,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_understood_or_telling_in_every_usual_spelling() {
+    fn column_names_are_classified_in_common_spellings() {
         for (want, names) in [
             ("token", "token,Refresh Token,refresh_token_value,refreshToken"),
             ("digest", "sha256,token_hash,refreshTokenSha256,token_checksum"),
@@ -244,8 +255,8 @@ mod tests {
             ("Unknown", "id,scope,consumer_key,real_estate,user_agent,interactive,user_date"),
         ] {
             for name in names.split(',') {
-                let found = match meaning(name) {
-                    Meaning::Field(field, _) => field.to_string(),
+                let found = match classify(name) {
+                    ColumnKind::Field(field, _) => field.to_string(),
                     other => format!("{other:?}"),
                 };
                 assert_eq!(found, want, "{name}");

@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 use super::columns::Columns;
 use super::dates::is_digits;
 use super::entry::RowContent;
-use super::names::{Field, plain};
-use super::rows::Problem;
+use super::names::{Field, normalize};
+use super::rows::RowError;
 use super::transfer::TokenOutcome;
-use super::values::LeftOut;
+use super::values::SkipReason;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Json, Printout, escape, say, time};
+use jeton_cli_base::output::{Format, Json, Printout, escape, print_stderr, time};
 
 /// The maximum number of row errors in table output.
-const PRINTED_MAX: usize = 100;
+const TABLE_ERRORS_MAX: usize = 100;
 /// The maximum number of row errors in JSON output.
-const LISTED_MAX: usize = 100_000;
+const JSON_ERRORS_MAX: usize = 100_000;
 /// The number of rows that a dry run previews.
-const SHOWN_MAX: usize = 5;
+const PREVIEW_ROWS: usize = 5;
 /// The maximum number of distinct error messages to count.
 const REASONS_MAX: usize = 20;
 
 /// The overall outcome of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
+pub enum ImportOutcome {
     Imported,
     DryRun,
     /// `--all-or-nothing` has found an error.
     Stopped,
     /// The file was imported before.
-    Already,
+    AlreadyImported,
 }
 
 /// The counters and errors of one file's import.
@@ -39,12 +39,12 @@ pub struct ImportReport {
     /// Rows that the file shows as active.
     pub active: usize,
     /// Rows that would revoke a previously imported token.
-    pub ending: usize,
+    pub revocation_candidates: usize,
     revoked: usize,
     pub imported: usize,
-    there_before: usize,
+    existing: usize,
     /// The subset of `existing` that has ended in the cluster.
-    there_ended: usize,
+    existing_ended: usize,
     expired: usize,
     no_refresh_token: usize,
     repeated: usize,
@@ -54,13 +54,13 @@ pub struct ImportReport {
     pub shortened: usize,
     /// Whether an expiry in the file applies to a whole family.
     pub ends_successors: bool,
-    pub wrong: usize,
-    problems: Vec<Problem>,
+    pub invalid: usize,
+    problems: Vec<RowError>,
     reasons: BTreeMap<String, usize>,
     first_rows: Vec<Printout>,
     /// Whether any active token has a non-numeric client, and whether any lacks an issue time.
     has_named_client: bool,
-    lacks_times: bool,
+    lacks_issue_times: bool,
     has_half_digests: bool,
 }
 
@@ -68,22 +68,23 @@ impl ImportReport {
     /// Counts a parsed row.
     pub fn add_row(&mut self, line: usize, content: Result<&RowContent, String>) {
         self.rows += 1;
-        self.ending += usize::from(matches!(content, Ok(RowContent::LeftOut(_, Some(_)))));
-        if self.first_rows.len() < SHOWN_MAX {
-            self.first_rows.push(show_row(line, content.as_ref().ok().copied()));
+        self.revocation_candidates +=
+            usize::from(matches!(content, Ok(RowContent::Skipped(_, Some(_)))));
+        if self.first_rows.len() < PREVIEW_ROWS {
+            self.first_rows.push(preview_row(line, content.as_ref().ok().copied()));
         }
         match content {
             Ok(RowContent::Active(entry)) => {
                 self.active += 1;
                 self.has_named_client |= !is_digits(entry.client.as_str());
                 self.has_half_digests |= entry.has_half_digest;
-                self.lacks_times |= entry.issued_at.is_none();
+                self.lacks_issue_times |= entry.issued_at.is_none();
             }
-            Ok(RowContent::LeftOut(LeftOut::Expired, _)) => self.expired += 1,
-            Ok(RowContent::LeftOut(LeftOut::Revoked, _)) => self.revoked += 1,
-            Ok(RowContent::LeftOut(LeftOut::NoRefreshToken, _)) => self.no_refresh_token += 1,
-            Ok(RowContent::LeftOut(LeftOut::Repeated, _)) => self.repeated += 1,
-            Err(why) => self.add_problem(line, why),
+            Ok(RowContent::Skipped(SkipReason::Expired, _)) => self.expired += 1,
+            Ok(RowContent::Skipped(SkipReason::Revoked, _)) => self.revoked += 1,
+            Ok(RowContent::Skipped(SkipReason::NoRefreshToken, _)) => self.no_refresh_token += 1,
+            Ok(RowContent::Skipped(SkipReason::Repeated, _)) => self.repeated += 1,
+            Err(reason) => self.add_problem(line, reason),
         }
     }
 
@@ -91,137 +92,143 @@ impl ImportReport {
     pub fn add_outcome(&mut self, line: usize, outcome: TokenOutcome) {
         match outcome {
             TokenOutcome::Imported => self.imported += 1,
-            TokenOutcome::There { has_ended } => {
-                self.there_before += 1;
-                self.there_ended += usize::from(has_ended);
+            TokenOutcome::AlreadyImported { has_ended } => {
+                self.existing += 1;
+                self.existing_ended += usize::from(has_ended);
             }
             TokenOutcome::Expired => self.expired += 1,
             TokenOutcome::LoggedOut => self.logged_out += 1,
             TokenOutcome::Ended => self.ended += 1,
-            TokenOutcome::Refused(why) => self.add_problem(line, why),
+            TokenOutcome::Refused(reason) => self.add_problem(line, reason),
         }
     }
 
-    fn add_problem(&mut self, line: usize, why: String) {
-        self.wrong += 1;
-        if self.reasons.len() < REASONS_MAX || self.reasons.contains_key(&why) {
-            *self.reasons.entry(why.clone()).or_default() += 1;
+    fn add_problem(&mut self, line: usize, reason: String) {
+        self.invalid += 1;
+        if self.reasons.len() < REASONS_MAX || self.reasons.contains_key(&reason) {
+            *self.reasons.entry(reason.clone()).or_default() += 1;
         }
-        if self.problems.len() < LISTED_MAX {
-            self.problems.push(Problem { line, why });
+        if self.problems.len() < JSON_ERRORS_MAX {
+            self.problems.push(RowError { line, reason });
         }
     }
 
     /// Returns whether no row failed, and at least one token was imported, found or revoked.
     pub fn is_success(&self) -> bool {
-        self.wrong == 0 && self.imported + self.there_before + self.ended > 0
+        self.invalid == 0 && self.imported + self.existing + self.ended > 0
     }
 
     /// Prints the report. Errors in single lines go to standard error first.
     pub fn print(
         mut self,
-        extent: Extent,
+        outcome: ImportOutcome,
         columns: &Columns,
         format: Format,
     ) -> anyhow::Result<Exit> {
-        match extent {
-            Extent::Stopped => self.imported = self.active,
-            Extent::Already => self.there_before = self.active,
-            Extent::Imported | Extent::DryRun => {}
+        match outcome {
+            ImportOutcome::Stopped => self.imported = self.active,
+            ImportOutcome::AlreadyImported => self.existing = self.active,
+            ImportOutcome::Imported | ImportOutcome::DryRun => {}
         }
         self.problems.sort_by_key(|problem| problem.line);
         if format == Format::Table {
-            for Problem { line, why } in self.problems.iter().take(PRINTED_MAX) {
-                say(&escape::line(&format!("line {line}: {why}")));
+            for RowError { line, reason } in self.problems.iter().take(TABLE_ERRORS_MAX) {
+                print_stderr(&escape::line(&format!("line {line}: {reason}")));
             }
-            if let Some(more @ 1..) = self.wrong.checked_sub(PRINTED_MAX) {
-                say(&format!("… and {more} more: -o json lists up to {LISTED_MAX}"));
+            if let Some(more @ 1..) = self.invalid.checked_sub(TABLE_ERRORS_MAX) {
+                print_stderr(&format!("… and {more} more: -o json lists up to {JSON_ERRORS_MAX}"));
             }
         }
         let exit = if self.is_success() { Exit::Ok } else { Exit::Refused };
-        let mut printout = self.printout(extent, columns);
-        if extent == Extent::DryRun {
+        let mut printout = self.printout(outcome, columns);
+        if outcome == ImportOutcome::DryRun {
             let headings = ["LINE", "SUBJECT", "CLIENT", "ISSUED", "EXPIRES", "IN THE FILE"];
-            let rows = Printout::under(headings).parts("first_rows", self.first_rows);
+            let rows = Printout::with_headings(headings).parts("first_rows", self.first_rows);
             if format == Format::Table && self.rows > 0 {
                 format.print(&rows.clone().note(""))?;
             }
-            printout = printout.and(rows.for_programs());
+            printout = printout.and(rows.json_only());
         }
         format.print(&printout)?;
         Ok(exit)
     }
 
     /// Returns the result code and the summary line.
-    fn result(&self, extent: Extent) -> (&'static str, String) {
-        let Self { rows, imported, wrong, .. } = self;
-        let nothing = |why: &str| format!("Nothing was imported: {why}.");
-        let failed = format!("{wrong} of {rows} rows are wrong");
-        match extent {
+    fn result(&self, outcome: ImportOutcome) -> (&'static str, String) {
+        let Self { rows, imported, invalid, .. } = self;
+        let nothing = |reason: &str| format!("Nothing was imported: {reason}.");
+        let failed = format!("{invalid} of {rows} rows are wrong");
+        match outcome {
             _ if *rows == 0 => ("EMPTY", nothing("the file has no rows")),
-            Extent::Already => (
+            ImportOutcome::AlreadyImported => (
                 "ALREADY",
                 "This file was imported before: nothing has changed. --again imports it once more."
                     .to_owned(),
             ),
-            Extent::Stopped => ("STOPPED", nothing(&failed)),
-            Extent::DryRun => (
+            ImportOutcome::Stopped => ("STOPPED", nothing(&failed)),
+            ImportOutcome::DryRun => (
                 "DRY_RUN",
                 format!(
                     "Nothing has changed. {imported} of {rows} rows would be imported, and \
-                     {wrong} are wrong."
+                     {invalid} are wrong."
                 ),
             ),
-            Extent::Imported if *wrong > 0 && *imported == 0 => ("FAILED", nothing(&failed)),
-            Extent::Imported if *wrong > 0 => {
+            ImportOutcome::Imported if *invalid > 0 && *imported == 0 => {
+                ("FAILED", nothing(&failed))
+            }
+            ImportOutcome::Imported if *invalid > 0 => {
                 ("INCOMPLETE", format!("The import is incomplete: {failed}. Their lines say why."))
             }
-            Extent::Imported if !self.is_success() => {
+            ImportOutcome::Imported if !self.is_success() => {
                 ("NONE_ACTIVE", nothing("the file contains no active refresh token"))
             }
-            Extent::Imported if self.there_ended > 0 => (
+            ImportOutcome::Imported if self.existing_ended > 0 => (
                 "IMPORTED",
                 format!(
                     "{imported} of {rows} rows were imported. {} were there before and have ended \
                      in Jeton, so they stay ended.",
-                    self.there_ended
+                    self.existing_ended
                 ),
             ),
-            Extent::Imported => ("IMPORTED", format!("{imported} of {rows} rows were imported.")),
+            ImportOutcome::Imported => {
+                ("IMPORTED", format!("{imported} of {rows} rows were imported."))
+            }
         }
     }
 
-    fn printout(&self, extent: Extent, columns: &Columns) -> Printout {
-        let is_dry = matches!(extent, Extent::DryRun | Extent::Stopped);
+    fn printout(&self, outcome: ImportOutcome, columns: &Columns) -> Printout {
+        let is_dry_run = matches!(outcome, ImportOutcome::DryRun | ImportOutcome::Stopped);
         let counts = [
-            ("imported", if is_dry { "would be imported" } else { "imported" }, self.imported),
-            ("there_before", "there before", self.there_before),
+            ("imported", if is_dry_run { "would be imported" } else { "imported" }, self.imported),
+            ("there_before", "there before", self.existing),
             ("expired", "expired", self.expired),
             ("revoked", "revoked or spent", self.revoked),
             ("logged_out", "logged out since", self.logged_out),
             ("no_refresh_token", "no refresh token", self.no_refresh_token),
-            ("wrong", "wrong", self.wrong),
+            ("wrong", "wrong", self.invalid),
         ];
-        let (result, mut last_line) = self.result(extent);
+        let (result, mut last_line) = self.result(outcome);
         if let ended @ 1.. = self.ended {
-            let are = if is_dry { "would be" } else { "are now" };
+            let verb = if is_dry_run { "would be" } else { "are now" };
             last_line += &format!(
-                " {ended} imported tokens {are} revoked, since the file shows them as ended."
+                " {ended} imported tokens {verb} revoked, since the file shows them as ended."
             );
         }
         let mut printout = Printout::result(result);
         for (name, label, count) in counts {
-            let done = if name == "imported" && is_dry { 0 } else { count };
+            let done = if name == "imported" && is_dry_run { 0 } else { count };
             printout = printout.row(label, count.to_string()).json(name, done);
         }
-        let problem =
-            |it: &Problem| Printout::default().json("line", it.line).json("reason", &*it.why);
-        let meanings = columns.fields.iter().map(|(name, it)| (name.to_string(), it.to_string()));
+        let problem = |error: &RowError| {
+            Printout::default().json("line", error.line).json("reason", &*error.reason)
+        };
+        let meanings =
+            columns.fields.iter().map(|(name, field)| (name.to_string(), field.to_string()));
         printout
-            .notes(self.notes(is_dry, columns))
+            .notes(self.notes(is_dry_run, columns))
             .note(last_line)
-            .json_if("would_import", is_dry.then_some(self.imported))
-            .json("there_ended", self.there_ended)
+            .json_if("would_import", is_dry_run.then_some(self.imported))
+            .json("there_ended", self.existing_ended)
             .json("ended", self.ended)
             .json("repeated", self.repeated)
             .json("shortened", self.shortened)
@@ -230,15 +237,18 @@ impl ImportReport {
             .json("not_taken", columns.unused.iter().cloned().collect::<Vec<_>>())
     }
 
-    fn notes(&self, is_dry: bool, columns: &Columns) -> Vec<String> {
+    fn notes(&self, is_dry_run: bool, columns: &Columns) -> Vec<String> {
         let mut notes = Vec::new();
-        let mut note = |is_due: bool, text: String| notes.extend(is_due.then_some(text));
-        let read = columns.fields.iter().map(|(name, field)| format!("{name} as {field}"));
-        note(is_dry && self.rows > 0, format!("Columns: {}.", read.collect::<Vec<_>>().join(", ")));
+        let mut note = |applies: bool, text: String| notes.extend(applies.then_some(text));
+        let mappings = columns.fields.iter().map(|(name, field)| format!("{name} as {field}"));
+        note(
+            is_dry_run && self.rows > 0,
+            format!("Columns: {}.", mappings.collect::<Vec<_>>().join(", ")),
+        );
         let unused = columns.unused.iter().cloned().collect::<Vec<_>>().join(", ");
         note(!unused.is_empty(), format!("Columns that are not read: {unused}."));
-        for (why, count) in &self.reasons {
-            note(*count > 1, format!("{count} rows are wrong alike: {why}"));
+        for (reason, count) in &self.reasons {
+            note(*count > 1, format!("{count} rows are wrong alike: {reason}"));
         }
         note(self.repeated > 0, format!("{} rows repeat the token of another row.", self.repeated));
         note(
@@ -262,7 +272,7 @@ impl ImportReport {
         );
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::ExpiresAt) {
             note(
-                columns.has_access_tokens && !plain(name).starts_with("refresh"),
+                columns.has_access_tokens && !normalize(name).starts_with("refresh"),
                 format!(
                     "\"{name}\" ends the refresh tokens. If it is the expiry of the access tokens, \
                      add --ignore {name}."
@@ -270,13 +280,13 @@ impl ImportReport {
             );
         }
         note(
-            self.logged_out > 0 && self.lacks_times,
+            self.logged_out > 0 && self.lacks_issue_times,
             "Tokens without a time of issue count as older than every logout and restore. If all \
              of them are really newer, --issued-at gives them a time."
                 .to_owned(),
         );
         for (name, _) in columns.fields.iter().filter(|(_, field)| **field == Field::Client) {
-            let name = plain(name);
+            let name = normalize(name);
             let is_number = name == "applicationid" && !self.has_named_client;
             note(
                 self.active > 0 && (is_number || name == "registeredclientid"),
@@ -290,23 +300,29 @@ impl ImportReport {
 }
 
 /// Formats a row for the dry-run preview. Never includes the token.
-fn show_row(line: usize, content: Option<&RowContent>) -> Printout {
+fn preview_row(line: usize, content: Option<&RowContent>) -> Printout {
     let (state, entry) = match content {
         Some(RowContent::Active(entry)) => ("active", Some(entry)),
-        Some(RowContent::LeftOut(LeftOut::Expired, _)) => ("expired", None),
-        Some(RowContent::LeftOut(LeftOut::Revoked, _)) => ("revoked or spent", None),
-        Some(RowContent::LeftOut(LeftOut::NoRefreshToken, _)) => ("no refresh token", None),
-        Some(RowContent::LeftOut(LeftOut::Repeated, _)) => ("repeated", None),
+        Some(RowContent::Skipped(SkipReason::Expired, _)) => ("expired", None),
+        Some(RowContent::Skipped(SkipReason::Revoked, _)) => ("revoked or spent", None),
+        Some(RowContent::Skipped(SkipReason::NoRefreshToken, _)) => ("no refresh token", None),
+        Some(RowContent::Skipped(SkipReason::Repeated, _)) => ("repeated", None),
         None => ("wrong", None),
     };
-    let facts = [
-        ("subject", entry.map(|it| it.subject.to_string())),
-        ("client", entry.map(|it| it.client.to_string())),
-        ("issued_at", entry.and_then(|it| it.issued_at).map(|at| time::show(at.0))),
-        ("expires_at", entry.and_then(|it| it.expires_at).map(|at| time::show(at.0))),
+    let fields = [
+        ("subject", entry.map(|entry| entry.subject.to_string())),
+        ("client", entry.map(|entry| entry.client.to_string())),
+        (
+            "issued_at",
+            entry.and_then(|entry| entry.issued_at).map(|timestamp| time::format(timestamp.0)),
+        ),
+        (
+            "expires_at",
+            entry.and_then(|entry| entry.expires_at).map(|timestamp| time::format(timestamp.0)),
+        ),
         ("state", Some(state.to_owned())),
     ];
-    let cells = facts.clone().map(|(_, text)| text.unwrap_or_else(|| "–".to_owned()));
+    let cells = fields.clone().map(|(_, text)| text.unwrap_or_else(|| "–".to_owned()));
     let row = Printout::default().cells([line.to_string()].into_iter().chain(cells));
-    facts.into_iter().fold(row.json("line", line), |row, (name, text)| row.json(name, text))
+    fields.into_iter().fold(row.json("line", line), |row, (name, text)| row.json(name, text))
 }

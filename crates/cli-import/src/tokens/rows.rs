@@ -8,8 +8,8 @@ use std::sync::Arc;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
-use super::csv::{self, Cells};
-use super::lines::Lines;
+use super::csv::{self, CsvRow};
+use super::lines::LineReader;
 
 /// A row, with the names of its columns.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -19,14 +19,14 @@ pub struct Row {
     /// A missing value is an empty text. Nested members have names like `user.id`.
     pub cells: Vec<(Arc<str>, String)>,
     /// Whether the file ends within the row's last cell, which may therefore be truncated.
-    pub is_open: bool,
+    pub may_be_truncated: bool,
 }
 
 /// A row with an error.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct RowError {
     pub line: usize,
-    pub why: String,
+    pub reason: String,
 }
 
 enum Layout {
@@ -34,7 +34,7 @@ enum Layout {
     /// A sequence of multi-line JSON objects.
     JsonObjects,
     JsonArray {
-        place: usize,
+        index: usize,
         is_closed: bool,
     },
     Csv {
@@ -45,23 +45,23 @@ enum Layout {
 
 /// An iterator over the rows of a file. An outer error means that the rest is unreadable.
 pub struct Rows<R> {
-    lines: Lines<R>,
+    lines: LineReader<R>,
     layout: Layout,
 }
 
 impl<R: BufRead> Rows<R> {
     /// Detects the format. `is_header` finds the header of a table.
     pub fn open(text: R, is_header: &dyn Fn(&[String]) -> bool) -> Result<Self, String> {
-        let mut lines = Lines::new(text)?;
+        let mut lines = LineReader::new(text)?;
         // Don't consume leading whitespace: a header may begin with a tab.
         let first = lines.buffered()?.trim_ascii_start();
         let layout = match first.first() {
             None => Layout::JsonLines,
-            Some(b'{') if has_whole_lines(first) => Layout::JsonLines,
+            Some(b'{') if is_json_lines(first) => Layout::JsonLines,
             Some(b'{') => Layout::JsonObjects,
-            Some(b'[') => Layout::JsonArray { place: 0, is_closed: true },
+            Some(b'[') => Layout::JsonArray { index: 0, is_closed: true },
             Some(_) => {
-                let (separator, names) = csv::header(&mut lines, is_header)?.ok_or(
+                let (separator, names) = csv::find_header(&mut lines, is_header)?.ok_or(
                     "no line names a column \"token\" (or \"digest\"): a CSV file needs a header \
                      with the columns token, subject and client. If the tokens are in another \
                      column, add --column token=NAME",
@@ -72,23 +72,23 @@ impl<R: BufRead> Rows<R> {
         Ok(Self { lines, layout })
     }
 
-    fn next_row(&mut self) -> Result<Option<Result<Row, Problem>>, String> {
+    fn next_row(&mut self) -> Result<Option<Result<Row, RowError>>, String> {
         let lines = &mut self.lines;
         match &mut self.layout {
             Layout::JsonLines => {
                 lines.skip(b"")?;
                 let line = lines.number;
-                Ok(lines.next_line()?.map(|text| of_json_line(line, &text)))
+                Ok(lines.next_line()?.map(|text| parse_json_line(line, &text)))
             }
             Layout::JsonObjects if lines.skip(b",")?.is_none() => Ok(None),
             Layout::JsonObjects => next_object(lines, lines.number, "JSON"),
-            Layout::JsonArray { place, is_closed } => loop {
+            Layout::JsonArray { index, is_closed } => loop {
                 match (lines.skip(b",")?, *is_closed) {
                     (None, true) => return Ok(None),
                     (Some(b'['), true) | (Some(b']'), false) => *is_closed = !*is_closed,
                     _ => {
-                        *place += 1;
-                        return next_object(lines, *place, "a JSON array of objects");
+                        *index += 1;
+                        return next_object(lines, *index, "a JSON array of objects");
                     }
                 }
                 lines.skip_byte()?;
@@ -98,7 +98,7 @@ impl<R: BufRead> Rows<R> {
                 // Concatenated files repeat their header.
                 let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
                 if !cells.eq(names.iter().map(|name| &**name)) {
-                    return Ok(Some(of_cells(row, names)));
+                    return Ok(Some(parse_csv_row(row, names)));
                 }
             },
         }
@@ -106,7 +106,7 @@ impl<R: BufRead> Rows<R> {
 }
 
 impl<R: BufRead> Iterator for Rows<R> {
-    type Item = Result<Result<Row, Problem>, String>;
+    type Item = Result<Result<Row, RowError>, String>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.next_row().transpose()
@@ -114,34 +114,35 @@ impl<R: BufRead> Iterator for Rows<R> {
 }
 
 /// Returns whether the text is JSON Lines, even if its first object is truncated.
-fn has_whole_lines(beginning: &[u8]) -> bool {
+fn is_json_lines(beginning: &[u8]) -> bool {
     let mut lines = beginning.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.is_empty());
-    let first = serde_json::from_slice::<Members>(lines.next().unwrap_or_default());
-    !first.is_err_and(|error| error.is_eof()) || lines.next().is_none_or(|it| it.starts_with(b"{"))
+    let first = serde_json::from_slice::<JsonMembers>(lines.next().unwrap_or_default());
+    !first.is_err_and(|error| error.is_eof())
+        || lines.next().is_none_or(|line| line.starts_with(b"{"))
 }
 
-fn of_json_line(line: usize, text: &str) -> Result<Row, Problem> {
+fn parse_json_line(line: usize, text: &str) -> Result<Row, RowError> {
     // Accept trailing commas, which remain when an array is split into lines.
-    let error = match serde_json::from_str::<Members>(text.trim_end().trim_end_matches(',')) {
+    let error = match serde_json::from_str::<JsonMembers>(text.trim_end().trim_end_matches(',')) {
         Ok(members) => return Ok(members.into_row(line)),
         Err(error) => error,
     };
     // Don't use serde's message, which may quote a token.
-    let why = if error.is_eof() {
+    let reason = if error.is_eof() {
         "it is not a valid JSON object: it is cut off".to_owned()
     } else {
         format!("it is not a valid JSON object from column {}", error.column())
     };
-    Err(Problem { line, why })
+    Err(RowError { line, reason })
 }
 
 fn next_object(
-    lines: &mut Lines<impl BufRead>,
+    lines: &mut LineReader<impl BufRead>,
     line: usize,
     expected: &str,
-) -> Result<Option<Result<Row, Problem>>, String> {
-    let read = Members::deserialize(&mut serde_json::Deserializer::from_reader(&mut *lines));
-    match read {
+) -> Result<Option<Result<Row, RowError>>, String> {
+    let parsed = JsonMembers::deserialize(&mut serde_json::Deserializer::from_reader(&mut *lines));
+    match parsed {
         Ok(members) => Ok(Some(Ok(members.into_row(line)))),
         Err(error) if error.is_eof() => {
             Err(format!("it is not {expected}: it is cut off in line {}", lines.number))
@@ -150,20 +151,24 @@ fn next_object(
     }
 }
 
-fn of_cells(Cells { line, cells, is_closed }: Cells, names: &[Arc<str>]) -> Result<Row, Problem> {
+fn parse_csv_row(
+    CsvRow { line, cells, is_terminated }: CsvRow,
+    names: &[Arc<str>],
+) -> Result<Row, RowError> {
     let found = cells.len();
     let columns = names.len();
     if found != columns {
-        let guess = if found < columns { "is it cut off" } else { "is a quotation mark missing" };
-        let why = format!("it has {found} cells, but the header has {columns}: {guess}?");
-        return Err(Problem { line, why });
+        let hint = if found < columns { "is it cut off" } else { "is a quotation mark missing" };
+        let reason = format!("it has {found} cells, but the header has {columns}: {hint}?");
+        return Err(RowError { line, reason });
     }
-    let is_open = !is_closed && cells.last().is_some_and(|last| last.trim().is_empty());
-    let cells = names.iter().cloned().zip(cells.iter().map(|cell| unless_missing(cell)));
-    Ok(Row { line, cells: cells.collect(), is_open })
+    let may_be_truncated =
+        !is_terminated && cells.last().is_some_and(|last| last.trim().is_empty());
+    let cells = names.iter().cloned().zip(cells.iter().map(|cell| normalize_null(cell)));
+    Ok(Row { line, cells: cells.collect(), may_be_truncated })
 }
 
-fn unless_missing(value: &str) -> String {
+fn normalize_null(value: &str) -> String {
     let value = value.trim();
     // Databases write `NULL` or `\N` for a missing value.
     let is_missing = value.eq_ignore_ascii_case("null") || value == "\\N";
@@ -171,9 +176,9 @@ fn unless_missing(value: &str) -> String {
 }
 
 /// The members of an object. Unlike a map, it keeps both values of a name that appears twice.
-struct Members(Vec<(String, Value)>);
+struct JsonMembers(Vec<(String, Value)>);
 
-impl Members {
+impl JsonMembers {
     fn into_row(self, line: usize) -> Row {
         let mut row = Row { line, ..Row::default() };
         for (name, value) in self.0 {
@@ -197,18 +202,18 @@ fn flatten(name: &str, value: Value, cells: &mut Vec<(Arc<str>, String)>) {
                 }
             }
         }
-        Value::String(text) => cells.push((name.into(), unless_missing(&text))),
-        other => cells.push((name.into(), unless_missing(&other.to_string()))),
+        Value::String(text) => cells.push((name.into(), normalize_null(&text))),
+        other => cells.push((name.into(), normalize_null(&other.to_string()))),
     }
 }
 
-impl<'de> Deserialize<'de> for Members {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(Self(Vec::new()))
+impl<'de> Deserialize<'de> for JsonMembers {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self(Vec::new()))
     }
 }
 
-impl<'de> Visitor<'de> for Members {
+impl<'de> Visitor<'de> for JsonMembers {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -230,18 +235,18 @@ mod tests {
     /// Parses `text`, and formats each row as its line number and its values or error.
     fn read(text: &str) -> Result<Vec<String>, String> {
         let rows = Rows::open(text.as_bytes(), &|names| names.contains(&"token".to_owned()))?;
-        let show = |row: Result<Row, Problem>| match row {
+        let show = |row: Result<Row, RowError>| match row {
             Ok(Row { line, cells, .. }) => {
                 let values: Vec<String> = cells.into_iter().map(|(_, value)| value).collect();
                 format!("{line} {}", values.join("/"))
             }
-            Err(Problem { line, why }) => format!("{line} {why}"),
+            Err(RowError { line, reason }) => format!("{line} {reason}"),
         };
         rows.map(|row| row.map(show)).collect()
     }
 
     #[test]
-    fn one_table_is_the_same_in_every_form() {
+    fn all_formats_yield_the_same_rows() {
         let first = r#"{"token":"t1","sub":{"$oid":"alice"},"exp":5}"#;
         let second = r#"{"token":"t2","sub":"bob","exp":null}"#;
         let pretty = first.replace(',', ",\n ");
@@ -265,21 +270,21 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_wrong_is_named_and_the_others_are_read() {
-        for (text, wrong) in [
+    fn invalid_line_is_reported_and_other_lines_are_read() {
+        for (text, expected) in [
             ("{\"token\":\n{\"token\":\"t\"}", "1 it is not a valid JSON object: it is cut off"),
             ("{}}\n{\"token\":\"t\"}", "1 it is not a valid JSON object from column 3"),
             ("token\na,b\nt", "2 it has 2 cells, but the header has 1: is a quotation mark"),
             ("a,token\nb\n,t", "2 it has 1 cells, but the header has 2: is it cut off?"),
         ] {
             let found = read(text).unwrap();
-            assert!(found[0].starts_with(wrong) && found[1].ends_with('t'), "{found:?}");
+            assert!(found[0].starts_with(expected) && found[1].ends_with('t'), "{found:?}");
         }
     }
 
     #[test]
-    fn a_file_whose_rest_is_unreadable_is_an_error() {
-        for (text, words) in [
+    fn unrecoverable_syntax_error_fails_the_file() {
+        for (text, message) in [
             ("t1\nt2\n", "needs a header"),
             ("[{},\n{}", "cut off in line 2"),
             ("[{},\n7]", "from line 2"),
@@ -287,7 +292,7 @@ mod tests {
             ("token,subject\n\"t1,a\n", "line 2 is never closed"),
         ] {
             let error = read(text).unwrap_err();
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(message), "{text}: {error}");
         }
     }
 }

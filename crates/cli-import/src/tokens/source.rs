@@ -17,13 +17,13 @@ const MEMORY_BYTES_MAX: usize = 16 << 20;
 type ReadUnit = fn([u8; 2]) -> u16;
 
 /// A seekable stream of UTF-8 text.
-pub trait Text: Read + Seek + Send {}
+pub trait SeekableText: Read + Seek + Send {}
 
-impl<T: Read + Seek + Send> Text for T {}
+impl<T: Read + Seek + Send> SeekableText for T {}
 
 /// An export that can be read repeatedly.
 pub struct Source {
-    text: Box<dyn Text>,
+    text: Box<dyn SeekableText>,
     /// The offset of the text after the byte-order mark.
     start: u64,
 }
@@ -32,22 +32,25 @@ impl Source {
     /// Opens a file; `-` is standard input.
     pub fn open(path: &Path) -> io::Result<Self> {
         if path == Path::new("-") {
-            return Self::of(copy(io::stdin())?);
+            return Self::from_reader(spool(io::stdin())?);
         }
         let _wait = Wait::for_file(path);
         let file = std::fs::OpenOptions::new().read(true).open(path)?;
-        Self::of(if file.metadata()?.is_file() { Box::new(file) } else { copy(file)? })
+        Self::from_reader(if file.metadata()?.is_file() { Box::new(file) } else { spool(file)? })
     }
 
     /// Detects the encoding, as [`jeton_server::text::decode`] does.
-    pub fn of(mut text: Box<dyn Text>) -> io::Result<Self> {
+    pub fn from_reader(mut text: Box<dyn SeekableText>) -> io::Result<Self> {
         let mut first = Vec::new();
         text.rewind()?;
         text.by_ref().take(4).read_to_end(&mut first)?;
-        let packed = |what: &str| Err(io::Error::other(format!("it is {what}")));
+        let binary_error =
+            |description: &str| Err(io::Error::other(format!("it is {description}")));
         let (start, unit): (_, Option<ReadUnit>) = match first[..] {
-            [0x1f, 0x8b, ..] => return packed("compressed: unpack it, or pipe it through zcat"),
-            [b'P', b'K', 3, 4] => return packed("a workbook or an archive: save it as CSV"),
+            [0x1f, 0x8b, ..] => {
+                return binary_error("compressed: unpack it, or pipe it through zcat");
+            }
+            [b'P', b'K', 3, 4] => return binary_error("a workbook or an archive: save it as CSV"),
             [0xef, 0xbb, 0xbf, ..] => (3, None),
             [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
             [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
@@ -57,41 +60,46 @@ impl Source {
         };
         let mut source = Self { text, start };
         match unit {
-            Some(unit) => Ok(Self { text: narrow(source.read()?, unit)?, start: 0 }),
+            Some(unit) => Ok(Self { text: utf16_to_utf8(source.read()?, unit)?, start: 0 }),
             None => Ok(source),
         }
     }
 
     /// Reads the text from its beginning.
-    pub fn read(&mut self) -> io::Result<BufReader<&mut dyn Text>> {
+    pub fn read(&mut self) -> io::Result<BufReader<&mut dyn SeekableText>> {
         self.text.seek(SeekFrom::Start(self.start))?;
         Ok(BufReader::with_capacity(64 * 1024, &mut *self.text))
     }
 }
 
-fn copy(mut from: impl Read) -> io::Result<Box<dyn Text>> {
+fn spool(mut reader: impl Read) -> io::Result<Box<dyn SeekableText>> {
     let mut copy = SpooledTempFile::new(MEMORY_BYTES_MAX);
-    io::copy(&mut from, &mut copy)?;
+    io::copy(&mut reader, &mut copy)?;
     Ok(Box::new(copy))
 }
 
 /// Converts UTF-16 to UTF-8.
-fn narrow(mut from: BufReader<impl Read>, unit: ReadUnit) -> io::Result<Box<dyn Text>> {
+fn utf16_to_utf8(
+    mut reader: BufReader<impl Read>,
+    unit: ReadUnit,
+) -> io::Result<Box<dyn SeekableText>> {
     let mut copy = BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX));
-    let mut read = Ok(());
+    let mut read_result = Ok(());
     let units = std::iter::from_fn(|| {
         let mut pair = [0; 2];
-        if from.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        if reader.fill_buf().is_ok_and(<[u8]>::is_empty) {
             return None;
         }
-        read = from.read_exact(&mut pair);
-        read.is_ok().then(|| unit(pair))
+        read_result = reader.read_exact(&mut pair);
+        read_result.is_ok().then(|| unit(pair))
     });
-    let broken = || io::Error::other(TextError::Utf16);
+    let encoding_error = || io::Error::other(TextError::Utf16);
     for character in char::decode_utf16(units) {
-        copy.write_all(character.map_err(|_| broken())?.encode_utf8(&mut [0; 4]).as_bytes())?;
+        copy.write_all(
+            character.map_err(|_| encoding_error())?.encode_utf8(&mut [0; 4]).as_bytes(),
+        )?;
     }
-    read.map_err(|_| broken())?;
+    read_result.map_err(|_| encoding_error())?;
     Ok(Box::new(copy.into_inner().map_err(io::IntoInnerError::into_error)?))
 }
 
@@ -100,21 +108,21 @@ mod tests {
     use super::*;
 
     fn text(bytes: &[u8]) -> io::Result<String> {
-        let mut source = Source::of(Box::new(io::Cursor::new(bytes.to_vec())))?;
+        let mut source = Source::from_reader(Box::new(io::Cursor::new(bytes.to_vec())))?;
         source.read()?.fill_buf()?;
         io::read_to_string(source.read()?)
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn utf8_and_utf16_decode_with_or_without_bom() {
         let plain = "token\né😀\n";
         for saved in [plain.to_owned(), format!("\u{feff}{plain}")] {
             assert_eq!(text(saved.as_bytes()).unwrap(), plain);
             for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-                let wide: Vec<u8> = saved.encode_utf16().flat_map(unit).collect();
-                assert_eq!(text(&wide).unwrap(), plain);
-                assert!(text(&wide[..wide.len() - 1]).is_err());
-                assert!(text(&wide[..wide.len() - 4]).is_err(), "half a character");
+                let utf16: Vec<u8> = saved.encode_utf16().flat_map(unit).collect();
+                assert_eq!(text(&utf16).unwrap(), plain);
+                assert!(text(&utf16[..utf16.len() - 1]).is_err());
+                assert!(text(&utf16[..utf16.len() - 4]).is_err(), "half a character");
             }
         }
         assert!(text(b"PK\x03\x04").unwrap_err().to_string().contains("save it as CSV"));

@@ -15,58 +15,65 @@ struct Command {
 }
 
 /// Parses an export, and describes its rows or its error. `$` in `text` stands for a token.
-fn read(text: &str, flags: &str) -> String {
-    let words = ["import", "file", "--client", "web"].into_iter().chain(flags.split_whitespace());
-    let args = &Command::parse_from(words).args;
+fn parse_export(text: &str, flags: &str) -> String {
+    let argv = ["import", "file", "--client", "web"].into_iter().chain(flags.split_whitespace());
+    let args = &Command::parse_from(argv).args;
     let text = std::io::Cursor::new(text.replace('$', TOKEN));
-    let mut file =
-        ExportFile { args, source: Source::of(Box::new(text)).unwrap(), repeats: Arc::default() };
-    let reading = match file.survey() {
-        Ok(reading) => Reading { now: NOW, ..reading },
+    let mut file = ExportFile {
+        args,
+        source: Source::from_reader(Box::new(text)).unwrap(),
+        duplicates: Arc::default(),
+    };
+    let parser = match file.survey() {
+        Ok(parser) => RowParser { now: NOW, ..parser },
         Err(error) => return format!("refused: {error}"),
     };
-    let show =
-        |row: Result<Row, Problem>| match row.map_err(|error| error.why).and_then(|row| reading.read(&row))
-        {
-            Ok(RowContent::Active(entry)) => {
-                assert_eq!(Ok(entry.digest), values::of_token(TOKEN));
-                let end = time::show(entry.expires_at.map_or(u64::MAX, |at| at.0));
-                format!(
-                    "{} at {} until {}",
-                    entry.subject,
-                    entry.client,
-                    end.split('T').next().unwrap()
-                )
-            }
-            Ok(RowContent::LeftOut(why, _)) => format!("{why:?}"),
-            Err(why) => format!("wrong: {why}"),
-        };
-    let said: Vec<_> = file.rows().unwrap().map(|row| show(row.unwrap())).collect();
-    assert!(!said.concat().contains(TOKEN));
-    said.join("; ")
+    let show = |row: Result<Row, RowError>| match row
+        .map_err(|error| error.reason)
+        .and_then(|row| parser.parse(&row))
+    {
+        Ok(RowContent::Active(entry)) => {
+            assert_eq!(Ok(entry.digest), values::digest_token(TOKEN));
+            let end = time::format(entry.expires_at.map_or(u64::MAX, |at| at.0));
+            format!(
+                "{} at {} until {}",
+                entry.subject,
+                entry.client,
+                end.split('T').next().unwrap()
+            )
+        }
+        Ok(RowContent::Skipped(reason, _)) => format!("{reason:?}"),
+        Err(reason) => format!("wrong: {reason}"),
+    };
+    let output: Vec<_> = file.rows().unwrap().map(|row| show(row.unwrap())).collect();
+    assert!(!output.concat().contains(TOKEN));
+    output.join("; ")
 }
 
 /// Parses one row with an extra column, and checks that CSV and JSON give the same result.
-fn with(column: &str, value: &str, flags: &str) -> String {
-    let csv = read(&format!("token;user_id;{column}\n$;7;{value}\n"), flags);
+fn parse_with_column(column: &str, value: &str, flags: &str) -> String {
+    let csv = parse_export(&format!("token;user_id;{column}\n$;7;{value}\n"), flags);
     let json = serde_json::json!({ "token": "$", "user_id": 7, column: value });
-    assert_eq!(read(&json.to_string(), flags), csv);
+    assert_eq!(parse_export(&json.to_string(), flags), csv);
     csv
 }
 
-const ENDLESS: &str = "7 at web until never";
+const NEVER_EXPIRES: &str = "7 at web until never";
 
 #[test]
 fn with_an_idle_lifetime_only_a_revocation_ends_the_successors() {
     for column in ["expires_at", "expired_at"] {
-        assert_eq!(with(column, "2030-01-01", "--idle 30d"), ENDLESS);
-        assert_eq!(with(column, "2020-01-01", "--idle 30d"), "Expired");
+        assert_eq!(parse_with_column(column, "2030-01-01", "--idle 30d"), NEVER_EXPIRES);
+        assert_eq!(parse_with_column(column, "2020-01-01", "--idle 30d"), "Expired");
     }
-    assert_eq!(with("revoked_at", "2030-01-01", "--idle 30d"), "7 at web until 2030-01-01");
+    assert_eq!(
+        parse_with_column("revoked_at", "2030-01-01", "--idle 30d"),
+        "7 at web until 2030-01-01"
+    );
 }
 
 #[test]
-fn a_column_of_state_decides() {
+fn state_columns_mark_tokens_active_or_ended() {
     for (column, active, ended) in [
         ("revoked", "f;0;false;;NULL;None;\\0;FALSCH", "t;1;TRUE;yes;\u{1};2026-12-02 10:00:00+00"),
         ("revoked_at", ";0;0000-00-00 00:00:00", "1790000000;2027-01-15 18:00:00;3/4/2026"),
@@ -76,23 +83,26 @@ fn a_column_of_state_decides() {
         ("active", "true;1", "false;0"),
         ("Status", "ACTIVE;valid", "revoked;Redeemed;logged_out"),
     ] {
-        for (values, want) in [(active, ENDLESS), (ended, "Revoked")] {
+        for (values, want) in [(active, NEVER_EXPIRES), (ended, "Revoked")] {
             for value in values.split(';') {
-                assert_eq!(with(column, value, ""), want, "{column}: {value}");
+                assert_eq!(parse_with_column(column, value, ""), want, "{column}: {value}");
             }
         }
     }
-    assert_eq!(with("status", "expired", ""), "Expired");
-    assert_eq!(with("is_expired", "t", ""), "Expired");
-    assert_eq!(with("type", "access_token", ""), "NoRefreshToken");
-    assert_eq!(with("token_type", "Bearer", ""), ENDLESS);
-    assert_eq!(with("revoked_at", "2027-03-04T00:00Z", ""), "7 at web until 2027-03-04");
+    assert_eq!(parse_with_column("status", "expired", ""), "Expired");
+    assert_eq!(parse_with_column("is_expired", "t", ""), "Expired");
+    assert_eq!(parse_with_column("type", "access_token", ""), "NoRefreshToken");
+    assert_eq!(parse_with_column("token_type", "Bearer", ""), NEVER_EXPIRES);
+    assert_eq!(
+        parse_with_column("revoked_at", "2027-03-04T00:00Z", ""),
+        "7 at web until 2027-03-04"
+    );
     let twice = r#"{"token":"$","sub":"7","revoked":true,"revoked":false}"#;
-    assert_eq!(read(twice, ""), "Revoked");
+    assert_eq!(parse_export(twice, ""), "Revoked");
 }
 
 #[test]
-fn a_state_that_is_not_understood_is_an_error() {
+fn unrecognized_state_is_an_error() {
     for (column, value) in [
         ("revoked", "maybe"),
         ("revoked", "2"),
@@ -101,14 +111,17 @@ fn a_state_that_is_not_understood_is_an_error() {
         ("status", "1"),
         ("replaced_by", "(null)"),
     ] {
-        assert!(with(column, value, "").contains("not understood"), "{column}: {value}");
+        assert!(
+            parse_with_column(column, value, "").contains("not understood"),
+            "{column}: {value}"
+        );
     }
-    assert_eq!(with("status", "0", "--column active=status"), "Revoked");
-    assert_eq!(with("state", "Ohio", "--ignore state"), ENDLESS);
+    assert_eq!(parse_with_column("status", "0", "--column active=status"), "Revoked");
+    assert_eq!(parse_with_column("state", "Ohio", "--ignore state"), NEVER_EXPIRES);
 }
 
 #[test]
-fn a_column_that_may_end_tokens_needs_a_decision() {
+fn unrecognized_state_column_requires_a_flag() {
     for (column, value) in [
         ("rotated_at", "1"),
         ("ablauf", "2020-01-01"),
@@ -121,23 +134,23 @@ fn a_column_that_may_end_tokens_needs_a_decision() {
         ("can_refresh", "0"),
         ("exists", "t"),
     ] {
-        let said = with(column, value, "");
+        let output = parse_with_column(column, value, "");
         assert!(
-            said.starts_with("refused") && said.contains(&format!("--ignore {column}")),
-            "{said}"
+            output.starts_with("refused") && output.contains(&format!("--ignore {column}")),
+            "{output}"
         );
-        assert_eq!(with(column, value, &format!("--ignore {column}")), ENDLESS);
+        assert_eq!(parse_with_column(column, value, &format!("--ignore {column}")), NEVER_EXPIRES);
     }
-    assert_eq!(with("ablauf", "2020-01-01", "--column expires_at=ablauf"), "Expired");
+    assert_eq!(parse_with_column("ablauf", "2020-01-01", "--column expires_at=ablauf"), "Expired");
     let two = "token,sub,expires_at,idle_until\n$,7,2020-01-01,2028-01-01\n";
-    assert_eq!(read(two, "--column expires_at=idle_until"), "Expired");
-    assert!(with("a", "1", "--column revoked=b").contains("no column \"b\""));
+    assert_eq!(parse_export(two, "--column expires_at=idle_until"), "Expired");
+    assert!(parse_with_column("a", "1", "--column revoked=b").contains("no column \"b\""));
     let nested = r#"{"token":"$","sub":"7","meta":{"revoked":true}}"#;
-    assert!(read(nested, "").starts_with("refused"));
-    assert_eq!(read(nested, "--column revoked=meta.revoked"), "Revoked");
-    assert_eq!(read(nested, "--ignore meta"), ENDLESS);
+    assert!(parse_export(nested, "").starts_with("refused"));
+    assert_eq!(parse_export(nested, "--column revoked=meta.revoked"), "Revoked");
+    assert_eq!(parse_export(nested, "--ignore meta"), NEVER_EXPIRES);
     let marked = "token,sub,exp,purged\n$,7,1900000000,\n$,7,1900000000,2026-01-01\n";
-    assert!(read(marked, "").starts_with("refused"));
+    assert!(parse_export(marked, "").starts_with("refused"));
 }
 
 #[test]
@@ -145,92 +158,109 @@ fn a_file_without_times_or_states_needs_no_flag() {
     for (column, value) in
         [("scope", "read"), ("id", "1"), ("last_used_at", "2026-01-01"), ("rotated_at", "")]
     {
-        assert_eq!(with(column, value, ""), ENDLESS);
+        assert_eq!(parse_with_column(column, value, ""), NEVER_EXPIRES);
     }
     let local = "token,sub,created,exp,synced\n$,7,2026-01-01 10:00,2027-03-04,2026-01-01";
-    assert_eq!(read(local, ""), "7 at web until 2027-03-04");
+    assert_eq!(parse_export(local, ""), "7 at web until 2027-03-04");
 }
 
 #[test]
-fn a_token_gets_no_lifetime_that_its_file_does_not_give_it() {
+fn expiry_comes_from_the_file_or_the_lifetime_flag() {
     for column in ["expiry_date", "valid_until", "ExpirationDate", "expired_at"] {
-        assert_eq!(with(column, "2020-01-01T00:00:00Z", ""), "Expired");
-        assert_eq!(with(column, "2027-03-04 10:00:00 UTC", ""), "7 at web until 2027-03-04");
-        assert_eq!(with(column, "infinity", ""), ENDLESS);
-        assert!(with(column, "2027-03-04 10:00:00", "").contains("--utc"));
-        assert!(with(column, "60000.5", "").contains("before 2001"));
+        assert_eq!(parse_with_column(column, "2020-01-01T00:00:00Z", ""), "Expired");
+        assert_eq!(
+            parse_with_column(column, "2027-03-04 10:00:00 UTC", ""),
+            "7 at web until 2027-03-04"
+        );
+        assert_eq!(parse_with_column(column, "infinity", ""), NEVER_EXPIRES);
+        assert!(parse_with_column(column, "2027-03-04 10:00:00", "").contains("--utc"));
+        assert!(parse_with_column(column, "60000.5", "").contains("before 2001"));
     }
-    assert!(with("created_at", "2015-01-01", "").contains("--lifetime 30d"));
-    assert_eq!(with("created_at", "2015-01-01", "--lifetime 30d"), "Expired");
-    assert_eq!(with("created_at", "2015-01-01", "--lifetime unlimited"), ENDLESS);
-    assert_eq!(with("created_at", "2027-01-01", "--lifetime 30d"), "7 at web until 2027-01-31");
-    assert!(with("created_at", "2028-01-01", "--lifetime 30d").contains("in the future"));
-    assert!(with("created_at", "", "--lifetime 30d").contains("no time of issue"));
-    assert_eq!(with("id", "1", "--lifetime 1d"), "7 at web until 2027-01-16");
+    assert!(parse_with_column("created_at", "2015-01-01", "").contains("--lifetime 30d"));
+    assert_eq!(parse_with_column("created_at", "2015-01-01", "--lifetime 30d"), "Expired");
+    assert_eq!(
+        parse_with_column("created_at", "2015-01-01", "--lifetime unlimited"),
+        NEVER_EXPIRES
+    );
+    assert_eq!(
+        parse_with_column("created_at", "2027-01-01", "--lifetime 30d"),
+        "7 at web until 2027-01-31"
+    );
+    assert!(
+        parse_with_column("created_at", "2028-01-01", "--lifetime 30d").contains("in the future")
+    );
+    assert!(parse_with_column("created_at", "", "--lifetime 30d").contains("no time of issue"));
+    assert_eq!(parse_with_column("id", "1", "--lifetime 1d"), "7 at web until 2027-01-16");
     // The JWT's payload is {"exp":1600000000}.
     assert_eq!(
-        read("token,sub\neyJhbGciOiJIUzI1NiJ9.eyJleHAiOjE2MDAwMDAwMDB9.x,7\n", ""),
+        parse_export("token,sub\neyJhbGciOiJIUzI1NiJ9.eyJleHAiOjE2MDAwMDAwMDB9.x,7\n", ""),
         "Expired"
     );
     let dates = "token,sub,exp\n$,7,3/4/2027\n$,7,3/25/2027\n";
-    assert_eq!(read(dates, ""), "7 at web until 2027-03-04; 7 at web until 2027-03-25");
+    assert_eq!(parse_export(dates, ""), "7 at web until 2027-03-04; 7 at web until 2027-03-25");
 }
 
 #[test]
-fn an_id_that_was_taken_for_a_fraction_is_an_error() {
+fn id_formatted_as_float_is_an_error() {
     for subject in ["7.0", "1.23457E+15"] {
-        assert!(read(&format!("token,sub\n$,{subject}\n"), "").contains("as text"));
+        assert!(parse_export(&format!("token,sub\n$,{subject}\n"), "").contains("as text"));
     }
 }
 
 #[test]
-fn a_value_in_the_marks_of_its_exporter_is_an_error() {
+fn exporter_wrappers_and_placeholders_are_errors() {
     for row in ["$,ObjectId(65a1)", "$,#N/A", "b'$',7"] {
-        assert!(read(&format!("token,sub\n{row}\n"), "").starts_with("wrong"), "{row}");
+        assert!(parse_export(&format!("token,sub\n{row}\n"), "").starts_with("wrong"), "{row}");
     }
 }
 
 #[test]
-fn where_some_rows_are_marked_as_refresh_tokens_no_other_row_becomes_one() {
-    let mixed = |column| read(&format!("token,sub,{column}\n$,7,refresh\n$,7,invite\n"), "");
-    assert!(mixed("type").starts_with(&format!("{ENDLESS}; wrong")));
+fn mixed_type_column_admits_only_refresh_tokens() {
+    let mixed =
+        |column| parse_export(&format!("token,sub,{column}\n$,7,refresh\n$,7,invite\n"), "");
+    assert!(mixed("type").starts_with(&format!("{NEVER_EXPIRES}; wrong")));
     assert!(mixed("usage").starts_with("refused"));
-    assert_eq!(mixed("grant_type"), format!("{ENDLESS}; {ENDLESS}"));
+    assert_eq!(mixed("grant_type"), format!("{NEVER_EXPIRES}; {NEVER_EXPIRES}"));
 }
 
 #[test]
-fn a_line_that_is_cut_off_is_an_error() {
+fn truncated_line_is_an_error() {
     for last in ["$,12", "$,12,", "$,12,2026-1"] {
-        let said = read(&format!("token,user_id,revoked\n{last}"), "");
-        assert!(said.starts_with("wrong"), "{said}");
+        let output = parse_export(&format!("token,user_id,revoked\n{last}"), "");
+        assert!(output.starts_with("wrong"), "{output}");
     }
 }
 
 #[test]
-fn of_two_columns_for_one_field_the_exact_one_counts_or_a_flag_decides() {
+fn competing_columns_resolve_by_exact_name_or_flag() {
     let users = "token,user_id,username\n$,7,alice\n";
-    assert!(read(users, "").contains("--column subject=user_id or --column subject=username"));
-    assert_eq!(read(users, "--column subject=username"), "alice at web until never");
-    assert_eq!(read("token,sub,username,application_id,client_id\n$,7,a,1,web", ""), ENDLESS);
+    assert!(
+        parse_export(users, "").contains("--column subject=user_id or --column subject=username")
+    );
+    assert_eq!(parse_export(users, "--column subject=username"), "alice at web until never");
+    assert_eq!(
+        parse_export("token,sub,username,application_id,client_id\n$,7,a,1,web", ""),
+        NEVER_EXPIRES
+    );
     let omitted =
         "{\"token\":\"a\",\"refresh_token\":\"$\",\"sub\":7}\n{\"token\":\"$\",\"sub\":7}";
-    assert_eq!(read(omitted, ""), format!("{ENDLESS}; NoRefreshToken"));
+    assert_eq!(parse_export(omitted, ""), format!("{NEVER_EXPIRES}; NoRefreshToken"));
 }
 
 #[test]
-fn the_tables_of_frameworks_are_read_or_explained() {
+fn framework_tables_are_parsed_or_rejected_with_advice() {
     let doorkeeper = "id,resource_owner_id,token,refresh_token,expires_in,revoked_at,created_at\n";
     let rows =
         "1,7,a,$,7200,,2020-01-01 10:00:00\n2,7,b,$,7200,2020-01-02 10:00:00,\n3,,$,,7200,,\n";
     assert_eq!(
-        read(&format!("{doorkeeper}{rows}"), ""),
-        format!("{ENDLESS}; Revoked; NoRefreshToken")
+        parse_export(&format!("{doorkeeper}{rows}"), ""),
+        format!("{NEVER_EXPIRES}; Revoked; NoRefreshToken")
     );
     let hashed = format!("{doorkeeper}1,7,a,{},7200,,\n", "ab".repeat(32));
-    assert!(read(&hashed, "").contains("--column digest=refresh_token"));
+    assert!(parse_export(&hashed, "").contains("--column digest=refresh_token"));
 
     let django = "token,access_token_id,application_id,user_id,revoked\n$,1,web,7,\n$,,web,7,\n";
-    assert_eq!(read(django, ""), format!("{ENDLESS}; Revoked"));
+    assert_eq!(parse_export(django, ""), format!("{NEVER_EXPIRES}; Revoked"));
 
     let hex = |text: &str| jeton_core::text::hex::encode(text.as_bytes());
     let spring = |invalidated: bool| {
@@ -240,19 +270,21 @@ fn the_tables_of_frameworks_are_read_or_explained() {
                       refresh_token_value,refresh_token_expires_at,refresh_token_metadata";
         let row =
             format!("web,7,xyz,2020-01-01,0x{token},2027-03-04 10:00:00,0x{}", hex(&metadata));
-        read(&format!("{header}\n{row}\n"), "--utc")
+        parse_export(&format!("{header}\n{row}\n"), "--utc")
     };
     assert_eq!([spring(false), spring(true)], ["7 at web until 2027-03-04", "Revoked"]);
 
-    for (header, words) in [
+    for (header, message) in [
         ("id,access_token_id,revoked,expires_at", "Laravel Passport. Its clients hold encrypted"),
         ("token_id,token,authentication,more", "serialized Java objects"),
         ("signature,request_id,requested_at,client_id", "HMAC"),
     ] {
-        assert!(read(&format!("{header}\n$,$,0,1\n"), "").contains(words), "{header}");
+        assert!(parse_export(&format!("{header}\n$,$,0,1\n"), "").contains(message), "{header}");
     }
     let outstanding = "id,token,created_at,expires_at,user_id,jti\n1,$,,,7,a\n";
-    assert!(read(outstanding, "").contains("in a second table"));
-    assert!(read("-[ RECORD 1 ]\ntoken | $\n", "").ends_with("export it as CSV"));
-    assert!(read("token,sub\npbkdf2_sha256_600000_salt_hash,7\n", "").contains("salted hash"));
+    assert!(parse_export(outstanding, "").contains("in a second table"));
+    assert!(parse_export("-[ RECORD 1 ]\ntoken | $\n", "").ends_with("export it as CSV"));
+    assert!(
+        parse_export("token,sub\npbkdf2_sha256_600000_salt_hash,7\n", "").contains("salted hash")
+    );
 }

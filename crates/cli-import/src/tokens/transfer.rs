@@ -11,8 +11,8 @@ use jeton_core::limits::ACCESS_SKEW;
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use super::entry::{Entry, RowContent};
-use super::values::LeftOut;
+use super::entry::{RowContent, TokenEntry};
+use super::values::SkipReason;
 use jeton_cli_base::output::refusal::reason;
 
 /// The actual or predicted outcome of importing a token.
@@ -20,7 +20,7 @@ use jeton_cli_base::output::refusal::reason;
 pub enum TokenOutcome {
     Imported,
     /// The token was imported earlier.
-    There {
+    AlreadyImported {
         has_ended: bool,
     },
     /// The token expired during the import.
@@ -33,11 +33,11 @@ pub enum TokenOutcome {
 }
 
 /// Imports tokens into one tenant.
-pub struct Transfer {
+pub struct TokenImporter {
     pub tenant: Tenant,
-    pub is_dry: bool,
+    pub is_dry_run: bool,
     /// Whether the cluster compares issue times itself. Release 0.2 doesn't.
-    pub knows_issue_times: bool,
+    pub supports_issue_times: bool,
     /// The cluster's clock at an instant.
     pub clock: (UnixMs, Instant),
     pub lifetime_max: Duration,
@@ -46,7 +46,7 @@ pub struct Transfer {
     pub timeout: Duration,
 }
 
-impl Transfer {
+impl TokenImporter {
     /// Imports or revokes a row's token. Returns the row's line number and the outcome.
     pub async fn send_row(
         self: Arc<Self>,
@@ -54,17 +54,19 @@ impl Transfer {
     ) -> anyhow::Result<(usize, Option<TokenOutcome>)> {
         Ok(match row? {
             (line, RowContent::Active(entry)) => (line, Some(self.import(&entry).await?)),
-            (line, RowContent::LeftOut(why, Some(digest))) => (line, self.end(digest, why).await?),
-            (line, RowContent::LeftOut(_, None)) => (line, None),
+            (line, RowContent::Skipped(skip_reason, Some(digest))) => {
+                (line, self.revoke_imported(digest, skip_reason).await?)
+            }
+            (line, RowContent::Skipped(_, None)) => (line, None),
         })
     }
 
-    async fn import(&self, entry: &Entry) -> anyhow::Result<TokenOutcome> {
+    async fn import(&self, entry: &TokenEntry) -> anyhow::Result<TokenOutcome> {
         match self.try_import(entry).await {
             Ok(outcome) => Ok(outcome),
             Err(Error::Refused(Refusal::AlreadyExists | Refusal::DigestInUse)) => {
-                let earlier = self.earlier_import(entry).await.map_err(interrupted)?;
-                Ok(earlier.unwrap_or(TokenOutcome::There { has_ended: false }))
+                let earlier = self.earlier_import(entry).await.map_err(with_resume_hint)?;
+                Ok(earlier.unwrap_or(TokenOutcome::AlreadyImported { has_ended: false }))
             }
             Err(Error::Refused(Refusal::Revoked(_))) => Ok(TokenOutcome::LoggedOut),
             Err(Error::Refused(refusal)) => {
@@ -77,47 +79,48 @@ impl Transfer {
             Err(error @ Error::InvalidArgument { .. }) => {
                 Ok(TokenOutcome::Refused(error.to_string()))
             }
-            Err(error) => Err(interrupted(error)),
+            Err(error) => Err(with_resume_hint(error)),
         }
     }
 
-    async fn try_import(&self, entry: &Entry) -> Result<TokenOutcome, Error> {
-        let id = self.id_of(entry.digest);
+    async fn try_import(&self, entry: &TokenEntry) -> Result<TokenOutcome, Error> {
+        let id = self.family_id(entry.digest);
         // A token without an issue time may be older than any logout.
         let issued_at = entry.issued_at.unwrap_or(UnixMs(0));
-        let mut new = NewFamily::new(entry.subject.as_str(), entry.client.as_str()).family(id);
-        if self.is_dry || !self.knows_issue_times {
-            let foreseen = self.foresee(entry, issued_at).await?;
-            if self.is_dry || foreseen != TokenOutcome::Imported {
-                return Ok(foreseen);
+        let mut request = NewFamily::new(entry.subject.as_str(), entry.client.as_str()).family(id);
+        if self.is_dry_run || !self.supports_issue_times {
+            let predicted = self.predict(entry, issued_at).await?;
+            if self.is_dry_run || predicted != TokenOutcome::Imported {
+                return Ok(predicted);
             }
         } else {
-            new = new.issued_at(issued_at);
+            request = request.issued_at(issued_at);
         }
         if let Some(device) = &entry.device {
-            new = new.device(device.as_str());
+            request = request.device(device.as_str());
         }
         for (name, value) in &entry.attributes {
-            new = new.attribute(name, value);
+            request = request.attribute(name, value);
         }
         if let Some(idle) = self.idle {
-            new = new.idle(idle);
+            request = request.idle(idle);
         }
         if let Some(end) = entry.expires_at {
-            let (then, since) = self.clock;
-            let left = Duration::from_millis(end.since(then).0).saturating_sub(since.elapsed());
-            if left.as_millis() == 0 {
+            let (cluster_time, read_at) = self.clock;
+            let remaining =
+                Duration::from_millis(end.since(cluster_time).0).saturating_sub(read_at.elapsed());
+            if remaining.as_millis() == 0 {
                 return Ok(TokenOutcome::Expired);
             }
-            new = new.lifetime(left.min(self.lifetime_max));
+            request = request.lifetime(remaining.min(self.lifetime_max));
         }
-        self.tenant.import_opaque_family(new, entry.digest, self.timeout).await?;
+        self.tenant.import_opaque_family(request, entry.digest, self.timeout).await?;
         Ok(TokenOutcome::Imported)
     }
 
     /// Predicts the outcome of an import without writing. Detects revocations by subject, client,
     /// device and tenant.
-    async fn foresee(&self, entry: &Entry, issued_at: UnixMs) -> Result<TokenOutcome, Error> {
+    async fn predict(&self, entry: &TokenEntry, issued_at: UnixMs) -> Result<TokenOutcome, Error> {
         if let Some(earlier) = self.earlier_import(entry).await? {
             return Ok(earlier);
         }
@@ -141,26 +144,28 @@ impl Transfer {
     }
 
     /// Revokes the family of a token that the file shows as ended, if an earlier import made one.
-    async fn end(
+    async fn revoke_imported(
         &self,
         digest: OpaqueDigest,
-        why: LeftOut,
+        skip_reason: SkipReason,
     ) -> anyhow::Result<Option<TokenOutcome>> {
-        let Some(family) = self.family(digest).await.map_err(interrupted)? else { return Ok(None) };
+        let Some(family) = self.family(digest).await.map_err(with_resume_hint)? else {
+            return Ok(None);
+        };
         let is_renewed = self.idle.is_some() && family.generation.0 > 0;
-        if has_ended(&family) || why == LeftOut::Expired && is_renewed {
+        if has_ended(&family) || skip_reason == SkipReason::Expired && is_renewed {
             return Ok(None);
         }
-        if !self.is_dry {
+        if !self.is_dry_run {
             let reason = Some("ended in the imported file");
-            let revoking = self.tenant.revoke_family(self.id_of(digest), reason, self.timeout);
-            revoking.await.map_err(interrupted)?;
+            let revoking = self.tenant.revoke_family(self.family_id(digest), reason, self.timeout);
+            revoking.await.map_err(with_resume_hint)?;
         }
         Ok(Some(TokenOutcome::Ended))
     }
 
     /// Compares an entry with the family from an earlier import. Returns `None` if there is none.
-    async fn earlier_import(&self, entry: &Entry) -> Result<Option<TokenOutcome>, Error> {
+    async fn earlier_import(&self, entry: &TokenEntry) -> Result<Option<TokenOutcome>, Error> {
         let Some(family) = self.family(entry.digest).await? else { return Ok(None) };
         let has_ended = has_ended(&family);
         if !has_ended && (&family.subject, &family.client) != (&entry.subject, &entry.client) {
@@ -168,11 +173,11 @@ impl Transfer {
                            changed: import into a new tenant";
             return Ok(Some(TokenOutcome::Refused(message.to_owned())));
         }
-        Ok(Some(TokenOutcome::There { has_ended }))
+        Ok(Some(TokenOutcome::AlreadyImported { has_ended }))
     }
 
     async fn family(&self, digest: OpaqueDigest) -> Result<Option<FamilyView>, Error> {
-        let id = self.id_of(digest);
+        let id = self.family_id(digest);
         match self.tenant.get_family(id, Consistency::Linearizable, self.timeout).await {
             Ok(read) => Ok(Some(read.value)),
             Err(Error::Refused(Refusal::NotFound)) => Ok(None),
@@ -182,7 +187,7 @@ impl Transfer {
 
     /// Derives the family's id from the token, so that a second import finds the family of the
     /// first.
-    fn id_of(&self, digest: OpaqueDigest) -> FamilyId {
+    fn family_id(&self, digest: OpaqueDigest) -> FamilyId {
         let hash = Sha256::new()
             .chain_update("jeton/import/1")
             .chain_update(self.tenant.id().as_str())
@@ -193,7 +198,7 @@ impl Transfer {
     }
 }
 
-fn interrupted(error: Error) -> anyhow::Error {
+fn with_resume_hint(error: Error) -> anyhow::Error {
     anyhow::Error::new(error)
         .context("some entries were not imported: run the command again to import the rest")
 }

@@ -9,23 +9,24 @@ use jeton_core::text::hex;
 use serde_json::Value;
 
 use super::dates::is_digits;
-use super::names::plain;
+use super::names::normalize;
 use jeton_cli_base::input::secret_args::bare_token;
 
 /// Spellings of true in databases, languages and spreadsheets. MySQL exports a `BIT` as a byte.
-const TRUE: &str = "true t yes y on 1 -1 1.0 \u{1} 0x01 b'1' wahr vrai verdadero vero waar";
-const FALSE: &str = "false f no n off 0 0.0 \0 \\0 0x00 b'0' falsch faux falso onwaar";
-const ACTIVE: &str = "active valid enabled ok live alive current issued approved unused";
-const ENDED: &str = "revoked deleted removed disabled blocked blacklisted invalid invalidated \
-    inactive deactivated canceled cancelled terminated ended loggedout compromised rejected used \
-    consumed spent redeemed rotated replaced superseded suspended locked archived logout retired \
-    denied";
+const TRUE_WORDS: &str = "true t yes y on 1 -1 1.0 \u{1} 0x01 b'1' wahr vrai verdadero vero waar";
+const FALSE_WORDS: &str = "false f no n off 0 0.0 \0 \\0 0x00 b'0' falsch faux falso onwaar";
+const ACTIVE_WORDS: &str = "active valid enabled ok live alive current issued approved unused";
+const ENDED_WORDS: &str = "revoked deleted removed disabled blocked blacklisted invalid \
+    invalidated inactive deactivated canceled cancelled terminated ended loggedout compromised \
+    rejected used consumed spent redeemed rotated replaced superseded suspended locked archived \
+    logout retired denied";
 /// Prefixes of salted hashes, which only the originating framework can verify.
-const SALTED: [&str; 7] = ["$2a$", "$2b$", "$2y$", "$argon2", "$scrypt", "$pbkdf2", "pbkdf2_"];
+const SALTED_HASH_PREFIXES: [&str; 7] =
+    ["$2a$", "$2b$", "$2y$", "$argon2", "$scrypt", "$pbkdf2", "pbkdf2_"];
 
 /// The reason why a valid row is not imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeftOut {
+pub enum SkipReason {
     Expired,
     /// The token was revoked or spent.
     Revoked,
@@ -35,78 +36,78 @@ pub enum LeftOut {
     Repeated,
 }
 
-fn is_in(list: &str, word: &str) -> bool {
+fn contains_word(list: &str, word: &str) -> bool {
     list.split_whitespace().any(|listed| listed.eq_ignore_ascii_case(word))
 }
 
 /// Parses a boolean, or the invalidation flag in Spring's token metadata.
-pub fn truth(text: &str) -> Option<bool> {
-    if is_in(TRUE, text) || is_in(FALSE, text) {
-        return Some(is_in(TRUE, text));
+pub fn parse_bool(text: &str) -> Option<bool> {
+    if contains_word(TRUE_WORDS, text) || contains_word(FALSE_WORDS, text) {
+        return Some(contains_word(TRUE_WORDS, text));
     }
-    let metadata: Value = serde_json::from_str(&blob(text, true)).ok()?;
+    let metadata: Value = serde_json::from_str(&decode_blob(text, true)).ok()?;
     metadata.get("metadata.token.invalidated")?.as_bool()
 }
 
 /// Returns whether `text` represents a null timestamp.
-pub fn is_no_time(text: &str) -> bool {
+pub fn is_null_time(text: &str) -> bool {
     let is_zero = text.starts_with("0000-00-00") || text.starts_with("0001-01-01");
-    text.is_empty() || is_zero || is_in("none nil nan nat", text)
+    text.is_empty() || is_zero || contains_word("none nil nan nat", text)
 }
 
 /// Parses a status word. Returns `Some(None)` for an active token, and `None` for an unknown word.
-pub fn status(text: &str) -> Option<Option<LeftOut>> {
-    match &*plain(text) {
-        "expired" => Some(Some(LeftOut::Expired)),
-        word if is_in(ENDED, word) => Some(Some(LeftOut::Revoked)),
-        word => is_in(ACTIVE, word).then_some(None),
+pub fn parse_status(text: &str) -> Option<Option<SkipReason>> {
+    match &*normalize(text) {
+        "expired" => Some(Some(SkipReason::Expired)),
+        word if contains_word(ENDED_WORDS, word) => Some(Some(SkipReason::Revoked)),
+        word => contains_word(ACTIVE_WORDS, word).then_some(None),
     }
 }
 
 /// Returns whether a type value means "refresh token".
 pub fn is_refresh_type(text: &str) -> bool {
-    is_in("refresh refresh_token refresh-token refreshtoken", text)
+    contains_word("refresh refresh_token refresh-token refreshtoken", text)
 }
 
 /// Returns whether `text` may be a placeholder for null, but could also be a real value.
 pub fn is_placeholder(text: &str) -> bool {
-    is_in("(null) [null] <null> n/a #n/a - 00000000-0000-0000-0000-000000000000", text)
+    contains_word("(null) [null] <null> n/a #n/a - 00000000-0000-0000-0000-000000000000", text)
 }
 
 /// Returns whether a value is still in its exporter's syntax, such as `ObjectId(…)`.
 pub fn is_wrapped(text: &str) -> bool {
-    let marks = [("ObjectId(", ')'), ("UUID(", ')'), ("b'", '\''), ("=\"", '"')];
-    marks.into_iter().any(|(begin, end)| text.starts_with(begin) && text.ends_with(end))
+    let wrappers = [("ObjectId(", ')'), ("UUID(", ')'), ("b'", '\''), ("=\"", '"')];
+    wrappers.into_iter().any(|(prefix, suffix)| text.starts_with(prefix) && text.ends_with(suffix))
 }
 
 /// Returns whether a type value names a known kind of token other than a refresh token. Unknown
 /// values don't count, because many tables use the column for `Bearer` or a device type.
 pub fn is_other_type(text: &str) -> bool {
     let others = ["access", "code", "idtoken", "consent", "reference", "reset", "verif", "confirm"];
-    let text = plain(text);
+    let text = normalize(text);
     !text.contains("refresh") && others.iter().any(|other| text.contains(other))
 }
 
 /// Decodes a hex or base64 blob that contains text. With `is_expected`, hex needs no prefix.
-pub fn blob(text: &str, is_expected: bool) -> Cow<'_, str> {
-    let marked = ["\\x", "\\\\x", "0x"].into_iter().find_map(|mark| text.strip_prefix(mark));
-    let digits = marked.or(is_expected.then_some(text));
+pub fn decode_blob(text: &str, is_expected: bool) -> Cow<'_, str> {
+    let prefixed = ["\\x", "\\\\x", "0x"].into_iter().find_map(|prefix| text.strip_prefix(prefix));
+    let digits = prefixed.or(is_expected.then_some(text));
     let base64 = text.strip_prefix("base64:type").and_then(|rest| rest.split_once(':'));
     let bytes = match base64 {
-        Some((_, encoded)) => of_base64(encoded),
+        Some((_, encoded)) => decode_base64(encoded),
         None => digits.and_then(hex::decode),
     };
     let decoded = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded.filter(|it| !it.contains(char::is_control)).map_or(text.into(), Cow::Owned)
+    decoded.filter(|value| !value.contains(char::is_control)).map_or(text.into(), Cow::Owned)
 }
 
 /// Hashes a token. An error never contains the token.
-pub fn of_token(token: &str) -> Result<OpaqueDigest, String> {
+pub fn digest_token(token: &str) -> Result<OpaqueDigest, String> {
     let token = bare_token(token);
     if token.contains(char::is_whitespace) {
         return Err("its token contains a space or a line break".to_owned());
     }
-    let kept = if SALTED.iter().any(|begin| token.starts_with(begin)) {
+    let description = if SALTED_HASH_PREFIXES.iter().any(|prefix| token.starts_with(prefix)) {
         "a salted hash, by which no token can be found"
     } else if token.starts_with("\\x") || token.contains(char::is_control) {
         "binary data, perhaps encrypted"
@@ -119,28 +120,29 @@ pub fn of_token(token: &str) -> Result<OpaqueDigest, String> {
         return Ok(OpaqueDigest::from(&token));
     };
     Err(format!(
-        "its token is {kept}: export the text that clients hold, or let the old server serve it \
-         until it expires"
+        "its token is {description}: export the text that clients hold, or let the old server \
+         serve it until it expires"
     ))
 }
 
 /// Returns a JWT's `exp` claim. The signature is not verified, because the claim can only shorten
 /// the token's lifetime.
-pub fn own_expiry(token: &str) -> Option<UnixMs> {
+pub fn jwt_expiry(token: &str) -> Option<UnixMs> {
     let payload = bare_token(token).strip_prefix("eyJ")?.split('.').nth(1)?;
-    let claims: Value = serde_json::from_slice(&of_base64(payload)?).ok()?;
+    let claims: Value = serde_json::from_slice(&decode_base64(payload)?).ok()?;
     // Keycloak writes 0 into tokens that never expire.
     let seconds = claims.get("exp")?.as_f64().filter(|seconds| *seconds > 0.0)?;
     Some(UnixMs((seconds * 1_000.0) as u64))
 }
 
 /// Parses a full or truncated SHA-256, and returns its first 16 bytes.
-pub fn of_hash(text: &str) -> Result<OpaqueDigest, String> {
+pub fn parse_digest(text: &str) -> Result<OpaqueDigest, String> {
     let text =
         text.trim_start_matches("sha256:").trim_start_matches("\\\\x").trim_start_matches("\\x");
-    let digits = text.strip_prefix("0x").filter(|it| [32, 64].contains(&it.len())).unwrap_or(text);
+    let digits =
+        text.strip_prefix("0x").filter(|value| [32, 64].contains(&value.len())).unwrap_or(text);
     let bytes =
-        if [32, 64].contains(&digits.len()) { hex::decode(digits) } else { of_base64(text) };
+        if [32, 64].contains(&digits.len()) { hex::decode(digits) } else { decode_base64(text) };
     let whole = bytes.filter(|bytes| [16, 32].contains(&bytes.len()));
     let first = whole.and_then(|bytes| bytes.first_chunk().copied());
     first.map(OpaqueDigest::new).ok_or_else(|| {
@@ -151,7 +153,7 @@ pub fn of_hash(text: &str) -> Result<OpaqueDigest, String> {
 }
 
 /// Decodes either base64 alphabet (RFC 4648 §4 and §5).
-fn of_base64(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok()
 }
 
@@ -173,10 +175,10 @@ mod tests {
     const TOKEN: &str = "tGzv3JOkF0XG5Qx2TlKWIA";
 
     #[test]
-    fn a_token_and_its_hash_are_the_same_however_that_is_written() {
-        let token = of_token(TOKEN).unwrap();
+    fn digest_matches_token_in_every_encoding() {
+        let token = digest_token(TOKEN).unwrap();
         let digits = hex::encode(&Sha256::digest(TOKEN));
-        for written in [
+        for encoded in [
             digits.clone(),
             digits.to_uppercase(),
             digits[..32].to_owned(),
@@ -185,19 +187,19 @@ mod tests {
             // Made by `printf %s TOKEN | openssl dgst -sha256 -binary | base64`.
             "AM9MeB3DcAP3x919TJpu8eD0xi2aKRqovDmHdOP+/TI=".to_owned(),
         ] {
-            assert_eq!(of_hash(&written), Ok(token), "{written}");
+            assert_eq!(parse_digest(&encoded), Ok(token), "{encoded}");
         }
-        for wrong in ["", "12", &digits[..40], &"g".repeat(64)] {
-            assert!(of_hash(wrong).is_err(), "{wrong}");
+        for invalid in ["", "12", &digits[..40], &"g".repeat(64)] {
+            assert!(parse_digest(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn a_binary_object_is_decoded_and_a_token_of_digits_is_not() {
+    fn prefixed_blobs_are_decoded_and_bare_hex_is_not() {
         let digits = hex::encode(TOKEN.as_bytes());
-        assert_eq!(blob(&format!("\\x{digits}"), false), TOKEN);
-        assert_eq!(blob(&format!("0x{digits}"), false), TOKEN);
-        assert_eq!(blob("base64:type252:dEd6djNKT2tGMFhHNVF4MlRsS1dJQQ==", false), TOKEN);
-        assert_eq!(blob(&digits, false), digits);
+        assert_eq!(decode_blob(&format!("\\x{digits}"), false), TOKEN);
+        assert_eq!(decode_blob(&format!("0x{digits}"), false), TOKEN);
+        assert_eq!(decode_blob("base64:type252:dEd6djNKT2tGMFhHNVF4MlRsS1dJQQ==", false), TOKEN);
+        assert_eq!(decode_blob(&digits, false), digits);
     }
 }

@@ -16,20 +16,20 @@ use jeton_client::{Claims, Cut, FamilyId, Position, RevocationView, Tenant, Verd
 use jeton_harness::footprint::Memory;
 use tokio::time::Instant;
 
-use super::nodes::{self, CLIENT, PATIENCE, TENANT};
+use super::nodes::{self, CLIENT, STEP_TIMEOUT, TENANT};
 use super::order::spread;
 use super::report::{ratio, rounded};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, say};
+use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 /// Timeout for loading the view's snapshot.
-const SNAPSHOT_TIME: Duration = Duration::from_secs(120);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Concurrent revocations.
 const CONCURRENCY: usize = 1_024;
 /// One in this many entries revokes a subject, the others revoke access tokens.
-const CUT_EVERY: usize = 4;
+const ENTRIES_PER_CUTOFF: usize = 4;
 /// Number of checks between two readings of the clock.
-const ROUND: usize = 65_536;
+const CHECKS_PER_ROUND: usize = 65_536;
 
 /// The arguments of `jeton bench check`.
 #[derive(Debug, Clone, Args)]
@@ -49,37 +49,37 @@ pub struct CheckArgs {
 
 /// Runs the benchmark.
 pub async fn run(args: CheckArgs, format: Format) -> Result<Exit> {
-    let (mut cluster, client) = nodes::one(args.dir.clone()).await?;
+    let (mut cluster, client) = nodes::start_single(args.dir.clone()).await?;
     let tenant = client.tenant(TENANT)?;
 
     let started = Instant::now();
     revoke(&tenant, args.entries as usize).await?;
     let seconds = started.elapsed().as_secs_f64();
-    say(&format!("{} revocations in {seconds:.1} s", args.entries));
-    let last = tenant.revoke_where(Cut::of_subject("last"), PATIENCE).await?;
+    print_stderr(&format!("{} revocations in {seconds:.1} s", args.entries));
+    let last = tenant.revoke_where(Cut::of_subject("last"), STEP_TIMEOUT).await?;
 
-    let resident = || Memory::of(std::process::id()).map(|memory| memory.now_bytes);
+    let resident = || Memory::from_pid(std::process::id()).map(|memory| memory.now_bytes);
     let before = resident();
     let started = Instant::now();
     // Only the check is measured, so a lagging view must not change the results.
-    let options = ViewOptions { max_staleness: PATIENCE, ..ViewOptions::default() };
+    let options = ViewOptions { max_staleness: STEP_TIMEOUT, ..ViewOptions::default() };
     let view = tenant.view(options)?;
-    view.fresh(last, SNAPSHOT_TIME).await?;
-    let loaded = started.elapsed();
+    view.fresh(last, SNAPSHOT_TIMEOUT).await?;
+    let load_time = started.elapsed();
     let entries = view.len();
     ensure!(entries == u64::from(args.entries) + 1, "the view holds {entries} entries");
     let resident = resident().zip(before).map(|(now, before)| now.saturating_sub(before));
 
     let bench = Bench {
         view,
-        names: PreparedClaims::new(args.entries as usize),
-        seconds: Duration::from_secs(args.seconds),
+        prepared: PreparedClaims::new(args.entries as usize),
+        duration: Duration::from_secs(args.seconds),
         last,
     };
     let bytes = bench.view.bytes();
     let times = bench.measure().await?;
     cluster.stop_all(Duration::from_secs(20)).await?;
-    format.print(&printout(&times, entries, bytes, resident, loaded))?;
+    format.print(&printout(&times, entries, bytes, resident, load_time))?;
     Ok(Exit::Ok)
 }
 
@@ -91,7 +91,7 @@ struct CheckTimes {
     /// A token with all claims that was revoked by its `jti`.
     denied_ns: f64,
     /// A revoked token with only its `jti`: one look-up.
-    one_look_ns: f64,
+    single_lookup_ns: f64,
     /// The check of the view's age, which is a part of `active_ns`.
     staleness_ns: f64,
     /// The baseline: one lookup of the same keys in `std`'s hash map.
@@ -105,23 +105,23 @@ fn printout(
     entries: u64,
     bytes: u64,
     resident: Option<u64>,
-    loaded: Duration,
+    load_time: Duration,
 ) -> Printout {
     let one_decimal = |value: f64| (value * 10.0).round() / 10.0;
-    let each = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
-    let snapshot_s = rounded(loaded.as_secs_f64());
+    let per_entry = |bytes: u64| one_decimal(ratio(u128::from(bytes), u128::from(entries)));
+    let snapshot_s = rounded(load_time.as_secs_f64());
     let printout = Printout::default()
-        .fact("entries", entries)
+        .field("entries", entries)
         .json("snapshot_s", snapshot_s)
         .row("snapshot", format!("{snapshot_s:.2} s"))
-        .json("bytes_per_entry", each(bytes))
-        .row("tables, per entry", format!("{:.0} B", each(bytes)))
-        .json_if("resident_bytes_per_entry", resident.map(each));
+        .json("bytes_per_entry", per_entry(bytes))
+        .row("tables, per entry", format!("{:.0} B", per_entry(bytes)))
+        .json_if("resident_bytes_per_entry", resident.map(per_entry));
     let figures = [
         ("active_ns", "active token, all claims", times.active_ns),
         ("staleness_ns", "of this, the clock", times.staleness_ns),
         ("denied_ns", "revoked token, all claims", times.denied_ns),
-        ("one_look_ns", "revoked token, one look", times.one_look_ns),
+        ("one_look_ns", "revoked token, one look", times.single_lookup_ns),
         ("hash_map_ns", "plain hash map, one look", times.hash_map_ns),
     ];
     figures
@@ -130,16 +130,16 @@ fn printout(
             let ns = one_decimal(ns);
             printout.json(name, ns).row(label, format!("{ns:.1} ns"))
         })
-        .json("one_look_per_hash_map", rounded(times.one_look_ns / times.hash_map_ns))
+        .json("one_look_per_hash_map", rounded(times.single_lookup_ns / times.hash_map_ns))
 }
 
 async fn revoke(tenant: &Tenant, entries: usize) -> Result<()> {
     let revoked = (0..entries).map(|number| async move {
-        if number % CUT_EVERY == 0 {
+        if number % ENTRIES_PER_CUTOFF == 0 {
             let cut = Cut::of_subject(format!("user-{number}"));
-            tenant.revoke_where(cut, PATIENCE).await.map(drop)
+            tenant.revoke_where(cut, STEP_TIMEOUT).await.map(drop)
         } else {
-            tenant.revoke_access_token(jti(number), CLIENT, None, PATIENCE).await.map(drop)
+            tenant.revoke_access_token(jti(number), CLIENT, None, STEP_TIMEOUT).await.map(drop)
         }
     });
     futures::stream::iter(revoked).buffer_unordered(CONCURRENCY).try_collect::<()>().await?;
@@ -160,14 +160,15 @@ struct PreparedClaims {
 
 impl PreparedClaims {
     fn new(entries: usize) -> Self {
-        let revoked: Vec<_> = spread(entries).filter(|number| number % CUT_EVERY != 0).collect();
-        let of = |prefix: &str| -> Vec<_> {
+        let revoked: Vec<_> =
+            spread(entries).filter(|number| number % ENTRIES_PER_CUTOFF != 0).collect();
+        let with_prefix = |prefix: &str| -> Vec<_> {
             revoked.iter().map(|number| format!("{prefix}-{number}")).collect()
         };
         Self {
-            active: of("other-access-token"),
-            subjects: of("user"),
-            sessions: of("session"),
+            active: with_prefix("other-access-token"),
+            subjects: with_prefix("user"),
+            sessions: with_prefix("session"),
             revoked: revoked.into_iter().map(jti).collect(),
         }
     }
@@ -175,8 +176,8 @@ impl PreparedClaims {
 
 struct Bench {
     view: RevocationView,
-    names: PreparedClaims,
-    seconds: Duration,
+    prepared: PreparedClaims,
+    duration: Duration,
     /// The position of all checked tokens. No subject's cutoff is newer.
     last: Position,
 }
@@ -184,59 +185,63 @@ struct Bench {
 impl Bench {
     async fn measure(&self) -> Result<CheckTimes> {
         let view = &self.view;
-        let names = &self.names;
-        let all = |jti, place: usize| {
+        let prepared = &self.prepared;
+        let full_claims = |jti, index: usize| {
             let mut family = [0; 16];
-            family[..8].copy_from_slice(&(place as u64).to_le_bytes());
+            family[..8].copy_from_slice(&(index as u64).to_le_bytes());
             Claims {
                 jti: Some(jti),
-                subject: Some(&*names.subjects[place]),
+                subject: Some(&*prepared.subjects[index]),
                 client: Some(CLIENT),
                 device: None,
-                session: Some(&*names.sessions[place]),
+                session: Some(&*prepared.sessions[index]),
                 family: Some(FamilyId(family)),
                 position: Some(self.last),
                 issued_at: None,
             }
         };
         let active_ns = self
-            .time(|place| view.check(&all(&*names.active[place], place)) == Verdict::Active)
+            .time_calls(|index| {
+                view.check(&full_claims(&*prepared.active[index], index)) == Verdict::Active
+            })
             .await?;
         let is_denied = |claims: &Claims<'_>| matches!(view.check(claims), Verdict::Denied(_));
-        let denied_ns = self.time(|place| is_denied(&all(&*names.revoked[place], place))).await?;
-        let only_jti = |place: usize| Claims {
-            jti: Some(&*names.revoked[place]),
+        let denied_ns = self
+            .time_calls(|index| is_denied(&full_claims(&*prepared.revoked[index], index)))
+            .await?;
+        let only_jti = |index: usize| Claims {
+            jti: Some(&*prepared.revoked[index]),
             client: Some(CLIENT),
             ..Claims::default()
         };
-        let one_look_ns = self.time(|place| is_denied(&only_jti(place))).await?;
-        let staleness_ns = self.time(|_| view.staleness().is_some()).await?;
+        let single_lookup_ns = self.time_calls(|index| is_denied(&only_jti(index))).await?;
+        let staleness_ns = self.time_calls(|_| view.staleness().is_some()).await?;
         let map: HashMap<&str, usize> =
-            names.revoked.iter().enumerate().map(|(place, jti)| (&**jti, place)).collect();
+            prepared.revoked.iter().enumerate().map(|(index, jti)| (&**jti, index)).collect();
         let hash_map_ns =
-            self.time(|place| map.get(&*names.revoked[place]) == Some(&place)).await?;
-        Ok(CheckTimes { active_ns, denied_ns, one_look_ns, staleness_ns, hash_map_ns })
+            self.time_calls(|index| map.get(&*prepared.revoked[index]) == Some(&index)).await?;
+        Ok(CheckTimes { active_ns, denied_ns, single_lookup_ns, staleness_ns, hash_map_ns })
     }
 
     /// Returns the mean nanoseconds per call of `check`, which must return `true`. Other runtime
     /// threads update the view meanwhile.
-    async fn time(&self, mut ask: impl FnMut(usize) -> bool) -> Result<f64> {
-        let len = self.names.revoked.len();
+    async fn time_calls(&self, mut check: impl FnMut(usize) -> bool) -> Result<f64> {
+        let len = self.prepared.revoked.len();
         let mut calls = 0_u64;
-        let mut right = 0_u64;
-        let mut place = 0;
+        let mut correct = 0_u64;
+        let mut index = 0;
         let started = Instant::now();
-        while started.elapsed() < self.seconds {
-            for _ in 0..ROUND {
-                right += u64::from(black_box(ask(black_box(place))));
-                place = if place + 1 == len { 0 } else { place + 1 };
+        while started.elapsed() < self.duration {
+            for _ in 0..CHECKS_PER_ROUND {
+                correct += u64::from(black_box(check(black_box(index))));
+                index = if index + 1 == len { 0 } else { index + 1 };
             }
-            calls += ROUND as u64;
+            calls += CHECKS_PER_ROUND as u64;
             // Lets the benchmark react to a signal between two rounds.
             tokio::task::yield_now().await;
         }
         let elapsed = started.elapsed();
-        ensure!(right == calls, "{} of {calls} answers were wrong", calls - right);
+        ensure!(correct == calls, "{} of {calls} answers were wrong", calls - correct);
         Ok(ratio(elapsed.as_nanos(), u128::from(calls)))
     }
 }
@@ -246,14 +251,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_revoked_name_is_asked_about_once_a_round() {
+    fn prepared_claims_contain_each_revoked_token_once() {
         for entries in [16, 1_000, 4_096] {
-            let names = PreparedClaims::new(entries);
-            let mut seen = names.revoked.clone();
+            let prepared = PreparedClaims::new(entries);
+            let mut seen = prepared.revoked.clone();
             seen.sort();
             seen.dedup();
-            assert_eq!(seen.len(), entries - entries.div_ceil(CUT_EVERY));
-            assert_eq!(names.subjects.len(), seen.len());
+            assert_eq!(seen.len(), entries - entries.div_ceil(ENTRIES_PER_CUTOFF));
+            assert_eq!(prepared.subjects.len(), seen.len());
         }
     }
 
@@ -262,7 +267,7 @@ mod tests {
         let times = CheckTimes {
             active_ns: 123.44,
             denied_ns: 80.0,
-            one_look_ns: 75.0,
+            single_lookup_ns: 75.0,
             staleness_ns: 20.06,
             hash_map_ns: 100.0,
         };

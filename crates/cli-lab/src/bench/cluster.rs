@@ -10,12 +10,12 @@ use clap::Args;
 use jeton_client::admin::SettingsChange;
 use jeton_client::{Client, Cut, NewFamily, Reach};
 
-use super::clock::Nodes;
-use super::nodes::PATIENCE;
+use super::meter::Nodes;
+use super::nodes::STEP_TIMEOUT;
 use super::operations::Caller;
 use super::operations::report::{LoadReport, Step};
 use super::operations::rotate::{self, Family};
-use super::report::Figures;
+use super::report::LoadSummary;
 use super::{fill, load};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
@@ -52,23 +52,26 @@ pub struct ClusterArgs {
 }
 
 /// The nodes of a running cluster.
-struct Running(Vec<Client>);
+struct RemoteNodes(Vec<Client>);
 
-impl Running {
+impl RemoteNodes {
     /// Connects to every member separately.
-    async fn reach(connection: &Connection, client: &Client) -> Result<Self> {
+    async fn connect(connection: &Connection, client: &Client) -> Result<Self> {
         let mut clients = Vec::new();
-        for member in client.admin().status(PATIENCE).await?.members {
-            let one = connection.only(&member.client_address);
-            let one = Client::connect(connect::config(&one)?.reach(Reach::Configured)).await;
-            clients
-                .push(one.with_context(|| format!("{} can't be reached", member.client_address))?);
+        for member in client.admin().status(STEP_TIMEOUT).await?.members {
+            let pinned = connection.with_endpoint(&member.client_address);
+            let node_client =
+                Client::connect(connect::config(&pinned)?.reach(Reach::Configured)).await;
+            clients.push(
+                node_client
+                    .with_context(|| format!("{} can't be reached", member.client_address))?,
+            );
         }
         Ok(Self(clients))
     }
 }
 
-impl Nodes for Running {
+impl Nodes for RemoteNodes {
     fn clients(&self) -> Result<Vec<Client>> {
         Ok(self.0.clone())
     }
@@ -85,30 +88,31 @@ pub async fn run(args: ClusterArgs, format: Format) -> Result<Exit> {
         return Err(Usage::error("--families must be at least --in-flight: one for each"));
     }
     let client = Client::connect(connect::config(&connection)?.prefer_leader(true)).await?;
-    let nodes = Running::reach(&connection, &client).await?;
-    let made = client.admin().create_tenant(TENANT, unlimited(), PATIENCE).await;
-    if made.is_err() {
+    let nodes = RemoteNodes::connect(&connection, &client).await?;
+    let created = client.admin().create_tenant(TENANT, unlimited(), STEP_TIMEOUT).await;
+    if created.is_err() {
         // The tenant probably exists from an earlier run. If not, this call fails too.
-        client.admin().set_tenant(TENANT, None, unlimited(), PATIENCE).await?;
+        client.admin().set_tenant(TENANT, None, unlimited(), STEP_TIMEOUT).await?;
     }
     let tenants = [client.tenant(TENANT)?];
     let filled = fill::fill(&tenants, families, in_flight, None, short_lived).await?;
 
-    let mut items = Family::all(filled);
+    let mut items = Family::from_fill(filled);
     let mut steps = Vec::new();
     for rate in rate.into_iter().map(Some) {
         let callers = Caller::distribute(&tenants, items, in_flight);
         let time = Duration::from_secs(seconds);
         let (callers, measured) = load::measure(&nodes, callers, WARMUP, time, rate).await?;
         items = Caller::gather(callers);
-        steps.push(Step { in_flight, rate, figures: Figures::of(&measured) });
+        steps.push(Step { in_flight, rate, figures: LoadSummary::new(&measured) });
     }
     rotate::check(&tenants, items, None).await?;
-    let all = Cut::of_whole_tenant().reason("the benchmark has ended");
-    tenants[0].revoke_where(all, PATIENCE).await?;
+    let cutoff = Cut::of_whole_tenant().reason("the benchmark has ended");
+    tenants[0].revoke_where(cutoff, STEP_TIMEOUT).await?;
     let durability = format!("that of the {} running nodes", nodes.0.len());
-    let stock = ("families", families);
-    LoadReport { done: "rotations", steps, durability, stock, footprint: None }.print(format, None)
+    let item_count = ("families", families);
+    LoadReport { operation_name: "rotations", steps, durability, item_count, footprint: None }
+        .print(format, None)
 }
 
 fn unlimited() -> SettingsChange {
@@ -116,5 +120,5 @@ fn unlimited() -> SettingsChange {
 }
 
 fn short_lived(number: u32) -> NewFamily {
-    fill::plain(number).lifetime(Duration::from_secs(3_600))
+    fill::default_family(number).lifetime(Duration::from_secs(3_600))
 }

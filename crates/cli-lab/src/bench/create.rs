@@ -5,13 +5,13 @@
 use anyhow::Result;
 use clap::Args;
 
-use super::clock::Clock;
 use super::fill;
 use super::footprint::Footprint;
 use super::load::Measurement;
+use super::meter::UsageMeter;
 use super::nodes::{self, NodesArgs};
 use super::operations::rotate::{self, Family};
-use super::report::{Figures, per};
+use super::report::{LoadSummary, rounded_ratio};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 
@@ -41,24 +41,25 @@ pub async fn run(args: CreateArgs, format: Format) -> Result<Exit> {
     let tenants =
         nodes::tenants(&cluster, args.connections, |config| config.prefer_leader(true)).await?;
     let mut footprint = Footprint::empty(&cluster);
-    let clock = Clock::start(&cluster).await?;
-    let filled = fill::fill(&tenants, args.families, args.in_flight, None, fill::plain).await?;
-    let spent = clock.stop(&cluster).await?;
-    footprint.filled(&cluster);
+    let meter = UsageMeter::start(&cluster).await?;
+    let filled =
+        fill::fill(&tenants, args.families, args.in_flight, None, fill::default_family).await?;
+    let usage = meter.stop(&cluster).await?;
+    footprint.record_filled(&cluster);
 
     let (first, last) = filled.first_and_last_tenth_per_s();
-    let measured = Measurement { latencies: filled.latencies()?, spent };
-    rotate::check(&tenants, Family::all(filled), None).await?;
-    footprint.end(&cluster, args.families as usize)?;
+    let measured = Measurement { latencies: filled.latencies()?, usage };
+    rotate::check(&tenants, Family::from_fill(filled), None).await?;
+    footprint.record_end(&cluster, args.families as usize)?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let printout = Figures::of(&measured)
+    let printout = LoadSummary::new(&measured)
         .printout("creations")
         .json("first_tenth_per_s", first)
         .row("the first tenth", format!("{first:.0}/s"))
         .json("last_tenth_per_s", last)
         .row("the last tenth", format!("{last:.0}/s"))
-        .json("last_per_first", per(last, first))
+        .json("last_per_first", rounded_ratio(last, first))
         .json("durability", &*durability)
         .json("families", measured.latencies.len())
         .and(footprint.printout())

@@ -7,10 +7,10 @@ use hdrhistogram::Histogram;
 use jeton_client::{Issued, NewFamily, Tenant};
 use tokio::time::Instant;
 
-use super::nodes::{CLIENT, PATIENCE};
-use super::report::{as_f64, micros, per};
-use jeton_cli_base::output::numbers::grouped;
-use jeton_cli_base::output::say;
+use super::nodes::{CLIENT, STEP_TIMEOUT};
+use super::report::{as_f64, micros, rounded_ratio};
+use jeton_cli_base::output::numbers::format_number;
+use jeton_cli_base::output::print_stderr;
 use jeton_cli_base::runtime::parallel;
 
 /// A created family.
@@ -21,8 +21,8 @@ pub struct CreatedFamily {
     /// The family's first token.
     pub issued: Issued,
     /// When the response arrived, relative to the first request.
-    at: Duration,
-    took: Duration,
+    completed_at: Duration,
+    latency: Duration,
 }
 
 /// The families that were created for a benchmark.
@@ -31,11 +31,11 @@ pub struct FillResult {
     /// The families, in no particular order.
     pub families: Vec<CreatedFamily>,
     /// Duration of the whole creation.
-    pub took: Duration,
+    pub elapsed: Duration,
 }
 
 /// Returns the default family for `number`, with a unique subject and one device.
-pub fn plain(number: u32) -> NewFamily {
+pub fn default_family(number: u32) -> NewFamily {
     NewFamily::new(format!("user-{number}"), CLIENT).device("bench")
 }
 
@@ -44,54 +44,62 @@ pub async fn fill(
     tenants: &[Tenant],
     families: u32,
     callers: u32,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
     family: fn(u32) -> NewFamily,
 ) -> Result<FillResult> {
     let tenants = tenants.to_vec();
-    let began = Instant::now();
+    let started_at = Instant::now();
     let create = move |number| {
         let tenant = tenants[number as usize % tenants.len()].clone();
         async move {
-            let asked = Instant::now();
-            let issued = tenant.create_family(family(number), PATIENCE).await?;
-            let answered = Instant::now();
-            Ok(CreatedFamily { number, issued, at: answered - began, took: answered - asked })
+            let sent_at = Instant::now();
+            let issued = tenant.create_family(family(number), STEP_TIMEOUT).await?;
+            let received_at = Instant::now();
+            Ok(CreatedFamily {
+                number,
+                issued,
+                completed_at: received_at - started_at,
+                latency: received_at - sent_at,
+            })
         }
     };
-    let families = parallel::each("creating families", families, callers, until, create).await?;
-    let filled = FillResult { families, took: began.elapsed() };
-    let made = grouped(filled.families.len() as u64);
-    let seconds = filled.took.as_secs_f64();
-    say(&format!("{made} families in {seconds:.1} s"));
+    let families =
+        parallel::run_all("creating families", families, callers, deadline, create).await?;
+    let filled = FillResult { families, elapsed: started_at.elapsed() };
+    let count = format_number(filled.families.len() as u64);
+    let seconds = filled.elapsed.as_secs_f64();
+    print_stderr(&format!("{count} families in {seconds:.1} s"));
     Ok(filled)
 }
 
 impl FillResult {
     /// Returns the families per second during the first tenth and during the last tenth.
     pub fn first_and_last_tenth_per_s(&self) -> (f64, f64) {
-        tenths(self.families.iter().map(|family| family.at).collect())
+        first_and_last_tenth_rates(self.families.iter().map(|family| family.completed_at).collect())
     }
 
     /// Returns the latencies in microseconds.
     pub fn latencies(&self) -> Result<Histogram<u64>> {
         let mut latencies = Histogram::new(3)?;
         for family in &self.families {
-            latencies.record(micros(family.took))?;
+            latencies.record(micros(family.latency))?;
         }
         Ok(latencies)
     }
 }
 
 /// Returns the throughput of the first and the last tenth of the responses.
-fn tenths(mut answers: Vec<Duration>) -> (f64, f64) {
-    answers.sort_unstable();
-    let tenth = answers.len().div_ceil(10);
-    let at = |count: usize| match count {
+fn first_and_last_tenth_rates(mut completions: Vec<Duration>) -> (f64, f64) {
+    completions.sort_unstable();
+    let tenth = completions.len().div_ceil(10);
+    let time_after = |count: usize| match count {
         0 => Duration::ZERO,
-        count => answers[count - 1],
+        count => completions[count - 1],
     };
-    let speed = |from, to| per(as_f64(tenth as u64), (at(to) - at(from)).as_secs_f64());
-    (speed(0, tenth), speed(answers.len() - tenth, answers.len()))
+    let rate = |from, to| {
+        rounded_ratio(as_f64(tenth as u64), (time_after(to) - time_after(from)).as_secs_f64())
+    };
+    (rate(0, tenth), rate(completions.len() - tenth, completions.len()))
 }
 
 #[cfg(test)]
@@ -99,14 +107,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_speed_is_reported_for_the_beginning_and_the_end() {
+    fn throughput_is_reported_for_first_and_last_tenth() {
         // First ten per second, then one per second for the second half, in no particular order.
-        let mut answers: Vec<_> =
+        let mut completions: Vec<_> =
             (1..=50).map(|tenth| Duration::from_millis(tenth * 100)).collect();
-        answers.extend((1..=50).map(|second| Duration::from_secs(5 + second)));
-        answers.reverse();
-        assert_eq!(tenths(answers), (10.0, 1.0));
-        assert_eq!(tenths(vec![Duration::from_secs(2)]), (0.5, 0.5));
-        assert_eq!(tenths(Vec::new()), (0.0, 0.0));
+        completions.extend((1..=50).map(|second| Duration::from_secs(5 + second)));
+        completions.reverse();
+        assert_eq!(first_and_last_tenth_rates(completions), (10.0, 1.0));
+        assert_eq!(first_and_last_tenth_rates(vec![Duration::from_secs(2)]), (0.5, 0.5));
+        assert_eq!(first_and_last_tenth_rates(Vec::new()), (0.0, 0.0));
     }
 }

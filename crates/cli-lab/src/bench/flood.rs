@@ -31,20 +31,20 @@ use tonic::transport::Endpoint;
 use super::nodes::{self, NodesArgs, TENANT};
 use super::operations::Caller;
 use super::operations::rotate::{self, Family};
-use super::report::{as_f64, per};
+use super::report::{as_f64, rounded_ratio};
 use super::{fill, load};
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::numbers::latency;
+use jeton_cli_base::output::numbers::format_latency;
 use jeton_cli_base::output::{Format, Printout};
 
 /// The address that the flood comes from.
-const FROM: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+const FLOOD_SOURCE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 /// Operations in one message of the flood.
-const MESSAGE: usize = 64;
+const OPERATIONS_PER_MESSAGE: usize = 64;
 /// Length of the values that the flood writes.
-const VALUE: usize = 100;
+const VALUE_BYTES: usize = 100;
 /// Lifetime of the records that the flood writes.
-const LIFETIME_MS: u64 = 10_000;
+const RECORD_LIFETIME_MS: u64 = 10_000;
 
 /// The arguments of `jeton bench flood`.
 #[derive(Debug, Clone, Args)]
@@ -85,7 +85,7 @@ const FAMILIES: u32 = 10_000;
 const WARMUP: Duration = Duration::from_secs(1);
 
 /// Formats the latencies of rotations.
-fn waits(latencies: &Histogram<u64>, label: &str) -> Printout {
+fn latency_printout(latencies: &Histogram<u64>, label: &str) -> Printout {
     let p50_us = latencies.value_at_quantile(0.5);
     let p99_us = latencies.value_at_quantile(0.99);
     let max_us = latencies.max();
@@ -94,9 +94,9 @@ fn waits(latencies: &Histogram<u64>, label: &str) -> Printout {
             label,
             format!(
                 "p50 {}, p99 {}, at most {}",
-                latency(p50_us),
-                latency(p99_us),
-                latency(max_us)
+                format_latency(p50_us),
+                format_latency(p99_us),
+                format_latency(max_us)
             ),
         )
         .json("rotations", latencies.len())
@@ -112,29 +112,35 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     }
     let mut cluster = args.nodes.start().await?;
     let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
-    let filled =
-        fill::fill(&tenants, FAMILIES, jeton_cli_base::runtime::parallel::MANY, None, fill::plain)
-            .await?;
-    let mut families = Family::all(filled);
-    let mut alone = Histogram::new(3)?;
-    let mut beside = Histogram::new(3)?;
-    let mut answers = (0, 0);
+    let filled = fill::fill(
+        &tenants,
+        FAMILIES,
+        jeton_cli_base::runtime::parallel::BULK_CALLERS,
+        None,
+        fill::default_family,
+    )
+    .await?;
+    let mut families = Family::from_fill(filled);
+    let mut baseline = Histogram::new(3)?;
+    let mut flooded = Histogram::new(3)?;
+    let mut totals = (0, 0);
     let mut time = Duration::ZERO;
     for _ in 0..args.turns {
-        for floods in [false, true] {
-            let flood = if floods { Some(Flood::start(&args, &cluster).await?) } else { None };
+        for with_flood in [false, true] {
+            let flood = if with_flood { Some(Flood::start(&args, &cluster).await?) } else { None };
             let callers = Caller::distribute(&tenants, families, CALLERS);
-            let clock = Duration::from_secs(args.seconds);
+            let duration = Duration::from_secs(args.seconds);
             let rate = Some(args.rate);
-            let (callers, seen) = load::measure(&cluster, callers, WARMUP, clock, rate).await?;
+            let (callers, measured) =
+                load::measure(&cluster, callers, WARMUP, duration, rate).await?;
             families = Caller::gather(callers);
             match flood {
-                None => alone.add(seen.latencies)?,
+                None => baseline.add(measured.latencies)?,
                 Some(flood) => {
-                    let (answered, refused, took) = flood.stop()?;
-                    answers = (answers.0 + answered, answers.1 + refused);
-                    time += took;
-                    beside.add(seen.latencies)?;
+                    let (served, refused, elapsed) = flood.stop()?;
+                    totals = (totals.0 + served, totals.1 + refused);
+                    time += elapsed;
+                    flooded.add(measured.latencies)?;
                 }
             }
         }
@@ -142,22 +148,22 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
     rotate::check(&tenants, families, None).await?;
     let durability = args.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let a_second = |count| per(as_f64(count), time.as_secs_f64());
-    let answered = a_second(answers.0);
-    let refused = a_second(answers.1);
+    let per_second = |count| rounded_ratio(as_f64(count), time.as_secs_f64());
+    let served = per_second(totals.0);
+    let refused = per_second(totals.1);
     // The ratio of the two 99th percentiles.
     let p99 = |latencies: &Histogram<u64>| as_f64(latencies.value_at_quantile(0.99));
-    let p99_ratio = per(p99(&beside), p99(&alone));
+    let p99_ratio = rounded_ratio(p99(&flooded), p99(&baseline));
     let printout = Printout::default()
-        .part("alone", waits(&alone, "rotations alone"))
-        .part("beside_flood", waits(&beside, "beside the flood"))
+        .part("alone", latency_printout(&baseline, "rotations alone"))
+        .part("beside_flood", latency_printout(&flooded, "beside the flood"))
         .json("p99_ratio", p99_ratio)
         .row("p99, beside per alone", format!("{p99_ratio:.2}"))
-        .json("flood_answered_per_s", answered)
-        .row("flood, answered", format!("{answered:.0}/s"))
+        .json("flood_answered_per_s", served)
+        .row("flood, answered", format!("{served:.0}/s"))
         .json("flood_refused_per_s", refused)
         .row("flood, refused", format!("{refused:.0}/s"))
-        .fact("durability", durability);
+        .field("durability", durability);
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
@@ -165,93 +171,99 @@ pub async fn run(args: FloodArgs, format: Format) -> Result<Exit> {
 /// A caller that sends as many requests as it can. Dropping it ends the flood.
 struct Flood {
     shared: Arc<FloodState>,
-    began: Instant,
+    started_at: Instant,
     thread: Option<JoinHandle<Result<()>>>,
 }
 
 #[derive(Default)]
 struct FloodState {
-    over: AtomicBool,
-    answered: AtomicU64,
+    is_stopped: AtomicBool,
+    served: AtomicU64,
     refused: AtomicU64,
     /// The key of the next record.
-    next: AtomicU64,
+    next_key: AtomicU64,
 }
 
 impl Flood {
     /// Starts the flood on the leader.
     async fn start(args: &FloodArgs, cluster: &Cluster) -> Result<Self> {
-        let leader = cluster.leader(nodes::PATIENCE).await?;
+        let leader = cluster.leader(nodes::STEP_TIMEOUT).await?;
         let endpoint = format!("http://{}", cluster.endpoints()[leader]);
-        let endpoint = Endpoint::try_from(endpoint)?.local_address(Some(FROM));
+        let endpoint = Endpoint::try_from(endpoint)?.local_address(Some(FLOOD_SOURCE_IP));
         let shared = Arc::<FloodState>::default();
         let args = args.clone();
-        let works = Arc::clone(&shared);
+        let state = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("flood".to_owned()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let connections = (0..args.connections).map(|_| ask(&endpoint, &args, &works));
+            let connections =
+                (0..args.connections).map(|_| flood_connection(&endpoint, &args, &state));
             runtime.block_on(future::try_join_all(connections)).map(drop)
         })?;
-        Ok(Self { shared, began: Instant::now(), thread: Some(thread) })
+        Ok(Self { shared, started_at: Instant::now(), thread: Some(thread) })
     }
 
     /// Stops the flood. Returns the numbers of served and refused operations, and its duration.
     fn stop(mut self) -> Result<(u64, u64, Duration)> {
-        let answered = &self.shared.answered;
+        let served = &self.shared.served;
         let refused = &self.shared.refused;
-        let counts = (answered.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
-        let took = self.began.elapsed();
-        self.shared.over.store(true, Ordering::Relaxed);
+        let counts = (served.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
+        let elapsed = self.started_at.elapsed();
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("it has already stopped")?;
         thread.join().map_err(|_| anyhow!("the flood panicked"))??;
-        Ok((counts.0, counts.1, took))
+        Ok((counts.0, counts.1, elapsed))
     }
 }
 
 impl Drop for Flood {
     fn drop(&mut self) {
-        self.shared.over.store(true, Ordering::Relaxed);
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
     }
 }
 
 /// Runs one flood connection, which sends a new operation for each response.
-async fn ask(endpoint: &Endpoint, args: &FloodArgs, shared: &FloodState) -> Result<()> {
+async fn flood_connection(
+    endpoint: &Endpoint,
+    args: &FloodArgs,
+    shared: &FloodState,
+) -> Result<()> {
     let channel = endpoint.connect().await.context("the flood can't connect")?;
-    let (mut asking, asked) = mpsc::channel(4);
-    let mut due = args.in_flight as usize;
+    let (mut sender, requests) = mpsc::channel(4);
+    let mut unsent = args.in_flight as usize;
     let mut send = async |count: &mut usize| {
         while *count > 0 {
-            let some = (*count).min(MESSAGE);
-            *count -= some;
-            let operations = (0..some).map(|_| operation(shared, args.reads)).collect();
-            asking.send(v1::PipelineRequest { operations }).await?;
+            let batch_size = (*count).min(OPERATIONS_PER_MESSAGE);
+            *count -= batch_size;
+            let operations = (0..batch_size).map(|_| operation(shared, args.reads)).collect();
+            sender.send(v1::PipelineRequest { operations }).await?;
         }
         anyhow::Ok(())
     };
     let mut client = PipelineServiceClient::new(channel);
-    let mut first = due.min(MESSAGE);
-    due -= first;
+    let mut first = unsent.min(OPERATIONS_PER_MESSAGE);
+    unsent -= first;
     send(&mut first).await?;
-    let mut answers = client.pipeline(asked).await?.into_inner();
+    let mut responses = client.pipeline(requests).await?.into_inner();
     // The remaining operations are sent while the first responses arrive.
-    while !shared.over.load(Ordering::Relaxed) {
-        let message = answers.message().await?.context("the node has ended the flood's stream")?;
+    while !shared.is_stopped.load(Ordering::Relaxed) {
+        let message =
+            responses.message().await?.context("the node has ended the flood's stream")?;
         for result in &message.results {
             let refused = matches!(result.response, Some(Response::Failure(_)));
-            let count = if refused { &shared.refused } else { &shared.answered };
+            let count = if refused { &shared.refused } else { &shared.served };
             count.fetch_add(1, Ordering::Relaxed);
         }
-        due += message.results.len();
+        unsent += message.results.len();
         // Send at most two operations per response, so that sending doesn't starve receiving.
-        let mut now = due.min(2 * message.results.len());
-        due -= now;
-        send(&mut now).await?;
+        let mut to_send = unsent.min(2 * message.results.len());
+        unsent -= to_send;
+        send(&mut to_send).await?;
     }
     Ok(())
 }
 
 fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
-    let number = shared.next.fetch_add(1, Ordering::Relaxed);
+    let number = shared.next_key.fetch_add(1, Ordering::Relaxed);
     let key = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
     let tenant = TENANT.to_owned();
     let kind = "flood".to_owned();
@@ -263,8 +275,8 @@ fn operation(shared: &FloodState, reads: bool) -> v1::Operation {
             kind,
             request: Some(v1::RequestName { id: key.clone(), age_ms: 0 }),
             key,
-            value: vec![7; VALUE].into(),
-            lifetime_ms: Some(LIFETIME_MS),
+            value: vec![7; VALUE_BYTES].into(),
+            lifetime_ms: Some(RECORD_LIFETIME_MS),
             ..Default::default()
         })
     };

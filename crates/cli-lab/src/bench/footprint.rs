@@ -3,7 +3,7 @@
 use anyhow::Result;
 use jeton_harness::cluster::Cluster;
 
-use super::report::{as_f64, per};
+use super::report::{as_f64, rounded_ratio};
 use jeton_cli_base::output::{Printout, or_dash};
 
 /// Each node's memory usage at three stages, and its final disk usage. Memory values are `None` if
@@ -31,22 +31,22 @@ impl Footprint {
     }
 
     /// Records the memory of the nodes after all families were created.
-    pub fn filled(&mut self, cluster: &Cluster) {
+    pub fn record_filled(&mut self, cluster: &Cluster) {
         self.memory_filled_bytes = memory(cluster);
     }
 
     /// Records memory and disk space at the end of the run.
-    pub fn end(&mut self, cluster: &Cluster, families: usize) -> Result<()> {
-        self.ended(memory(cluster), cluster.disk_bytes()?, families);
+    pub fn record_end(&mut self, cluster: &Cluster, families: usize) -> Result<()> {
+        self.set_final_usage(memory(cluster), cluster.disk_bytes()?, families);
         Ok(())
     }
 
-    fn ended(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, families: usize) {
-        let each = |bytes: u64| per(as_f64(bytes), as_f64(families as u64)).round();
-        let grown = memory.iter().zip(&self.memory_empty_bytes);
-        let grown = grown.filter_map(|(end, empty)| Some((*end)?.saturating_sub((*empty)?)));
-        self.memory_bytes_per_family = grown.max().map(each);
-        self.disk_bytes_per_family = each(disk.iter().copied().max().unwrap_or_default());
+    fn set_final_usage(&mut self, memory: Vec<Option<u64>>, disk: Vec<u64>, families: usize) {
+        let per_family = |bytes: u64| rounded_ratio(as_f64(bytes), as_f64(families as u64)).round();
+        let growth = memory.iter().zip(&self.memory_empty_bytes);
+        let growth = growth.filter_map(|(end, empty)| Some((*end)?.saturating_sub((*empty)?)));
+        self.memory_bytes_per_family = growth.max().map(per_family);
+        self.disk_bytes_per_family = per_family(disk.iter().copied().max().unwrap_or_default());
         self.memory_end_bytes = memory;
         self.disk_bytes = disk;
     }
@@ -63,21 +63,24 @@ impl Footprint {
 
     /// Formats the values.
     pub fn printout(&self) -> Printout {
-        let of_family = self.memory_bytes_per_family;
+        let per_family = self.memory_bytes_per_family;
         let disk: Vec<_> = self.disk_bytes.iter().copied().map(Some).collect();
-        let nodes = |printout: Printout, name, label, bytes: &[Option<u64>]| {
+        let add_row = |printout: Printout, name, label, bytes: &[Option<u64>]| {
             printout.json(name, bytes).row(label, mebibytes(bytes))
         };
         let printout = Printout::default();
         let empty = &self.memory_empty_bytes;
         let filled = &self.memory_filled_bytes;
-        let printout = nodes(printout, "memory_empty_bytes", "nodes' memory, empty", empty);
-        let printout = nodes(printout, "memory_filled_bytes", "nodes' memory, filled", filled);
+        let printout = add_row(printout, "memory_empty_bytes", "nodes' memory, empty", empty);
+        let printout = add_row(printout, "memory_filled_bytes", "nodes' memory, filled", filled);
         let end = &self.memory_end_bytes;
-        let printout = nodes(printout, "memory_end_bytes", "nodes' memory, at the end", end)
-            .json("memory_bytes_per_family", of_family)
-            .row("of this, a family and node", or_dash(of_family.map(|it| format!("{it:.0} B"))));
-        nodes(printout, "disk_bytes", "nodes' disk", &disk)
+        let printout = add_row(printout, "memory_end_bytes", "nodes' memory, at the end", end)
+            .json("memory_bytes_per_family", per_family)
+            .row(
+                "of this, a family and node",
+                or_dash(per_family.map(|bytes| format!("{bytes:.0} B"))),
+            );
+        add_row(printout, "disk_bytes", "nodes' disk", &disk)
             .json("disk_bytes_per_family", self.disk_bytes_per_family)
     }
 }
@@ -98,15 +101,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_family_takes_what_the_largest_node_has_beyond_the_empty_one() {
+    fn usage_per_family_comes_from_the_largest_growth() {
         let empty = vec![Some(30 << 20), Some(20 << 20), None];
         let mut footprint = Footprint { memory_empty_bytes: empty, ..Footprint::default() };
         let end = vec![Some((30 << 20) + 5_000), Some((20 << 20) + 9_000), Some(1 << 30)];
-        footprint.ended(end, vec![7_000, 8_000, 1_000], 10);
+        footprint.set_final_usage(end, vec![7_000, 8_000, 1_000], 10);
         assert_eq!(footprint.memory_bytes_per_family, Some(900.0));
         assert_eq!(footprint.disk_bytes_per_family, 800.0);
         assert_eq!(mebibytes(&footprint.memory_end_bytes), "30, 20, 1024 MiB");
-        footprint.ended(vec![None; 3], Vec::new(), 0);
+        footprint.set_final_usage(vec![None; 3], Vec::new(), 0);
         assert_eq!(footprint.memory_bytes_per_family, None);
     }
 }

@@ -10,14 +10,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::clock::{Clock, Nodes, ResourceUsage};
+use super::meter::{Nodes, ResourceUsage, UsageMeter};
 use super::report::{as_f64, micros};
-use jeton_cli_base::runtime::progress::timed;
+use jeton_cli_base::runtime::progress::with_timer_bar;
 
 /// The work of a caller.
-pub trait Work: Send + 'static {
+pub trait Workload: Send + 'static {
     /// Sends one request, and verifies the response.
-    fn ask(&mut self) -> impl Future<Output = Result<()>> + Send;
+    fn send_request(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// The results of a measurement.
@@ -26,13 +26,13 @@ pub struct Measurement {
     /// Latencies as the callers measured them, in microseconds.
     pub latencies: Histogram<u64>,
     /// The resources that the nodes used.
-    pub spent: ResourceUsage,
+    pub usage: ResourceUsage,
 }
 
 /// A set of running callers, which are aborted on drop.
 #[derive(Debug)]
 pub struct Load<W> {
-    callers: JoinSet<Result<Caller<W>>>,
+    callers: JoinSet<Result<CallerResult<W>>>,
     stage: watch::Sender<Stage>,
 }
 
@@ -40,39 +40,39 @@ pub struct Load<W> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// Callers send requests, but don't record latencies.
-    Idle,
+    Unmeasured,
     /// Callers send requests, and record latencies.
-    Clocked,
+    Measured,
     /// Callers send no more requests.
-    Over,
+    Stopped,
 }
 
 /// The results of a caller.
 #[derive(Debug)]
-struct Caller<W> {
+struct CallerResult<W> {
     work: W,
     /// Latencies during the measurement, in microseconds.
     latencies: Vec<u32>,
 }
 
-impl<W: Work> Load<W> {
+impl<W: Workload> Load<W> {
     /// Starts the callers. `rate` is their combined number of requests per second.
     pub fn start(callers: Vec<W>, rate: Option<u32>) -> Self {
-        let stage = watch::Sender::new(Stage::Idle);
+        let stage = watch::Sender::new(Stage::Unmeasured);
         let count = callers.len();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut set = JoinSet::new();
         for (number, work) in callers.into_iter().enumerate() {
-            let schedule = rate.map(|rate| Schedule::of(number, count, rate, began));
-            set.spawn(call(work, schedule, stage.subscribe()));
+            let schedule = rate.map(|rate| Schedule::new(number, count, rate, started_at));
+            set.spawn(run_caller(work, schedule, stage.subscribe()));
         }
         Self { callers: set, stage }
     }
 
     /// Keeps the callers running while `other` runs. Ends early if a caller fails.
-    pub async fn during<T>(&mut self, other: impl Future<Output = Result<T>>) -> Result<T> {
+    pub async fn run_during<T>(&mut self, other: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
-            done = other => done,
+            result = other => result,
             Some(ended) = self.callers.join_next() => match ended.context("a caller panicked")? {
                 Ok(_) => bail!("a caller of the benchmark stopped early"),
                 Err(error) => Err(error),
@@ -82,22 +82,22 @@ impl<W: Work> Load<W> {
 
     /// Keeps the callers running for this long.
     async fn keep_running(&mut self, time: Duration) -> Result<()> {
-        let pause = async {
+        let delay = async {
             sleep(time).await;
             Ok(())
         };
-        self.during(pause).await
+        self.run_during(delay).await
     }
 
     /// Starts or stops recording latencies.
-    fn set_clock(&self, runs: bool) {
-        self.stage.send_replace(if runs { Stage::Clocked } else { Stage::Idle });
+    fn set_recording(&self, is_recording: bool) {
+        self.stage.send_replace(if is_recording { Stage::Measured } else { Stage::Unmeasured });
     }
 
     /// Stops the callers after their current request. Returns their work and the measured
     /// latencies.
     pub async fn stop(mut self) -> Result<(Vec<W>, Histogram<u64>)> {
-        self.stage.send_replace(Stage::Over);
+        self.stage.send_replace(Stage::Stopped);
         let mut callers = Vec::new();
         let mut latencies = Histogram::new(3)?;
         while let Some(caller) = self.callers.join_next().await {
@@ -111,27 +111,27 @@ impl<W: Work> Load<W> {
     }
 }
 
-async fn call<W: Work>(
+async fn run_caller<W: Workload>(
     mut work: W,
     mut schedule: Option<Schedule>,
     mut stage: watch::Receiver<Stage>,
-) -> Result<Caller<W>> {
+) -> Result<CallerResult<W>> {
     let mut latencies = Vec::new();
-    while *stage.borrow() != Stage::Over {
+    while *stage.borrow() != Stage::Stopped {
         let due = match &mut schedule {
             None => Instant::now(),
             Some(schedule) => tokio::select! {
                 due = schedule.next() => due,
-                _ = stage.wait_for(|stage| *stage == Stage::Over) => break,
+                _ = stage.wait_for(|stage| *stage == Stage::Stopped) => break,
             },
         };
-        work.ask().await?;
-        let took = due.elapsed();
-        if *stage.borrow() == Stage::Clocked {
-            latencies.push(u32::try_from(micros(took)).unwrap_or(u32::MAX));
+        work.send_request().await?;
+        let latency = due.elapsed();
+        if *stage.borrow() == Stage::Measured {
+            latencies.push(u32::try_from(micros(latency)).unwrap_or(u32::MAX));
         }
     }
-    Ok(Caller { work, latencies })
+    Ok(CallerResult { work, latencies })
 }
 
 /// A caller's fixed send schedule, independent of response times. The callers' schedules are evenly
@@ -139,15 +139,15 @@ async fn call<W: Work>(
 #[derive(Debug)]
 struct Schedule {
     next: Instant,
-    every: Duration,
+    interval: Duration,
 }
 
 impl Schedule {
     /// Creates the schedule of one of `callers` callers that together send `rate` requests per
     /// second.
-    fn of(number: usize, callers: usize, rate: u32, began: Instant) -> Self {
+    fn new(number: usize, callers: usize, rate: u32, started_at: Instant) -> Self {
         let turns = |turns: usize| Duration::from_secs_f64(as_f64(turns as u64) / f64::from(rate));
-        Self { next: began + turns(number), every: turns(callers) }
+        Self { next: started_at + turns(number), interval: turns(callers) }
     }
 
     /// Waits until the next request is due, and returns the start time for its latency. An overdue
@@ -159,14 +159,14 @@ impl Schedule {
             sleep_until(due).await;
             due = Instant::now();
         }
-        self.next += self.every;
+        self.next += self.interval;
         due
     }
 }
 
 /// Warms up for `warmup`, then measures for `time`, in a closed loop or at `rate`. Returns the
 /// callers for reuse, and the measurement.
-pub async fn measure<W: Work>(
+pub async fn measure<W: Workload>(
     nodes: &impl Nodes,
     callers: Vec<W>,
     warmup: Duration,
@@ -175,13 +175,13 @@ pub async fn measure<W: Work>(
 ) -> Result<(Vec<W>, Measurement)> {
     let mut load = Load::start(callers, rate);
     load.keep_running(warmup).await?;
-    let clock = Clock::start(nodes).await?;
-    load.set_clock(true);
-    timed("measuring", time, load.keep_running(time)).await?;
-    load.set_clock(false);
-    let spent = clock.stop(nodes).await?;
+    let meter = UsageMeter::start(nodes).await?;
+    load.set_recording(true);
+    with_timer_bar("measuring", time, load.keep_running(time)).await?;
+    load.set_recording(false);
+    let usage = meter.stop(nodes).await?;
     let (callers, latencies) = load.stop().await?;
-    Ok((callers, Measurement { latencies, spent }))
+    Ok((callers, Measurement { latencies, usage }))
 }
 
 #[cfg(test)]
@@ -189,21 +189,21 @@ mod tests {
     use super::*;
 
     /// A fake workload whose requests take the given durations.
-    struct Slow(Vec<Duration>);
+    struct FakeWorkload(Vec<Duration>);
 
-    impl Work for Slow {
-        async fn ask(&mut self) -> Result<()> {
+    impl Workload for FakeWorkload {
+        async fn send_request(&mut self) -> Result<()> {
             sleep(self.0.pop().unwrap_or(Duration::from_millis(1))).await;
             Ok(())
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pause_counts_for_all_that_were_due_meanwhile() {
+    async fn stall_counts_for_every_delayed_request() {
         // A hundred requests per second, and the first response takes 50 ms instead of one.
-        let work = vec![Slow(vec![Duration::from_millis(50)])];
+        let work = vec![FakeWorkload(vec![Duration::from_millis(50)])];
         let mut load = Load::start(work, Some(100));
-        load.set_clock(true);
+        load.set_recording(true);
         load.keep_running(Duration::from_millis(995)).await.unwrap();
         let (_, latencies) = load.stop().await.unwrap();
         assert_eq!(latencies.len(), 100);
@@ -213,9 +213,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn callers_share_a_rate_and_end_while_they_wait() {
-        let mut load = Load::start((0..500).map(|_| Slow(Vec::new())).collect(), Some(10));
-        load.set_clock(true);
+    async fn callers_share_the_rate_and_stop_while_sleeping() {
+        let mut load = Load::start((0..500).map(|_| FakeWorkload(Vec::new())).collect(), Some(10));
+        load.set_recording(true);
         load.keep_running(Duration::from_millis(1_950)).await.unwrap();
         let ended = Instant::now();
         let (callers, latencies) = load.stop().await.unwrap();

@@ -13,12 +13,12 @@ use jeton_harness::cluster::Cluster;
 use jeton_harness::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
 
-use super::nodes::{self, NodesArgs, PATIENCE, TENANT};
-use super::regions::{WARMUP, centre, lead, percentile};
+use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};
+use super::regions::{WARMUP, centre, make_leader, percentile};
 use super::report::micros;
 use calls::Call;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Json, Printout, say};
+use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
 
 /// The arguments of `jeton bench local-checks`.
 #[derive(Debug, Clone, Args)]
@@ -45,7 +45,7 @@ pub struct LocalChecksArgs {
 }
 
 /// The latencies at each node, keyed by the call and whether local checks were on.
-type Times = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
+type Latencies = BTreeMap<(Call, bool), Vec<Vec<Duration>>>;
 
 /// Runs the benchmark.
 pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
@@ -53,25 +53,30 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
     let pinned = cluster.pinned()?.into_iter().map(|node| node.tenant(TENANT));
     let tenants = pinned.collect::<Result<Vec<_>, _>>()?;
     let admin = cluster.client(leader)?.admin();
-    let mut times = Times::new();
+    let mut latencies = Latencies::new();
     for is_local in [false, true].repeat(args.turns.into()) {
         if is_local {
-            drop(admin.enable_local_checks(&[], &[], PATIENCE).await?)
+            drop(admin.enable_local_checks(&[], &[], STEP_TIMEOUT).await?)
         } else {
-            admin.disable_local_checks(PATIENCE).await?
+            admin.disable_local_checks(STEP_TIMEOUT).await?
         }
-        say(if is_local { "a turn with local checks" } else { "a turn without local checks" });
+        print_stderr(if is_local {
+            "a turn with local checks"
+        } else {
+            "a turn without local checks"
+        });
         sleep(WARMUP).await;
-        let checks = calls::checks(&tenants, args.rate, Duration::from_secs(args.seconds)).await?;
-        let logins = calls::logins(&tenants).await?;
+        let checks =
+            calls::time_checks(&tenants, args.rate, Duration::from_secs(args.seconds)).await?;
+        let logins = calls::time_logins(&tenants).await?;
         for (node, (checks, logins)) in checks.into_iter().zip(logins).enumerate() {
-            for (call, took) in checks.into_iter().chain(logins) {
-                times.entry((call, is_local)).or_insert(vec![Vec::new(); tenants.len()])[node]
-                    .push(took);
+            for (call, latency) in checks.into_iter().chain(logins) {
+                latencies.entry((call, is_local)).or_insert(vec![Vec::new(); tenants.len()])[node]
+                    .push(latency);
             }
         }
     }
-    let mut printout = table(times, tenants.len())
+    let mut printout = table(latencies, tenants.len())
         .json("leader_node", leader + 1)
         .note(format!("\nMedians and 99th percentiles in ms; node {} leads.", leader + 1));
     let voters = usize::from(args.nodes.nodes);
@@ -85,16 +90,16 @@ pub async fn run(args: LocalChecksArgs, format: Format) -> Result<Exit> {
 
 /// Starts the voters and the learners. Returns the leader, too.
 async fn start(args: &LocalChecksArgs) -> Result<(Cluster, usize)> {
-    let mut cluster = args.nodes.start_apart(args.round_trips.clone()).await?;
+    let mut cluster = args.nodes.start_with_latency(args.round_trips.clone()).await?;
     let leader = args.round_trips.as_ref().map_or(0, |trips| centre(trips, cluster.len()));
     calls::log_in(&nodes::tenants(&cluster, 1, |config| config).await?[0]).await?;
-    lead(&cluster, leader).await?;
+    make_leader(&cluster, leader).await?;
     while cluster.len() < args.round_trips.as_ref().map_or(0, RoundTrips::regions) {
         let learner = cluster.grow()?;
         sleep(WARMUP).await;
         let address = cluster.peer_address(learner);
-        cluster.client(leader)?.admin().add_member(&address, false, PATIENCE).await?;
-        cluster.wait_ready(PATIENCE).await?;
+        cluster.client(leader)?.admin().add_member(&address, false, STEP_TIMEOUT).await?;
+        cluster.wait_ready(STEP_TIMEOUT).await?;
     }
     Ok((cluster, leader))
 }
@@ -105,54 +110,54 @@ async fn cut_off_followers(
     voters: &[Tenant],
     leader: usize,
 ) -> Result<Printout> {
-    let mut answered = Duration::ZERO;
-    let mut logout = Duration::ZERO;
+    let mut longest_serving = Duration::ZERO;
+    let mut slowest_logout = Duration::ZERO;
     for follower in (0..voters.len()).filter(|node| *node != leader) {
-        say(&format!("node {} is cut off", follower + 1));
+        print_stderr(&format!("node {} is cut off", follower + 1));
         cluster.cut_off(Some(follower))?;
         let checks = async {
-            let begun = Instant::now();
-            let mut last = Duration::ZERO;
-            while begun.elapsed() < WARMUP {
+            let started_at = Instant::now();
+            let mut last_success = Duration::ZERO;
+            while started_at.elapsed() < WARMUP {
                 if calls::check(&voters[follower], 0, WARMUP / 10).await.is_ok() {
-                    last = begun.elapsed();
+                    last_success = started_at.elapsed();
                 }
                 sleep(Duration::from_millis(1)).await;
             }
-            Ok(last)
+            Ok(last_success)
         };
         let others = [&voters[..follower], &voters[follower + 1..]].concat();
-        let (last, logins) = try_join(checks, calls::logins(&others)).await?;
-        answered = answered.max(last);
+        let (last_success, logins) = try_join(checks, calls::time_logins(&others)).await?;
+        longest_serving = longest_serving.max(last_success);
         let logouts = logins.concat().into_iter().filter(|(call, _)| *call == Call::LogOut);
-        logout = logouts.fold(logout, |longest, (_, took)| longest.max(took));
+        slowest_logout = logouts.fold(slowest_logout, |longest, (_, latency)| longest.max(latency));
         cluster.cut_off(None)?;
-        calls::check(&voters[follower], 0, PATIENCE).await?;
+        calls::check(&voters[follower], 0, STEP_TIMEOUT).await?;
         sleep(WARMUP).await;
     }
     Ok(Printout::default()
-        .json("cut_off_answers_us", micros(answered))
-        .json("cut_off_logout_max_us", micros(logout))
+        .json("cut_off_answers_us", micros(longest_serving))
+        .json("cut_off_logout_max_us", micros(slowest_logout))
         .note(format!(
             "A follower that was cut off said \"active\" for at most {} ms. Logouts at the other \
              voters then took at most {} ms.",
-            answered.as_millis(),
-            logout.as_millis()
+            longest_serving.as_millis(),
+            slowest_logout.as_millis()
         )))
 }
 
 /// Formats a row for each call and setting, and a column for each node.
-fn table(times: Times, nodes: usize) -> Printout {
+fn table(latencies: Latencies, nodes: usize) -> Printout {
     let headings = ["CALL", "LOCAL"].map(str::to_owned).into_iter();
     let mut printout =
         Printout::default().cells(headings.chain((1..=nodes).map(|node| format!("NODE {node}"))));
     let mut rows = Vec::new();
-    for ((call, is_local), at_nodes) in times {
+    for ((call, is_local), per_node) in latencies {
         let mut cells =
             vec![call.name().to_owned(), if is_local { "on" } else { "off" }.to_owned()];
-        for (node, mut times) in (1_usize..).zip(at_nodes) {
-            times.sort_unstable();
-            let [p50, p99] = [50, 99].map(|at| micros(percentile(&times, at)));
+        for (node, mut latencies) in (1_usize..).zip(per_node) {
+            latencies.sort_unstable();
+            let [p50, p99] = [50, 99].map(|percent| micros(percentile(&latencies, percent)));
             let digits = if p50 < 10_000 { 2 } else { 0 };
             cells.push(format!("{:.digits$} ({:.digits$})", p50 as f64 / 1e3, p99 as f64 / 1e3));
             let row = Printout::default().json("call", call.name()).json("local_checks", is_local);

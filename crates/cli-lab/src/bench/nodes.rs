@@ -11,12 +11,12 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 use jeton_harness::distances::RoundTrips;
 
 use jeton_cli_base::input::parse::setting;
-use jeton_cli_base::output::say;
+use jeton_cli_base::output::print_stderr;
 
 /// Timeout for any step of a benchmark.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for stopping the nodes, which first write their possibly large state to disk.
-const STOP_PATIENCE: Duration = Duration::from_secs(120);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The tenant for everything that a benchmark creates.
 pub const TENANT: &str = "bench";
 /// The OAuth client of the benchmarks' tokens.
@@ -46,11 +46,11 @@ pub struct NodesArgs {
 impl NodesArgs {
     /// Starts the nodes, and waits for a leader.
     pub async fn start(&self) -> Result<Cluster> {
-        self.start_apart(None).await
+        self.start_with_latency(None).await
     }
 
     /// Starts the nodes with simulated round-trip times between them, and waits for a leader.
-    pub async fn start_apart(&self, round_trips: Option<RoundTrips>) -> Result<Cluster> {
+    pub async fn start_with_latency(&self, round_trips: Option<RoundTrips>) -> Result<Cluster> {
         let binary = match &self.server {
             Some(server) => server.clone(),
             None => this_program()?,
@@ -64,9 +64,9 @@ impl NodesArgs {
             spec.flags.push(format!("--{}={value}", key.replace('_', "-")).into());
         }
         let mut cluster = Cluster::start(spec)?;
-        say(&format!("{} nodes start, data in {}", self.nodes, cluster.dir().display()));
-        cluster.wait_ready(PATIENCE).await?;
-        cluster.leader(PATIENCE).await?;
+        print_stderr(&format!("{} nodes start, data in {}", self.nodes, cluster.dir().display()));
+        cluster.wait_ready(STEP_TIMEOUT).await?;
+        cluster.leader(STEP_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -83,14 +83,14 @@ impl NodesArgs {
 }
 
 /// Starts a single node, and creates the tenant.
-pub async fn one(dir: Option<PathBuf>) -> Result<(Cluster, Client)> {
+pub async fn start_single(dir: Option<PathBuf>) -> Result<(Cluster, Client)> {
     let mut spec = ClusterSpec::new(this_program()?, 1);
     spec.dir = dir;
     spec.flags = vec!["--log-filter".into(), "warn".into()];
     let mut cluster = Cluster::start(spec)?;
-    cluster.wait_ready(PATIENCE).await?;
+    cluster.wait_ready(STEP_TIMEOUT).await?;
     let client = Client::connect(Config::new(cluster.endpoints())).await?;
-    client.admin().create_tenant(TENANT, Default::default(), PATIENCE).await?;
+    client.admin().create_tenant(TENANT, Default::default(), STEP_TIMEOUT).await?;
     Ok((cluster, client))
 }
 
@@ -100,7 +100,7 @@ fn this_program() -> Result<PathBuf> {
 
 /// Shuts down all nodes gracefully.
 pub async fn stop(cluster: &mut Cluster) -> Result<()> {
-    cluster.stop_all(STOP_PATIENCE).await
+    cluster.stop_all(SHUTDOWN_TIMEOUT).await
 }
 
 /// Creates the tenant without a rotation limit, and opens connections to it. Each connection is a
@@ -115,7 +115,7 @@ pub async fn tenants(
         let client = Client::connect(config(cluster.config(cluster.endpoints()))).await?;
         if tenants.is_empty() {
             let unlimited = SettingsChange::new().rotations_per_s(0);
-            client.admin().create_tenant(TENANT, unlimited, PATIENCE).await?;
+            client.admin().create_tenant(TENANT, unlimited, STEP_TIMEOUT).await?;
         }
         tenants.push(client.tenant(TENANT)?);
     }

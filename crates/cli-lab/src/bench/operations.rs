@@ -24,13 +24,13 @@ use jeton_harness::cluster::Cluster;
 
 use super::fill;
 use super::footprint::Footprint;
-use super::load::{self, Work};
+use super::load::{self, Workload};
 use super::nodes::{self, NodesArgs};
 use super::order::spread;
 use super::plot::PlotFile;
-use super::report::{Figures, as_f64};
+use super::report::{LoadSummary, as_f64};
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{LoadReport, Step};
 
@@ -94,11 +94,11 @@ pub trait Item: Send + 'static {
 
     /// Runs the operation once, and verifies the response. `sequence` increases by one with each of
     /// the caller's operations.
-    fn visit(
+    fn execute(
         &mut self,
         tenant: &Tenant,
-        turn: usize,
-        aside: &mut Self::CallerState,
+        sequence: usize,
+        state: &mut Self::CallerState,
     ) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -107,11 +107,11 @@ pub trait Item: Send + 'static {
 pub struct Caller<I: Item> {
     tenant: Tenant,
     items: Vec<I>,
-    turns: usize,
+    completed: usize,
     /// The first sequence number. It differs between callers, so that a mixed workload's callers
     /// don't all choose the same operation at once.
-    first: usize,
-    aside: I::CallerState,
+    first_sequence: usize,
+    state: I::CallerState,
 }
 
 impl<I: Item> Caller<I> {
@@ -119,20 +119,20 @@ impl<I: Item> Caller<I> {
     /// whole set from the beginning.
     pub fn distribute(tenants: &[Tenant], items: Vec<I>, callers: u32) -> Vec<Self> {
         let callers = callers as usize;
-        let mut dealt: Vec<Self> = (0..callers)
+        let mut assigned: Vec<Self> = (0..callers)
             .map(|caller| Self {
                 tenant: tenants[caller % tenants.len()].clone(),
                 items: Vec::with_capacity(items.len() / callers + 1),
-                turns: 0,
-                first: caller,
-                aside: I::CallerState::default(),
+                completed: 0,
+                first_sequence: caller,
+                state: I::CallerState::default(),
             })
             .collect();
         let mut items: Vec<Option<I>> = items.into_iter().map(Some).collect();
-        for (turn, place) in spread(items.len()).enumerate() {
-            dealt[turn % callers].items.extend(items[place].take());
+        for (sequence, index) in spread(items.len()).enumerate() {
+            assigned[sequence % callers].items.extend(items[index].take());
         }
-        dealt
+        assigned
     }
 
     /// Collects the items of all callers.
@@ -141,12 +141,12 @@ impl<I: Item> Caller<I> {
     }
 }
 
-impl<I: Item> Work for Caller<I> {
-    async fn ask(&mut self) -> Result<()> {
-        let place = self.turns % self.items.len();
-        let turn = self.first + self.turns;
-        self.items[place].visit(&self.tenant, turn, &mut self.aside).await?;
-        self.turns += 1;
+impl<I: Item> Workload for Caller<I> {
+    async fn send_request(&mut self) -> Result<()> {
+        let index = self.completed % self.items.len();
+        let sequence = self.first_sequence + self.completed;
+        self.items[index].execute(&self.tenant, sequence, &mut self.state).await?;
+        self.completed += 1;
         Ok(())
     }
 }
@@ -162,13 +162,13 @@ impl LoadArgs {
     }
 
     /// Validates the options before the slow setup begins.
-    fn check(&self, items: u32, of: &str) -> Result<Option<PlotFile>> {
+    fn check(&self, items: u32, flag: &str) -> Result<Option<PlotFile>> {
         self.steps()?;
         if self.in_flight.iter().any(|callers| *callers > items) {
-            let problem = format!("--{of} must be at least --in-flight: one for each");
+            let problem = format!("--{flag} must be at least --in-flight: one for each");
             return Err(Usage::error(problem));
         }
-        self.plot.as_deref().map(PlotFile::at).transpose()
+        self.plot.as_deref().map(PlotFile::new).transpose()
     }
 
     async fn tenants(&self, cluster: &Cluster) -> Result<Vec<Tenant>> {
@@ -189,47 +189,51 @@ impl LoadArgs {
         let warmup = Duration::from_secs(self.warmup);
         let time = Duration::from_secs(self.seconds);
         let steps = self.steps()?;
-        let mut done = Vec::new();
+        let mut results = Vec::new();
         for (in_flight, rate) in &steps {
             let callers = Caller::distribute(tenants, items, *in_flight);
             let (callers, measured) = load::measure(cluster, callers, warmup, time, *rate).await?;
             items = Caller::gather(callers);
-            let figures = Figures::of(&measured);
+            let figures = LoadSummary::new(&measured);
             if steps.len() > 1 {
-                let speed = figures.ops_per_s;
+                let throughput = figures.ops_per_s;
                 let p99 = as_f64(figures.p99_us) / 1_000.0;
-                let at = rate.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
-                say(&format!("{in_flight} in flight{at}: {speed:.0}/s, p99 {p99:.1} ms"));
+                let rate_label = rate.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
+                print_stderr(&format!(
+                    "{in_flight} in flight{rate_label}: {throughput:.0}/s, p99 {p99:.1} ms"
+                ));
             }
-            done.push(Step { in_flight: *in_flight, rate: *rate, figures });
+            results.push(Step { in_flight: *in_flight, rate: *rate, figures });
         }
-        Ok((items, done))
+        Ok((items, results))
     }
 }
 
 /// Benchmarks an operation on families. `to_item` and `to_family` convert between a family and the
 /// operation's item.
-async fn over_families<I: Item>(
+async fn run_on_families<I: Item>(
     args: FamiliesArgs,
     format: Format,
-    done: &'static str,
-    make: impl Fn(rotate::Family) -> I,
-    back: impl Fn(I) -> rotate::Family,
+    operation_name: &'static str,
+    to_item: impl Fn(rotate::Family) -> I,
+    to_family: impl Fn(I) -> rotate::Family,
 ) -> Result<Exit> {
     let FamiliesArgs { load, families } = args;
     let plot = load.check(families, "families")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
     let mut footprint = Footprint::empty(&cluster);
-    let filled = fill::fill(&tenants, families, parallel::MANY, None, fill::plain).await?;
-    footprint.filled(&cluster);
+    let filled =
+        fill::fill(&tenants, families, parallel::BULK_CALLERS, None, fill::default_family).await?;
+    footprint.record_filled(&cluster);
 
-    let items = rotate::Family::all(filled).into_iter().map(make).collect();
+    let items = rotate::Family::from_fill(filled).into_iter().map(to_item).collect();
     let (items, steps) = load.measure(&cluster, &tenants, items).await?;
-    footprint.end(&cluster, families as usize)?;
-    rotate::check(&tenants, items.into_iter().map(back).collect(), None).await?;
+    footprint.record_end(&cluster, families as usize)?;
+    rotate::check(&tenants, items.into_iter().map(to_family).collect(), None).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let stock = ("families", families);
-    LoadReport { done, steps, durability, stock, footprint: Some(footprint) }.print(format, plot)
+    let item_count = ("families", families);
+    LoadReport { operation_name, steps, durability, item_count, footprint: Some(footprint) }
+        .print(format, plot)
 }

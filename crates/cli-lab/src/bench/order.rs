@@ -9,11 +9,11 @@ pub fn spread(count: usize) -> impl Iterator<Item = usize> {
     std::iter::successors(Some(0), move |last| Some((last + step) % count)).take(count)
 }
 
-fn coprime(mut one: usize, mut other: usize) -> bool {
-    while other != 0 {
-        (one, other) = (other, one % other);
+fn coprime(mut a: usize, mut b: usize) -> bool {
+    while b != 0 {
+        (a, b) = (b, a % b);
     }
-    one == 1
+    a == 1
 }
 
 #[cfg(test)]
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_visited_once() {
+    fn each_index_is_visited_once() {
         for count in [0, 1, 2, 3, 16, 1_000, 4_096, 9_973] {
             let mut seen: Vec<_> = spread(count).collect();
             seen.sort_unstable();
@@ -30,7 +30,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_walk_is_spread_over_all() {
+    fn short_subsequence_is_evenly_distributed() {
         let count = 100_000;
         for from in [0, 31_000, 98_000] {
             let mut tenths = [0; 10];

@@ -14,13 +14,13 @@ use super::report::as_f64;
 use jeton_cli_base::output::exit::Usage;
 
 const WIDTH: f64 = 760.0;
-const LEFT: f64 = 76.0;
+const LEFT_MARGIN: f64 = 76.0;
 /// The right margin, which holds the lines' labels.
-const RIGHT: f64 = 170.0;
-const HEAD: f64 = 66.0;
-const PANEL: f64 = 230.0;
+const RIGHT_MARGIN: f64 = 170.0;
+const HEADER_HEIGHT: f64 = 66.0;
+const PANEL_HEIGHT: f64 = 230.0;
 /// Space between panels, for the numbers and name of the axis and the next panel's title.
-const GAP: f64 = 84.0;
+const PANEL_GAP: f64 = 84.0;
 /// The minimum vertical distance between two labels.
 const LINE_HEIGHT: f64 = 17.0;
 /// The minimum distance between the centres of two x-axis labels.
@@ -83,28 +83,29 @@ pub struct PlotFile {
 
 impl PlotFile {
     /// Prepares the output file. Fails if `path` is not writable.
-    pub fn at(path: &Path) -> Result<Self> {
+    pub fn new(path: &Path) -> Result<Self> {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
         let folder = folder.unwrap_or(Path::new("."));
         let file = tempfile::Builder::new().prefix(".plot-").tempfile_in(folder);
-        let can_not = |why: String| Usage::error(format!("--plot {}: {why}", path.display()));
+        let path_error =
+            |reason: String| Usage::error(format!("--plot {}: {reason}", path.display()));
         if path.is_dir() {
-            return Err(can_not("is a directory: name a file in it".to_owned()));
+            return Err(path_error("is a directory: name a file in it".to_owned()));
         }
-        let file = file.map_err(|error| can_not(format!("can't be written: {error}")))?;
+        let file = file.map_err(|error| path_error(format!("can't be written: {error}")))?;
         Ok(Self { path: path.to_owned(), file })
     }
 
     /// Writes the plot, and replaces the file atomically.
     pub fn write(mut self, plot: &Plot) -> Result<()> {
-        let shown = self.path.display().to_string();
+        let display_path = self.path.display().to_string();
         self.file
             .write_all(plot.svg().as_bytes())
-            .with_context(|| format!("can't write {shown}"))?;
+            .with_context(|| format!("can't write {display_path}"))?;
         // Temporary files are owner-only, but the plot should be world-readable.
         let public = std::os::unix::fs::PermissionsExt::from_mode(0o644);
         self.file.as_file().set_permissions(public).context("can't set permissions")?;
-        self.file.persist(&self.path).with_context(|| format!("can't write {shown}"))?;
+        self.file.persist(&self.path).with_context(|| format!("can't write {display_path}"))?;
         Ok(())
     }
 }
@@ -113,7 +114,7 @@ impl Plot {
     /// Returns the drawing as an SVG document.
     pub fn svg(&self) -> String {
         let panels = as_f64(self.panels.len() as u64);
-        let height = HEAD + panels * (PANEL + GAP);
+        let height = HEADER_HEIGHT + panels * (PANEL_HEIGHT + PANEL_GAP);
         let mut svg = String::new();
         let title = escaped(&self.title);
         // Writing to a String can't fail.
@@ -127,8 +128,8 @@ impl Plot {
              <text x=\"20\" y=\"50\">{}</text>\n",
             escaped(&self.subtitle)
         );
-        for (place, panel) in self.panels.iter().enumerate() {
-            let top = HEAD + 34.0 + as_f64(place as u64) * (PANEL + GAP);
+        for (index, panel) in self.panels.iter().enumerate() {
+            let top = HEADER_HEIGHT + 34.0 + as_f64(index as u64) * (PANEL_HEIGHT + PANEL_GAP);
             panel.draw(&mut svg, top);
         }
         svg.push_str("</svg>\n");
@@ -139,33 +140,34 @@ impl Plot {
 impl Panel {
     fn draw(&self, svg: &mut String, top: f64) {
         let points = || self.lines.iter().flat_map(|line| &line.points);
-        let x = Axis::over(points().map(|point| point.0), self.x_log, LEFT, WIDTH - RIGHT);
-        let x = x.labelled(points().map(|point| point.0).collect());
-        let y = Axis::over(points().map(|point| point.1), self.y_log, top + PANEL, top);
-        let left = LEFT;
-        let right = WIDTH - RIGHT;
-        let bottom = top + PANEL;
+        let x =
+            Axis::new(points().map(|point| point.0), self.x_log, LEFT_MARGIN, WIDTH - RIGHT_MARGIN);
+        let x = x.with_ticks(points().map(|point| point.0).collect());
+        let y = Axis::new(points().map(|point| point.1), self.y_log, top + PANEL_HEIGHT, top);
+        let left = LEFT_MARGIN;
+        let right = WIDTH - RIGHT_MARGIN;
+        let bottom = top + PANEL_HEIGHT;
         let title = escaped(&self.title);
         let _ = writeln!(svg, "<text class=\"name\" x=\"20\" y=\"{}\">{title}</text>", top - 14.0);
         for tick in &y.ticks {
-            let at = y.place(*tick);
-            let text = short(*tick);
+            let pixel = y.to_pixel(*tick);
+            let text = format_tick(*tick);
             let _ = writeln!(
                 svg,
-                "<path class=\"grid\" d=\"M{left} {at:.1}H{right}\"/>\
+                "<path class=\"grid\" d=\"M{left} {pixel:.1}H{right}\"/>\
                  <text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
                 left - 9.0,
-                at + 4.5
+                pixel + 4.5
             );
         }
         let _ = writeln!(svg, "<path class=\"axis\" d=\"M{left} {bottom}H{right}\"/>");
         for tick in &x.ticks {
-            let at = x.place(*tick);
-            let text = short(*tick);
+            let pixel = x.to_pixel(*tick);
+            let text = format_tick(*tick);
             let _ = writeln!(
                 svg,
-                "<path class=\"axis\" d=\"M{at:.1} {bottom}v5\"/>\
-                 <text x=\"{at:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{text}</text>",
+                "<path class=\"axis\" d=\"M{pixel:.1} {bottom}v5\"/>\
+                 <text x=\"{pixel:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{text}</text>",
                 bottom + 20.0
             );
         }
@@ -176,31 +178,33 @@ impl Panel {
             svg,
             "<text x=\"{middle:.1}\" y=\"{below:.1}\" text-anchor=\"middle\">{name}</text>"
         );
-        for (colour, line) in self.lines.iter().enumerate().filter(|it| !it.1.points.is_empty()) {
+        for (colour, line) in
+            self.lines.iter().enumerate().filter(|entry| !entry.1.points.is_empty())
+        {
             let colour = colour % COLOURS;
-            let places = line.points.iter().map(|point| (x.place(point.0), y.place(point.1)));
-            let places: Vec<(f64, f64)> = places.collect();
-            let joined: Vec<_> = places.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
+            let pixels = line.points.iter().map(|point| (x.to_pixel(point.0), y.to_pixel(point.1)));
+            let pixels: Vec<(f64, f64)> = pixels.collect();
+            let joined: Vec<_> = pixels.iter().map(|(x, y)| format!("{x:.1} {y:.1}")).collect();
             let joined = joined.join("L");
             let _ = writeln!(svg, "<path class=\"line line{colour}\" d=\"M{joined}\"/>");
-            for (x, y) in &places {
+            for (x, y) in &pixels {
                 let _ = writeln!(
                     svg,
                     "<circle class=\"dot{colour}\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"3.5\"/>"
                 );
             }
         }
-        self.name_lines(svg, &x, &y, bottom);
+        self.draw_labels(svg, &x, &y, bottom);
     }
 
     /// Draws each line's label next to its last point, shifted as needed to avoid overlaps.
-    fn name_lines(&self, svg: &mut String, x: &Axis, y: &Axis, bottom: f64) {
+    fn draw_labels(&self, svg: &mut String, x: &Axis, y: &Axis, bottom: f64) {
         let ends = self.lines.iter().enumerate().filter_map(|(colour, line)| {
             let (end_x, end_y) = line.points.last()?;
-            Some((y.place(*end_y), x.place(*end_x), colour % COLOURS, line.name))
+            Some((y.to_pixel(*end_y), x.to_pixel(*end_x), colour % COLOURS, line.name))
         });
         let mut ends: Vec<_> = ends.collect();
-        ends.sort_by(|one, other| one.0.total_cmp(&other.0));
+        ends.sort_by(|a, b| a.0.total_cmp(&b.0));
         let heights = spread_labels(ends.iter().map(|end| end.0).collect(), bottom);
         for ((_, end_x, colour, name), height) in ends.into_iter().zip(heights) {
             let _ = writeln!(
@@ -217,8 +221,8 @@ impl Panel {
 /// Shifts sorted label positions down until they don't overlap, then up where they would leave the
 /// panel.
 fn spread_labels(mut heights: Vec<f64>, bottom: f64) -> Vec<f64> {
-    for place in 1..heights.len() {
-        heights[place] = heights[place].max(heights[place - 1] + LINE_HEIGHT);
+    for index in 1..heights.len() {
+        heights[index] = heights[index].max(heights[index - 1] + LINE_HEIGHT);
     }
     let mut below = bottom + LINE_HEIGHT;
     for height in heights.iter_mut().rev() {
@@ -241,16 +245,16 @@ struct Axis {
 
 impl Axis {
     /// Creates an axis that covers all values. A linear axis starts at 0.
-    fn over(values: impl Iterator<Item = f64>, log: bool, from_pixel: f64, to_pixel: f64) -> Self {
+    fn new(values: impl Iterator<Item = f64>, log: bool, from_pixel: f64, to_pixel: f64) -> Self {
         let values = values.filter(|value| value.is_finite() && (!log || *value > 0.0));
-        let (least, most) = values
-            .fold((f64::MAX, 0.0_f64), |(least, most), value| (least.min(value), most.max(value)));
-        let ticks = if most <= 0.0 {
+        let (min, max) =
+            values.fold((f64::MAX, 0.0_f64), |(min, max), value| (min.min(value), max.max(value)));
+        let ticks = if max <= 0.0 {
             vec![1.0, 10.0]
         } else if log {
-            log_ticks(least, most)
+            log_ticks(min, max)
         } else {
-            linear_ticks(most)
+            linear_ticks(max)
         };
         let from = ticks[0];
         let to = ticks[ticks.len() - 1];
@@ -258,57 +262,59 @@ impl Axis {
     }
 
     /// Uses `values` as ticks instead of round numbers, skipping those that would overlap.
-    fn labelled(mut self, mut values: Vec<f64>) -> Self {
+    fn with_ticks(mut self, mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
-        let mut free = f64::MIN;
+        let mut next_free = f64::MIN;
         values.retain(|value| {
-            let at = self.place(*value);
-            let has_room = at >= free;
-            if has_room {
-                free = at + LABEL_WIDTH;
+            let pixel = self.to_pixel(*value);
+            let fits = pixel >= next_free;
+            if fits {
+                next_free = pixel + LABEL_WIDTH;
             }
-            has_room
+            fits
         });
         self.ticks = values;
         self
     }
 
-    fn place(&self, value: f64) -> f64 {
+    fn to_pixel(&self, value: f64) -> f64 {
         let scaled = |value: f64| if self.log { value.max(self.from).log10() } else { value };
         let from = scaled(self.from);
         let to = scaled(self.to);
-        let part = (scaled(value) - from) / (to - from);
-        self.from_pixel + part * (self.to_pixel - self.from_pixel)
+        let fraction = (scaled(value) - from) / (to - from);
+        self.from_pixel + fraction * (self.to_pixel - self.from_pixel)
     }
 }
 
 /// Returns ticks from 0 to at least `max`, in four to eight steps of 1, 2 or 5 times a power of
 /// ten.
-fn linear_ticks(most: f64) -> Vec<f64> {
-    let power = 10_f64.powf((most / 4.0).log10().floor());
-    let step = [5.0, 2.0, 1.0].map(|of| of * power).into_iter().find(|step| step * 4.0 <= most);
+fn linear_ticks(max: f64) -> Vec<f64> {
+    let power = 10_f64.powf((max / 4.0).log10().floor());
+    let step =
+        [5.0, 2.0, 1.0].map(|factor| factor * power).into_iter().find(|step| step * 4.0 <= max);
     let step = step.unwrap_or(power);
-    let steps = (most / step).ceil();
+    let steps = (max / step).ceil();
     (0..).map(f64::from).take_while(|tick| *tick <= steps).map(|tick| tick * step).collect()
 }
 
 /// Returns the powers of ten that cover `min` to `max`. For ranges below two decades, also returns
 /// 2 and 5 times each power.
-fn log_ticks(least: f64, most: f64) -> Vec<f64> {
-    let all = |between: &'static [f64]| {
+fn log_ticks(min: f64, max: f64) -> Vec<f64> {
+    let ticks_for = |factors: &'static [f64]| {
         let powers = (-9..18).map(|power| 10_f64.powi(power));
-        let all: Vec<f64> =
-            powers.flat_map(|power| between.iter().map(move |of| of * power)).collect();
+        let ticks: Vec<f64> =
+            powers.flat_map(|power| factors.iter().map(move |factor| factor * power)).collect();
         // A small tolerance, since powers of ten are not exact.
-        let first = all.iter().rposition(|tick| *tick <= least * 1.000_001).unwrap_or(0);
-        let last = all.iter().position(|tick| *tick >= most * 0.999_999).unwrap_or(all.len() - 1);
-        all[first..=last.max(first + 1)].to_vec()
+        let first = ticks.iter().rposition(|tick| *tick <= min * 1.000_001).unwrap_or(0);
+        let last =
+            ticks.iter().position(|tick| *tick >= max * 0.999_999).unwrap_or(ticks.len() - 1);
+        ticks[first..=last.max(first + 1)].to_vec()
     };
-    if most / least < 100.0 { all(&[1.0, 2.0, 5.0]) } else { all(&[1.0]) }
+    if max / min < 100.0 { ticks_for(&[1.0, 2.0, 5.0]) } else { ticks_for(&[1.0]) }
 }
 
 /// Formats a number on an axis.
-fn short(value: f64) -> String {
+fn format_tick(value: f64) -> String {
     for (unit, name) in [(1e9, "G"), (1e6, "M"), (1e3, "k")] {
         if value >= unit {
             return format!("{}{name}", trimmed(value / unit));
@@ -331,39 +337,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn axes_have_round_numbers_and_room_for_all() {
+    fn ticks_are_round_and_cover_all_values() {
         assert_eq!(linear_ticks(23_000.0), [0.0, 5e3, 10e3, 15e3, 20e3, 25e3]);
         assert_eq!(linear_ticks(4.0), [0.0, 1.0, 2.0, 3.0, 4.0]);
-        assert_eq!(log_ticks(10_000.0, 1_000_000.0).map_short(), ["10k", "100k", "1M"]);
-        assert_eq!(log_ticks(300.0, 4_000.0).map_short(), ["200", "500", "1k", "2k", "5k"]);
-        assert_eq!(log_ticks(100.0, 100.0).map_short(), ["100", "200"]);
+        assert_eq!(log_ticks(10_000.0, 1_000_000.0).format_ticks(), ["10k", "100k", "1M"]);
+        assert_eq!(log_ticks(300.0, 4_000.0).format_ticks(), ["200", "500", "1k", "2k", "5k"]);
+        assert_eq!(log_ticks(100.0, 100.0).format_ticks(), ["100", "200"]);
     }
 
-    trait Short {
-        fn map_short(&self) -> Vec<String>;
+    trait FormatTicks {
+        fn format_ticks(&self) -> Vec<String>;
     }
 
-    impl Short for Vec<f64> {
-        fn map_short(&self) -> Vec<String> {
-            self.iter().map(|tick| short(*tick)).collect()
+    impl FormatTicks for Vec<f64> {
+        fn format_ticks(&self) -> Vec<String> {
+            self.iter().map(|tick| format_tick(*tick)).collect()
         }
     }
 
     #[test]
-    fn sizes_are_written_below_their_points_once_each_and_as_far_as_they_have_room() {
+    fn duplicate_and_overlapping_ticks_are_dropped() {
         let sizes = [300.0, 4_000.0, 300.0, 310.0];
-        let axis = Axis::over(sizes.into_iter(), true, 0.0, 500.0).labelled(sizes.to_vec());
-        assert_eq!(axis.ticks.map_short(), ["300", "4k"]);
+        let axis = Axis::new(sizes.into_iter(), true, 0.0, 500.0).with_ticks(sizes.to_vec());
+        assert_eq!(axis.ticks.format_ticks(), ["300", "4k"]);
     }
 
     #[test]
-    fn names_don_t_touch_and_stay_within_the_panel() {
+    fn labels_do_not_overlap_or_leave_the_panel() {
         assert_eq!(spread_labels(vec![10.0, 12.0, 100.0], 200.0), [10.0, 27.0, 100.0]);
         assert_eq!(spread_labels(vec![190.0, 199.0], 200.0), [183.0, 200.0]);
     }
 
     #[test]
-    fn a_drawing_has_a_place_for_every_point() {
+    fn svg_contains_every_point() {
         let line = |name, points| Series { name, points };
         let plot = Plot {
             title: "Speed & size".into(),
@@ -388,12 +394,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_can_t_be_written_is_reported_before_the_run() {
+    fn unwritable_path_is_reported_before_the_run() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(PlotFile::at(dir.path()).is_err());
-        assert!(PlotFile::at(&dir.path().join("none/plot.svg")).is_err());
+        assert!(PlotFile::new(dir.path()).is_err());
+        assert!(PlotFile::new(&dir.path().join("none/plot.svg")).is_err());
         let path = dir.path().join("plot.svg");
-        let file = PlotFile::at(&path).unwrap();
+        let file = PlotFile::new(&path).unwrap();
         assert!(!path.exists());
         let plot = Plot { title: String::new(), subtitle: String::new(), panels: Vec::new() };
         file.write(&plot).unwrap();

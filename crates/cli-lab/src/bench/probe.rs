@@ -10,23 +10,23 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tokio::time::Instant;
 
-const SLEEP: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A thread that wakes periodically, and records its longest delay. Stops on drop.
 #[derive(Debug)]
-pub struct Probe {
+pub struct StallProbe {
     running: mpsc::Sender<()>,
     thread: JoinHandle<io::Result<Duration>>,
 }
 
-impl Probe {
+impl StallProbe {
     /// Starts a probe that only sleeps, to detect scheduling stalls.
-    pub fn of_machine() -> Result<Self> {
+    pub fn for_machine() -> Result<Self> {
         Self::start(|| Ok(()))
     }
 
     /// Starts a probe that fsyncs one byte in `dir` after each sleep, to detect disk stalls.
-    pub fn of_disk(dir: &Path) -> Result<Self> {
+    pub fn for_disk(dir: &Path) -> Result<Self> {
         let file = tempfile::tempfile_in(dir).context("can't create the probe's file")?;
         Self::start(move || file.write_all_at(&[0], 0).and_then(|()| file.sync_data()))
     }
@@ -38,10 +38,11 @@ impl Probe {
             let mut last = Instant::now();
             loop {
                 step()?;
-                let goes_on = stopped.recv_timeout(SLEEP) == Err(RecvTimeoutError::Timeout);
+                let is_running =
+                    stopped.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout);
                 let slept = std::mem::replace(&mut last, Instant::now()).elapsed();
-                longest = longest.max(slept.saturating_sub(SLEEP));
-                if !goes_on {
+                longest = longest.max(slept.saturating_sub(PROBE_INTERVAL));
+                if !is_running {
                     return Ok(longest);
                 }
             }

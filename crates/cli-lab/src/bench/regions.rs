@@ -16,11 +16,11 @@ use jeton_harness::cluster::Cluster;
 use jeton_harness::distances::RoundTrips;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::nodes::{self, NodesArgs, PATIENCE, TENANT};
+use super::nodes::{self, NodesArgs, STEP_TIMEOUT, TENANT};
 use super::report::micros;
 use crate::demo::random_seed;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, Json, Printout, say};
+use jeton_cli_base::output::{Format, Json, Printout, print_stderr};
 use visit::{CALLS, Region};
 
 /// Time for the nodes to measure their round-trip times and open their streams.
@@ -57,32 +57,35 @@ pub struct RegionsArgs {
 pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
     let trips = &args.round_trips;
     let count = usize::from(args.nodes.nodes);
-    let leader = args.leader.map_or_else(|| centre(trips, count), |it| usize::from(it) - 1);
-    let wrong = if count < trips.regions() {
+    let leader = args.leader.map_or_else(|| centre(trips, count), |region| usize::from(region) - 1);
+    let problem = if count < trips.regions() {
         Some(format!("--nodes must be at least {}: one for each region", trips.regions()))
     } else if leader >= trips.regions() {
         Some(format!("--leader must be a region from 1 to {}", trips.regions()))
-    } else if args.outages > 0 && outage::silenced(trips, count, leader).len() * 2 >= count {
+    } else if args.outages > 0
+        && outage::leader_region_nodes(trips, count, leader).len() * 2 >= count
+    {
         Some("--outages needs a majority of the nodes outside the leader's region".to_owned())
     } else {
         None
     };
-    if let Some(wrong) = wrong {
-        return Err(Usage::error(&wrong));
+    if let Some(problem) = problem {
+        return Err(Usage::error(&problem));
     }
-    let mut cluster = args.nodes.start_apart(Some(trips.clone())).await?;
+    let mut cluster = args.nodes.start_with_latency(Some(trips.clone())).await?;
     nodes::tenants(&cluster, 1, |config| config).await?;
-    lead(&cluster, leader).await?;
-    let regions = (0..trips.regions()).map(|node| Region::at(&cluster, node));
+    make_leader(&cluster, leader).await?;
+    let regions = (0..trips.regions()).map(|node| Region::new(&cluster, node));
     let regions = regions.collect::<Result<Vec<Region>>>()?;
-    let measure = |time| try_join_all(regions.iter().map(move |it| visits(it, args.rate, time)));
+    let measure =
+        |time| try_join_all(regions.iter().map(move |region| visits(region, args.rate, time)));
     measure(WARMUP).await?;
     let times = measure(Duration::from_secs(args.seconds)).await?;
     let mut printout = table(&times).json("leader_region", leader + 1);
     printout = printout
         .note(format!("\nMedians and 99th percentiles; the leader is in region {}.", leader + 1));
     if args.outages > 0 {
-        say(&format!("the leader's region falls silent {} times", args.outages));
+        print_stderr(&format!("the leader's region falls silent {} times", args.outages));
         printout =
             outage::measure(&mut cluster, trips, leader, args.outages).await?.add_to(printout);
     }
@@ -94,28 +97,29 @@ pub async fn run(args: RegionsArgs, format: Format) -> Result<Exit> {
 /// Returns the leader that minimizes the total latency of calls at all nodes. Ties go to the first
 /// node.
 pub(super) fn centre(trips: &RoundTrips, nodes: usize) -> usize {
-    let calls = |leader: &usize| {
-        let mut all: Vec<Duration> = (0..nodes).map(|node| trips.between(*leader, node)).collect();
-        all.sort_unstable();
-        all.iter().map(|trip| all[nodes / 2].max(*trip)).sum::<Duration>()
+    let total_latency = |leader: &usize| {
+        let mut round_trips: Vec<Duration> =
+            (0..nodes).map(|node| trips.between(*leader, node)).collect();
+        round_trips.sort_unstable();
+        round_trips.iter().map(|trip| round_trips[nodes / 2].max(*trip)).sum::<Duration>()
     };
-    (0..nodes).min_by_key(calls).unwrap_or_default()
+    (0..nodes).min_by_key(total_latency).unwrap_or_default()
 }
 
 /// Makes a node the leader.
-pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
+pub(super) async fn make_leader(cluster: &Cluster, node: usize) -> Result<()> {
     let id = cluster.status(node).await?.node_id;
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + STEP_TIMEOUT;
     loop {
-        let leader: &Client = cluster.client(cluster.leader(PATIENCE).await?)?;
+        let leader: &Client = cluster.client(cluster.leader(STEP_TIMEOUT).await?)?;
         // The transfer fails until the target node has caught up.
-        let moved = leader.admin().transfer_leader(Some(id), PATIENCE / 10).await;
-        if moved.is_ok() && cluster.leader(PATIENCE).await? == node {
+        let transferred = leader.admin().transfer_leader(Some(id), STEP_TIMEOUT / 10).await;
+        if transferred.is_ok() && cluster.leader(STEP_TIMEOUT).await? == node {
             return Ok(());
         }
         ensure!(
-            Instant::now() < until,
-            "{} does not become the leader: {moved:?}",
+            Instant::now() < deadline,
+            "{} does not become the leader: {transferred:?}",
             cluster.name(node)
         );
         sleep(Duration::from_millis(100)).await;
@@ -124,20 +128,20 @@ pub(super) async fn lead(cluster: &Cluster, node: usize) -> Result<()> {
 
 /// Simulates users for `time`. Returns the sorted latencies of each kind of call.
 async fn visits(region: &Region, rate: u32, time: Duration) -> Result<Vec<Vec<Duration>>> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let count = (time * rate).as_secs().div_ceil(CALLS.len() as u64);
     let visits = (0..count).map(async |_| {
         let number = random_seed()?;
-        sleep_until(begun + time / 10_000 * (number % 10_000) as u32).await;
+        sleep_until(started_at + time / 10_000 * (number % 10_000) as u32).await;
         region.visit(&format!("{TENANT}-{number}-{}", random_seed()?)).await
     });
     let visits = try_join_all(visits).await?;
-    let of_call = |call: usize| {
+    let call_latencies = |call: usize| {
         let mut times: Vec<Duration> = visits.iter().map(|visit| visit[call]).collect();
         times.sort_unstable();
         times
     };
-    Ok((0..CALLS.len()).map(of_call).collect())
+    Ok((0..CALLS.len()).map(call_latencies).collect())
 }
 
 /// Returns a percentile of `times`, which must be sorted.
@@ -151,7 +155,8 @@ fn table(regions: &[Vec<Vec<Duration>>]) -> Printout {
     let mut printout = Printout::default().cells(["CALL".to_owned()].into_iter().chain(headings));
     let mut calls = Vec::new();
     for (call, name) in CALLS.into_iter().enumerate() {
-        let figures = regions.iter().map(|it| [50, 99].map(|at| percentile(&it[call], at)));
+        let figures =
+            regions.iter().map(|region| [50, 99].map(|percent| percentile(&region[call], percent)));
         let cell =
             |[p50, p99]: [Duration; 2]| format!("{} ms ({})", p50.as_millis(), p99.as_millis());
         printout = printout.cells([name.to_owned()].into_iter().chain(figures.clone().map(cell)));

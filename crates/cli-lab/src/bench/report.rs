@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::load::Measurement;
 use jeton_cli_base::output::Printout;
-use jeton_cli_base::output::numbers::latency;
+use jeton_cli_base::output::numbers::format_latency;
 
 /// The summary of a load on a cluster.
 #[derive(Debug)]
-pub struct Figures {
+pub struct LoadSummary {
     /// Operations per second.
     pub ops_per_s: f64,
     /// The median latency, in microseconds.
@@ -18,11 +18,11 @@ pub struct Figures {
     /// The 99.9th percentile of the latency.
     pub p999_us: u64,
     /// The maximum latency.
-    pub longest_us: u64,
+    pub max_us: u64,
     /// The longest scheduling stall on the callers' machine.
-    pub standstill_us: u64,
+    pub stall_us: u64,
     /// The longest fsync stall on the nodes' disk, if the nodes are local.
-    pub disk_standstill_us: Option<u64>,
+    pub disk_stall_us: Option<u64>,
     /// CPU seconds of all nodes for 1,000 operations.
     pub server_cpu_s_per_1k: f64,
     /// Number of log fsyncs on all nodes during the measurement.
@@ -35,43 +35,43 @@ pub struct Figures {
     pub bases: Vec<u32>,
 }
 
-impl Figures {
+impl LoadSummary {
     /// Summarises a measurement.
-    pub fn of(Measurement { latencies, spent }: &Measurement) -> Self {
+    pub fn new(Measurement { latencies, usage }: &Measurement) -> Self {
         let operations = as_f64(latencies.len());
         Self {
-            ops_per_s: per(operations, spent.time.as_secs_f64()),
+            ops_per_s: rounded_ratio(operations, usage.time.as_secs_f64()),
             p50_us: latencies.value_at_quantile(0.5),
             p99_us: latencies.value_at_quantile(0.99),
             p999_us: latencies.value_at_quantile(0.999),
-            longest_us: latencies.max(),
-            standstill_us: micros(spent.standstill),
-            disk_standstill_us: spent.disk_standstill.map(micros),
-            server_cpu_s_per_1k: per(spent.cpu.as_secs_f64() * 1_000.0, operations),
-            log_syncs: spent.log_syncs,
-            commands_per_entry: per(as_f64(spent.commands), as_f64(spent.entries)),
-            checkpoints: spent.upkeep.iter().map(|node| node.checkpoints).collect(),
-            bases: spent.upkeep.iter().map(|node| node.bases).collect(),
+            max_us: latencies.max(),
+            stall_us: micros(usage.max_stall),
+            disk_stall_us: usage.max_disk_stall.map(micros),
+            server_cpu_s_per_1k: rounded_ratio(usage.cpu.as_secs_f64() * 1_000.0, operations),
+            log_syncs: usage.log_syncs,
+            commands_per_entry: rounded_ratio(as_f64(usage.commands), as_f64(usage.entries)),
+            checkpoints: usage.file_counts.iter().map(|node| node.checkpoints).collect(),
+            bases: usage.file_counts.iter().map(|node| node.bases).collect(),
         }
     }
 
     /// Formats the summary. `operation_name` labels the throughput row.
-    pub fn printout(&self, done: &str) -> Printout {
+    pub fn printout(&self, operation_name: &str) -> Printout {
         let latency = |printout: Printout, name, label, us: u64| {
-            printout.json(name, us).row(label, latency(us))
+            printout.json(name, us).row(label, format_latency(us))
         };
         let printout = Printout::default()
             .json("ops_per_s", self.ops_per_s)
-            .row(&format!("{done}/s"), format!("{:.0}", self.ops_per_s));
+            .row(&format!("{operation_name}/s"), format!("{:.0}", self.ops_per_s));
         let printout = latency(printout, "p50_us", "p50", self.p50_us);
         let printout = latency(printout, "p99_us", "p99", self.p99_us);
         let printout = latency(printout, "p999_us", "p99.9", self.p999_us);
-        let printout = latency(printout, "longest_us", "longest wait", self.longest_us);
-        let printout = match self.disk_standstill_us {
+        let printout = latency(printout, "longest_us", "longest wait", self.max_us);
+        let printout = match self.disk_stall_us {
             Some(us) => latency(printout, "disk_standstill_us", "disk's longest pause", us),
             None => printout,
         };
-        latency(printout, "standstill_us", "machine's longest pause", self.standstill_us)
+        latency(printout, "standstill_us", "machine's longest pause", self.stall_us)
             .json("server_cpu_s_per_1k", self.server_cpu_s_per_1k)
             .row("nodes' CPU per 1,000", format!("{:.4} s", self.server_cpu_s_per_1k))
             .labelled("log_syncs", "log syncs, all nodes", self.log_syncs)
@@ -84,8 +84,8 @@ impl Figures {
 
 /// Returns `amount` divided by `divisor`.
 #[allow(clippy::cast_precision_loss)]
-pub fn ratio(amount: u128, of: u128) -> f64 {
-    amount as f64 / of as f64
+pub fn ratio(amount: u128, divisor: u128) -> f64 {
+    amount as f64 / divisor as f64
 }
 
 /// Converts a count to a float. Exact, because benchmark counts are far below 2^52.
@@ -100,42 +100,42 @@ pub fn rounded(value: f64) -> f64 {
 }
 
 /// Returns `amount / divisor` rounded to four decimals, or 0 if `divisor` is 0.
-pub fn per(amount: f64, of: f64) -> f64 {
-    if of > 0.0 { rounded(amount / of) } else { 0.0 }
+pub fn rounded_ratio(amount: f64, divisor: f64) -> f64 {
+    if divisor > 0.0 { rounded(amount / divisor) } else { 0.0 }
 }
 
 /// Returns a latency in microseconds, at least one.
-pub fn micros(took: Duration) -> u64 {
-    u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1)
+pub fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use hdrhistogram::Histogram;
 
-    use super::super::clock::{FileCounts, ResourceUsage};
+    use super::super::meter::{FileCounts, ResourceUsage};
     use super::*;
 
     #[test]
-    fn figures_are_per_second_per_thousand_and_per_entry() {
+    fn summary_reports_throughput_percentiles_and_cost() {
         let mut latencies = Histogram::new(3).unwrap();
         for latency in 1..=1_000 {
             latencies.record(latency).unwrap();
         }
-        let spent = ResourceUsage {
+        let usage = ResourceUsage {
             time: Duration::from_millis(500),
             cpu: Duration::from_millis(60),
-            standstill: Duration::from_millis(2),
-            disk_standstill: None,
+            max_stall: Duration::from_millis(2),
+            max_disk_stall: None,
             log_syncs: 30,
             entries: 10,
             commands: 1_005,
-            upkeep: vec![
+            file_counts: vec![
                 FileCounts { checkpoints: 2, bases: 0 },
                 FileCounts { checkpoints: 3, bases: 1 },
             ],
         };
-        let figures = Figures::of(&Measurement { latencies, spent });
+        let figures = LoadSummary::new(&Measurement { latencies, usage });
         assert_eq!(
             serde_json::to_string(&figures.printout("rotations")).unwrap(),
             "{\"ops_per_s\":2000.0,\"p50_us\":500,\"p99_us\":990,\"p999_us\":999,\

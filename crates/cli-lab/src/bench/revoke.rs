@@ -26,25 +26,25 @@ use jeton_client::{
 use tokio::time::{Instant, sleep};
 
 use super::fill;
-use super::nodes::{self, NodesArgs, PATIENCE};
+use super::nodes::{self, NodesArgs, STEP_TIMEOUT};
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
-use load::{Family, Sample, Stage};
+use load::{Family, RunState, Sample};
 use report::{Findings, Timeline, printout};
 
 /// The revoked addresses.
-const RANGE: &str = "10.0.0.0/8";
+const REVOKED_RANGE: &str = "10.0.0.0/8";
 /// Concurrent calls while families are checked.
 const CONCURRENCY: usize = 256;
 /// The number of unmeasured callers that rotate families inside the revoked range.
-const PROBES: usize = 8;
+const PROBE_CALLERS: usize = 8;
 /// Interval for polling the sweep's progress.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between progress messages.
-const PRINT_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the whole sweep.
-const SWEEP_PATIENCE: Duration = Duration::from_secs(1_800);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The arguments of `jeton bench revoke`.
 #[derive(Debug, Clone, Args)]
@@ -76,7 +76,7 @@ struct RunResult {
     revocation: Position,
     sweep: SweepProgress,
     /// Duration of the sweep, by the cluster's clock.
-    swept_in: Duration,
+    sweep_duration: Duration,
     inside: Vec<Family>,
     outside: Vec<Family>,
 }
@@ -90,7 +90,7 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     let mut cluster = args.nodes.start().await?;
     let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
     let tenant = tenants[0].clone();
-    let filled = fill::fill(&tenants, args.families, parallel::MANY, None, family).await?;
+    let filled = fill::fill(&tenants, args.families, parallel::BULK_CALLERS, None, family).await?;
     let (inside, outside) = split(filled);
     let result = measure(&args, &tenant, inside, outside).await?;
     let findings = check_families(&tenant, &result).await?;
@@ -98,10 +98,10 @@ pub async fn run(args: RevokeArgs, format: Format) -> Result<Exit> {
     nodes::stop(&mut cluster).await?;
 
     format.print(&printout(&result, &findings, durability)?)?;
-    for wrong in &findings.wrong {
-        say(&format!("wrong: {wrong}"));
+    for error in &findings.errors {
+        print_stderr(&format!("wrong: {error}"));
     }
-    Ok(if findings.is_right() { Exit::Ok } else { Exit::Refused })
+    Ok(if findings.is_ok() { Exit::Ok } else { Exit::Refused })
 }
 
 /// Returns whether a family's address is in the revoked range, as every second one is.
@@ -110,25 +110,25 @@ fn is_inside(number: u32) -> bool {
 }
 
 fn family(number: u32) -> NewFamily {
-    let ip = if is_inside(number) { load::inside(number) } else { load::outside(number) };
-    fill::plain(number).ip(&ip)
+    let ip = if is_inside(number) { load::inside_ip(number) } else { load::outside_ip(number) };
+    fill::default_family(number).ip(&ip)
 }
 
 /// Splits the families into those inside and those outside the revoked range.
 fn split(filled: fill::FillResult) -> (Vec<Family>, Vec<Family>) {
     let (inside, outside): (Vec<_>, Vec<_>) =
         filled.families.into_iter().partition(|family| is_inside(family.number));
-    let of = |made: Vec<fill::CreatedFamily>| {
-        made.into_iter().map(|it| Family::new(it.issued)).collect()
+    let to_families = |created: Vec<fill::CreatedFamily>| {
+        created.into_iter().map(|item| Family::new(item.issued)).collect()
     };
-    (of(inside), of(outside))
+    (to_families(inside), to_families(outside))
 }
 
 /// Distributes families among this many callers.
 fn distribute(families: Vec<Family>, callers: usize) -> Vec<Vec<Family>> {
     let mut shares: Vec<Vec<Family>> = (0..callers).map(|_| Vec::new()).collect();
-    for (place, family) in families.into_iter().enumerate() {
-        shares[place % callers].push(family);
+    for (index, family) in families.into_iter().enumerate() {
+        shares[index % callers].push(family);
     }
     shares.retain(|share| !share.is_empty());
     shares
@@ -140,30 +140,30 @@ async fn measure(
     inside: Vec<Family>,
     outside: Vec<Family>,
 ) -> Result<RunResult> {
-    let stage = Arc::new(Stage::new());
-    let start = |share| tokio::spawn(load::rotate(tenant.clone(), share, Arc::clone(&stage)));
+    let state = Arc::new(RunState::new());
+    let start = |share| tokio::spawn(load::rotate(tenant.clone(), share, Arc::clone(&state)));
     let callers: Vec<_> =
         distribute(outside, args.in_flight as usize).into_iter().map(start).collect();
-    let probe = |share| tokio::spawn(load::probe(tenant.clone(), share, Arc::clone(&stage)));
-    let probes: Vec<_> = distribute(inside, PROBES).into_iter().map(probe).collect();
+    let probe = |share| tokio::spawn(load::probe(tenant.clone(), share, Arc::clone(&state)));
+    let probes: Vec<_> = distribute(inside, PROBE_CALLERS).into_iter().map(probe).collect();
 
     sleep(Duration::from_secs(args.warmup)).await;
-    let clock = stage.now();
+    let measurement_start = state.elapsed();
     sleep(Duration::from_secs(args.seconds)).await;
-    let asked = stage.now();
-    let cut = Cut::of_whole_tenant().ip(RANGE).reason("bench");
-    let revocation = tenant.revoke_matching(cut, PATIENCE).await?.revocation;
-    let answered = stage.now();
-    stage.revoked(revocation);
-    say(&format!(
+    let requested = state.elapsed();
+    let cut = Cut::of_whole_tenant().ip(REVOKED_RANGE).reason("bench");
+    let revocation = tenant.revoke_matching(cut, STEP_TIMEOUT).await?.revocation;
+    let acknowledged = state.elapsed();
+    state.set_revoked(revocation);
+    print_stderr(&format!(
         "revoked at {revocation} in {:.1} ms",
-        (answered - asked).as_secs_f64() * 1_000.0
+        (acknowledged - requested).as_secs_f64() * 1_000.0
     ));
-    let (sweep, swept_in) = until_swept(tenant, revocation).await?;
-    let swept = stage.now();
+    let (sweep, sweep_duration) = wait_for_sweep(tenant, revocation).await?;
+    let swept = state.elapsed();
     sleep(Duration::from_secs(args.seconds)).await;
-    let end = stage.now();
-    stage.end();
+    let end = state.elapsed();
+    state.stop();
 
     let mut samples = Vec::new();
     let mut inside = Vec::new();
@@ -176,29 +176,35 @@ async fn measure(
     for probe in probes {
         inside.extend(probe.await.context("a caller panicked")??);
     }
-    let timeline = Timeline { clock, asked, answered, swept, end };
-    Ok(RunResult { timeline, samples, revocation, sweep, swept_in, inside, outside })
+    let timeline = Timeline { measurement_start, requested, acknowledged, swept, end };
+    Ok(RunResult { timeline, samples, revocation, sweep, sweep_duration, inside, outside })
 }
 
 /// Waits until the sweep ends, and prints its progress.
-async fn until_swept(tenant: &Tenant, revocation: Position) -> Result<(SweepProgress, Duration)> {
-    let deadline = Instant::now() + SWEEP_PATIENCE;
+async fn wait_for_sweep(
+    tenant: &Tenant,
+    revocation: Position,
+) -> Result<(SweepProgress, Duration)> {
+    let deadline = Instant::now() + SWEEP_TIMEOUT;
     let mut print_at = Instant::now();
     loop {
-        let seen = tenant.revocation(revocation, Consistency::Linearizable, PATIENCE).await?;
-        let RevocationProgress { at, sweep, .. } = seen.value;
+        let progress =
+            tenant.revocation(revocation, Consistency::Linearizable, STEP_TIMEOUT).await?;
+        let RevocationProgress { at, sweep, .. } = progress.value;
         let sweep = sweep.context("a revocation by address has no sweep")?;
         let SweepProgress { looked, rows_estimate, families, .. } = sweep;
         if let Some(done_at) = sweep.done_at {
-            say(&format!("swept: {families} families marked"));
+            print_stderr(&format!("swept: {families} families marked"));
             return Ok((sweep, Duration::from_millis(done_at.0.saturating_sub(at.0))));
         }
         ensure!(Instant::now() < deadline, "the sweep does not end: {sweep:?}");
         if Instant::now() >= print_at {
-            print_at = Instant::now() + PRINT_EVERY;
-            say(&format!("sweeping: {looked} of about {rows_estimate} rows, {families} marked"));
+            print_at = Instant::now() + PROGRESS_INTERVAL;
+            print_stderr(&format!(
+                "sweeping: {looked} of about {rows_estimate} rows, {families} marked"
+            ));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(SWEEP_POLL_INTERVAL).await;
     }
 }
 
@@ -211,15 +217,16 @@ async fn check_families(tenant: &Tenant, result: &RunResult) -> Result<Findings>
         let error = format!("the sweep has marked {marked} families, and {inside} matched");
         findings.record_error(error);
     }
-    let asked = result.inside.iter().map(|family| load::saved(tenant, family, result.revocation));
-    let mut asked = futures::stream::iter(asked).buffer_unordered(CONCURRENCY);
-    while let Some(saved) = asked.next().await {
-        findings.saved(saved?);
+    let checks =
+        result.inside.iter().map(|family| load::verify_revoked(tenant, family, result.revocation));
+    let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
+    while let Some(error) = checks.next().await {
+        findings.record_inside(error?);
     }
-    let asked = result.outside.iter().map(|family| load::killed(tenant, family));
-    let mut asked = futures::stream::iter(asked).buffer_unordered(CONCURRENCY);
-    while let Some(killed) = asked.next().await {
-        findings.killed(killed?);
+    let checks = result.outside.iter().map(|family| load::verify_active(tenant, family));
+    let mut checks = futures::stream::iter(checks).buffer_unordered(CONCURRENCY);
+    while let Some(error) = checks.next().await {
+        findings.record_outside(error?);
     }
     findings.refused = result.inside.iter().map(|family| family.refused + 1).sum();
     findings.moved_in = result.outside.iter().filter(|family| family.moved_in).count() as u64;

@@ -23,28 +23,28 @@ use jeton_client::Tenant;
 use jeton_harness::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
-use super::clock::Clock;
 use super::fill;
 use super::footprint::Footprint;
 use super::load::{self, Load, Measurement};
+use super::meter::UsageMeter;
 use super::nodes::{self, NodesArgs};
 use super::operations::Caller;
 use super::operations::rotate::{self, Family};
 use super::plot::PlotFile;
-use super::report::{Figures, rounded};
+use super::report::{LoadSummary, rounded};
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::numbers::grouped;
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::numbers::format_number;
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 use report::{SizeReport, SizesReport};
 
 /// Nodes count as idle if each uses less than a fifth of a core for this long.
 /// They always use some CPU time, since leaders send heartbeats.
-const REST_LOOK: Duration = Duration::from_millis(500);
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, the next measurement begins even if nodes are busy.
-const REST_WITHIN: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for verifying the families at the end.
-const CHECK_WITHIN: Duration = Duration::from_secs(120);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The arguments of `jeton bench sizes`.
 #[derive(Debug, Clone, Args)]
@@ -92,11 +92,11 @@ struct SizedCluster {
     tenants: Vec<Tenant>,
     callers: Vec<Caller<Family>>,
     families: usize,
-    created: Figures,
+    created: LoadSummary,
     last_tenth_per_s: f64,
     footprint: Footprint,
-    turns: Vec<Figures>,
-    steady_turns: Vec<Figures>,
+    rounds: Vec<LoadSummary>,
+    steady_rounds: Vec<LoadSummary>,
 }
 
 /// Runs the benchmark.
@@ -105,37 +105,39 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
         let problem = "each of --families must be at least --in-flight";
         return Err(Usage::error(problem));
     }
-    let different: BTreeSet<u32> = args.families.iter().copied().collect();
-    if different.len() < args.families.len() {
+    let distinct: BTreeSet<u32> = args.families.iter().copied().collect();
+    if distinct.len() < args.families.len() {
         return Err(Usage::error("--families names a size twice: name each once, and add --turns"));
     }
-    let plot = args.plot.as_deref().map(PlotFile::at).transpose()?;
-    let mut all = Vec::new();
+    let plot = args.plot.as_deref().map(PlotFile::new).transpose()?;
+    let mut clusters = Vec::new();
     for families in &args.families {
-        wait_until_idle(&all).await;
-        all.push(SizedCluster::filled(&args, *families).await?);
+        wait_until_idle(&clusters).await;
+        clusters.push(SizedCluster::start_and_fill(&args, *families).await?);
     }
-    for turn in 1..=args.turns {
-        for place in 0..all.len() {
-            wait_until_idle(&all).await;
-            let sized = &mut all[place];
+    for round in 1..=args.turns {
+        for index in 0..clusters.len() {
+            wait_until_idle(&clusters).await;
+            let sized = &mut clusters[index];
             let figures = sized.rotate(&args, None).await?;
-            let families = grouped(sized.families as u64);
-            let speed = figures.ops_per_s;
-            let of = args.turns;
-            say(&format!("turn {turn} of {of}: {families} families, {speed:.0} rotations/s"));
-            sized.turns.push(figures);
+            let families = format_number(sized.families as u64);
+            let throughput = figures.ops_per_s;
+            let rounds = args.turns;
+            print_stderr(&format!(
+                "turn {round} of {rounds}: {families} families, {throughput:.0} rotations/s"
+            ));
+            sized.rounds.push(figures);
             if args.rate.is_some() {
                 let figures = sized.rotate(&args, args.rate).await?;
-                sized.steady_turns.push(figures);
+                sized.steady_rounds.push(figures);
             }
         }
     }
-    let durability = all.first().map(|sized| args.nodes.durability(&sized.cluster));
+    let durability = clusters.first().map(|sized| args.nodes.durability(&sized.cluster));
     let mut sizes = Vec::new();
-    while !all.is_empty() {
-        wait_until_idle(&all).await;
-        sizes.push(all.remove(0).recover(args.rate).await?);
+    while !clusters.is_empty() {
+        wait_until_idle(&clusters).await;
+        sizes.push(clusters.remove(0).measure_recovery(args.rate).await?);
     }
     let report = SizesReport { sizes, durability: durability.unwrap_or_default() };
     // Print before writing the plot, so that a full disk can't lose the results of a long run.
@@ -147,84 +149,95 @@ pub async fn run(args: SizesArgs, format: Format) -> Result<Exit> {
 }
 
 /// Waits until the nodes use almost no CPU time, or [`IDLE_TIMEOUT`] elapses.
-async fn wait_until_idle(all: &[SizedCluster]) {
-    if all.is_empty() {
+async fn wait_until_idle(clusters: &[SizedCluster]) {
+    if clusters.is_empty() {
         return;
     }
-    let of_nodes = |cluster: &Cluster| cluster.cpu_times(&Vec::from_iter(0..cluster.len()));
-    let cpu = || all.iter().flat_map(|sized| of_nodes(&sized.cluster)).collect::<Vec<_>>();
-    let began = Instant::now();
+    let node_cpu_times = |cluster: &Cluster| cluster.cpu_times(&Vec::from_iter(0..cluster.len()));
+    let cpu =
+        || clusters.iter().flat_map(|sized| node_cpu_times(&sized.cluster)).collect::<Vec<_>>();
+    let started_at = Instant::now();
     let mut before = cpu();
-    while began.elapsed() < REST_WITHIN {
-        sleep(REST_LOOK).await;
+    while started_at.elapsed() < IDLE_TIMEOUT {
+        sleep(IDLE_SAMPLE_INTERVAL).await;
         let now = cpu();
-        if now.iter().zip(before).all(|(now, before)| *now < before + REST_LOOK / 5) {
+        if now.iter().zip(before).all(|(now, before)| *now < before + IDLE_SAMPLE_INTERVAL / 5) {
             return;
         }
         before = now;
     }
-    say(&format!("the nodes were still busy after {} s", REST_WITHIN.as_secs()));
+    print_stderr(&format!("the nodes were still busy after {} s", IDLE_TIMEOUT.as_secs()));
 }
 
 impl SizedCluster {
-    async fn filled(args: &SizesArgs, families: u32) -> Result<Self> {
+    async fn start_and_fill(args: &SizesArgs, families: u32) -> Result<Self> {
         let mut nodes = args.nodes.clone();
         nodes.dir = nodes.dir.map(|dir| dir.join(format!("families-{families}")));
         let cluster = nodes.start().await?;
         let tenants = nodes::tenants(&cluster, 1, |config| config.prefer_leader(true)).await?;
         let mut footprint = Footprint::empty(&cluster);
-        let until = Instant::now() + Duration::from_secs(args.fill_seconds);
-        let clock = Clock::start(&cluster).await?;
-        let filled =
-            fill::fill(&tenants, families, parallel::MANY, Some(until), fill::plain).await?;
-        let spent = clock.stop(&cluster).await?;
-        footprint.filled(&cluster);
-        let made = filled.families.len();
-        ensure!(made > 0, "no family was made within {} s", args.fill_seconds);
+        let deadline = Instant::now() + Duration::from_secs(args.fill_seconds);
+        let meter = UsageMeter::start(&cluster).await?;
+        let filled = fill::fill(
+            &tenants,
+            families,
+            parallel::BULK_CALLERS,
+            Some(deadline),
+            fill::default_family,
+        )
+        .await?;
+        let usage = meter.stop(&cluster).await?;
+        footprint.record_filled(&cluster);
+        let count = filled.families.len();
+        ensure!(count > 0, "no family was made within {} s", args.fill_seconds);
         let (_, last_tenth_per_s) = filled.first_and_last_tenth_per_s();
-        let created = Figures::of(&Measurement { latencies: filled.latencies()?, spent });
-        let callers = args.in_flight.min(u32::try_from(made)?);
+        let created = LoadSummary::new(&Measurement { latencies: filled.latencies()?, usage });
+        let callers = args.in_flight.min(u32::try_from(count)?);
         Ok(Self {
-            callers: Caller::distribute(&tenants, Family::all(filled), callers),
+            callers: Caller::distribute(&tenants, Family::from_fill(filled), callers),
             cluster,
             tenants,
-            families: made,
+            families: count,
             created,
             last_tenth_per_s,
             footprint,
-            turns: Vec::new(),
-            steady_turns: Vec::new(),
+            rounds: Vec::new(),
+            steady_rounds: Vec::new(),
         })
     }
 
-    async fn rotate(&mut self, args: &SizesArgs, rate: Option<u32>) -> Result<Figures> {
+    async fn rotate(&mut self, args: &SizesArgs, rate: Option<u32>) -> Result<LoadSummary> {
         let warmup = Duration::from_secs(args.warmup);
         let time = Duration::from_secs(args.seconds);
         let callers = std::mem::take(&mut self.callers);
         let (callers, measured) = load::measure(&self.cluster, callers, warmup, time, rate).await?;
         self.callers = callers;
-        Ok(Figures::of(&measured))
+        Ok(LoadSummary::new(&measured))
     }
 
     /// Measures a node's restart and a new node's join, then verifies every family.
-    async fn recover(mut self, rate: Option<u32>) -> Result<SizeReport> {
-        self.footprint.end(&self.cluster, self.families)?;
+    async fn measure_recovery(mut self, rate: Option<u32>) -> Result<SizeReport> {
+        self.footprint.record_end(&self.cluster, self.families)?;
         let restart = recovery::restart(&mut self.cluster).await?;
         let mut load = Load::start(self.callers, rate);
-        let join = load.during(recovery::join(&mut self.cluster)).await?;
+        let join = load.run_during(recovery::join(&mut self.cluster)).await?;
         let (callers, _) = load.stop().await?;
-        rotate::check(&self.tenants, Caller::gather(callers), Some(Instant::now() + CHECK_WITHIN))
-            .await?;
+        rotate::check(
+            &self.tenants,
+            Caller::gather(callers),
+            Some(Instant::now() + VERIFY_TIMEOUT),
+        )
+        .await?;
         nodes::stop(&mut self.cluster).await?;
         Ok(SizeReport {
             families: self.families as u64,
             created: self.created,
             created_last_tenth_per_s: self.last_tenth_per_s,
-            turns: self.turns,
-            steady_turns: self.steady_turns,
+            rounds: self.rounds,
+            steady_rounds: self.steady_rounds,
             footprint: self.footprint,
-            restart_s: restart.map(|took| rounded(took.as_secs_f64())),
-            join_s: join.map(|joined| rounded(joined.took.as_secs_f64())),
+            restart_s: restart.map(|elapsed| rounded(elapsed.as_secs_f64())),
+            join_s: join.map(|joined| rounded(joined.duration.as_secs_f64())),
             join_peak_bytes: join.and_then(|joined| joined.peak_bytes),
         })
     }

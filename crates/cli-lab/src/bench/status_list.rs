@@ -20,20 +20,20 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 
-use super::nodes::{self, PATIENCE, TENANT};
+use super::nodes::{self, STEP_TIMEOUT, TENANT};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, say};
+use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 /// Concurrent calls.
 const CONCURRENCY: usize = 1_024;
 /// Tokens in one request.
-const CHECKED_AT_ONCE: usize = 256;
+const CHECK_BATCH_SIZE: usize = 256;
 /// Number of clients that the tokens are issued to.
 const CLIENTS: usize = 10;
 /// Number of tokens for each user.
-const TOKENS_A_USER: usize = 4;
+const TOKENS_PER_USER: usize = 4;
 /// Interval for polling the list until it contains a revocation.
-const FETCH_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The arguments of `jeton bench status-list`.
 #[derive(Debug, Clone, Args)]
@@ -55,10 +55,10 @@ struct TokenNames {
 }
 
 impl TokenNames {
-    fn of(number: usize) -> Self {
+    fn new(number: usize) -> Self {
         Self {
             jti: format!("{number:08x}"),
-            user: format!("user-{}", number / TOKENS_A_USER),
+            user: format!("user-{}", number / TOKENS_PER_USER),
             client: format!("client-{}", number % CLIENTS),
         }
     }
@@ -76,66 +76,68 @@ impl TokenNames {
 
 /// Runs the benchmark.
 pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
-    let (mut cluster, client) = nodes::one(args.dir.clone()).await?;
+    let (mut cluster, client) = nodes::start_single(args.dir.clone()).await?;
     let endpoint = cluster.endpoints().first().cloned().context("the cluster has a node")?;
     let address = endpoint.trim_start_matches("http://").to_owned();
     let change = IssuerChange::new().url(&format!("http://{address}"));
-    client.admin().set_issuer(TENANT, &change, PATIENCE).await?;
+    client.admin().set_issuer(TENANT, &change, STEP_TIMEOUT).await?;
     let tenant = client.tenant(TENANT)?;
-    let list = List { address, path: format!("/t/{TENANT}/status-lists/0") };
+    let list = ListEndpoint { address, path: format!("/t/{TENANT}/status-lists/0") };
 
     let tokens = args.tokens as usize;
     let started = Instant::now();
-    let placed = track(&tenant, tokens).await?;
+    let tracked_tokens = track(&tenant, tokens).await?;
     let tracked_s = started.elapsed().as_secs_f64();
-    say(&format!("{tokens} tokens are on the list after {tracked_s:.1} s"));
+    print_stderr(&format!("{tokens} tokens are on the list after {tracked_s:.1} s"));
 
     let started = Instant::now();
     let (bytes, _) = list.fetch().await?;
     let first_s = started.elapsed().as_secs_f64();
-    let mut shown = Vec::new();
-    for (what, token) in [("one token", placed[tokens / 2]), ("one user", placed[tokens / 3])] {
-        let names = TokenNames::of(token.number);
+    let mut delays = Vec::new();
+    for (scope, token) in
+        [("one token", tracked_tokens[tokens / 2]), ("one user", tracked_tokens[tokens / 3])]
+    {
+        let names = TokenNames::new(token.number);
         let started = Instant::now();
-        match what {
+        match scope {
             "one token" => {
                 let jti = &*names.jti;
                 let client = &*names.client;
-                tenant.revoke_access_token(jti, client, None, PATIENCE).await.map(drop)?;
+                tenant.revoke_access_token(jti, client, None, STEP_TIMEOUT).await.map(drop)?;
             }
-            _ => drop(tenant.revoke_where(Cut::of_subject(&*names.user), PATIENCE).await?),
+            _ => drop(tenant.revoke_where(Cut::of_subject(&*names.user), STEP_TIMEOUT).await?),
         }
-        shown.push((what, list.wait_for(token, started).await?));
+        delays.push((scope, list.wait_for(token, started).await?));
     }
-    let of_client = |client: usize| {
-        let token = placed.iter().find(|token| token.number % CLIENTS == client);
+    let token_for_client = |client: usize| {
+        let token = tracked_tokens.iter().find(|token| token.number % CLIENTS == client);
         token.copied().context("each client has tokens")
     };
     let started = Instant::now();
-    tenant.revoke_where(Cut::of_client("client-3"), PATIENCE).await?;
-    shown.push(("a tenth of all", list.wait_for(of_client(3)?, started).await?));
+    tenant.revoke_where(Cut::of_client("client-3"), STEP_TIMEOUT).await?;
+    delays.push(("a tenth of all", list.wait_for(token_for_client(3)?, started).await?));
     let started = Instant::now();
     let client = jeton_client::ClientId::new("client-4").context("a good name")?;
-    tenant.suspend(Suspendable::Client(client), None, PATIENCE).await?;
-    shown.push(("another tenth suspended", list.wait_for(of_client(4)?, started).await?));
+    tenant.suspend(Suspendable::Client(client), None, STEP_TIMEOUT).await?;
+    delays.push(("another tenth suspended", list.wait_for(token_for_client(4)?, started).await?));
 
     let (last_bytes, bits) = list.fetch().await?;
-    let wrong = compare(&tenant, &placed, &bits).await?;
-    let revoked = placed.iter().filter(|token| is_set(&bits, token)).count();
+    let mismatches = compare(&tenant, &tracked_tokens, &bits).await?;
+    let revoked = tracked_tokens.iter().filter(|token| is_set(&bits, token)).count();
     let resident = cluster.memory().first().copied().flatten().map(|memory| memory.now_bytes);
     cluster.stop_all(Duration::from_secs(20)).await?;
     let tracked_per_s = (tokens as f64 / tracked_s).round();
-    let shown = shown.iter().map(|(what, took)| {
-        let took = rounded(*took);
+    let delays = delays.iter().map(|(scope, delay_s)| {
+        let delay_s = rounded(*delay_s);
         Printout::default()
-            .row(what, format!("published after {took:.2} s"))
-            .json("what", *what)
-            .json("s", took)
+            .row(scope, format!("published after {delay_s:.2} s"))
+            .json("what", *scope)
+            .json("s", delay_s)
     });
-    let answer = Printout::default()
-        .fact("tokens", tokens)
-        .fact("revoked", revoked)
-        .labelled("wrong", "bits that are wrong", wrong)
+    let printout = Printout::default()
+        .field("tokens", tokens)
+        .field("revoked", revoked)
+        .labelled("wrong", "bits that are wrong", mismatches)
         .json("tracked_per_s", tracked_per_s)
         .row("places given", format!("{tracked_per_s}/s"))
         .json("first_s", rounded(first_s))
@@ -143,12 +145,15 @@ pub async fn run(args: StatusListArgs, format: Format) -> Result<Exit> {
         .row("list, nothing revoked", format!("{bytes} B"))
         .row("list at the end", format!("{last_bytes} B"))
         // Seconds from before a revocation until a fetched list contained it.
-        .parts("shown", shown)
+        .parts("shown", delays)
         .json("bytes_before", bytes)
         .json("bytes", last_bytes)
         .json_if("resident_bytes", resident);
-    format.print(&answer)?;
-    ensure!(wrong == 0, "{wrong} bits of {tokens} differ from the answers of CheckAccess");
+    format.print(&printout)?;
+    ensure!(
+        mismatches == 0,
+        "{mismatches} bits of {tokens} differ from the answers of CheckAccess"
+    );
     Ok(Exit::Ok)
 }
 
@@ -163,27 +168,28 @@ struct TrackedToken {
 /// Adds `tokens` tokens to the status list.
 async fn track(tenant: &Tenant, tokens: usize) -> Result<Vec<TrackedToken>> {
     let tracked = (0..tokens).map(|number| async move {
-        let names = TokenNames::of(number);
+        let names = TokenNames::new(number);
         let claims = Claims { position: None, ..names.claims(Position::default()) };
-        let answer = tenant.track_access_token(&claims, None, PATIENCE).await?;
-        let index = answer.value.index;
-        let position = answer.position;
+        let response = tenant.track_access_token(&claims, None, STEP_TIMEOUT).await?;
+        let index = response.value.index;
+        let position = response.position;
         Ok::<_, anyhow::Error>(TrackedToken { index, number, position })
     });
     futures::stream::iter(tracked).buffer_unordered(CONCURRENCY).try_collect().await
 }
 
 /// Counts the bits that differ from the results of `CheckAccess`.
-async fn compare(tenant: &Tenant, placed: &[TrackedToken], bits: &[u8]) -> Result<usize> {
-    let chunks = placed.chunks(CHECKED_AT_ONCE).map(|tokens| async move {
+async fn compare(tenant: &Tenant, tracked_tokens: &[TrackedToken], bits: &[u8]) -> Result<usize> {
+    let chunks = tracked_tokens.chunks(CHECK_BATCH_SIZE).map(|tokens| async move {
         let names: Vec<_> =
-            tokens.iter().map(|it| (TokenNames::of(it.number), it.position)).collect();
-        let claims: Vec<_> = names.iter().map(|(names, at)| names.claims(*at)).collect();
-        let answers = tenant.check_access(&claims, Consistency::Linearizable, PATIENCE).await?;
-        let answers = answers.value.into_iter().zip(tokens);
-        let wrong =
-            answers.filter(|(said, token)| (*said == Access::Active) == is_set(bits, token));
-        Ok::<_, anyhow::Error>(wrong.count())
+            tokens.iter().map(|token| (TokenNames::new(token.number), token.position)).collect();
+        let claims: Vec<_> =
+            names.iter().map(|(names, position)| names.claims(*position)).collect();
+        let results = tenant.check_access(&claims, Consistency::Linearizable, STEP_TIMEOUT).await?;
+        let results = results.value.into_iter().zip(tokens);
+        let mismatches =
+            results.filter(|(access, token)| (*access == Access::Active) == is_set(bits, token));
+        Ok::<_, anyhow::Error>(mismatches.count())
     });
     futures::stream::iter(chunks).buffer_unordered(64).try_fold(0, async |a, b| Ok(a + b)).await
 }
@@ -193,12 +199,12 @@ fn is_set(bits: &[u8], token: &TrackedToken) -> bool {
 }
 
 /// The address of the list.
-struct List {
+struct ListEndpoint {
     address: String,
     path: String,
 }
 
-impl List {
+impl ListEndpoint {
     /// Waits until the list shows a token as revoked. Returns the seconds since `since`.
     async fn wait_for(&self, token: TrackedToken, since: Instant) -> Result<f64> {
         loop {
@@ -206,8 +212,8 @@ impl List {
             if is_set(&bits, &token) {
                 return Ok(since.elapsed().as_secs_f64());
             }
-            ensure!(since.elapsed() < PATIENCE, "the list never showed the revocation");
-            sleep(FETCH_EVERY).await;
+            ensure!(since.elapsed() < STEP_TIMEOUT, "the list never showed the revocation");
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -216,20 +222,20 @@ impl List {
         let mut stream = TcpStream::connect(&self.address).await?;
         let path = &self.path;
         let host = &self.address;
-        let asked = format!(
+        let request = format!(
             "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
              Jeton-Deadline-Ms: 60000\r\n\r\n"
         );
-        stream.write_all(asked.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        let (head, token) = answer.split_once("\r\n\r\n").context("an answer has a body")?;
-        ensure!(head.starts_with("HTTP/1.1 200"), "the list was not served: {answer}");
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        let (head, token) = response.split_once("\r\n\r\n").context("an answer has a body")?;
+        ensure!(head.starts_with("HTTP/1.1 200"), "the list was not served: {response}");
         let claims = token.split('.').nth(1).context("a signed token has three parts")?;
         let claims: serde_json::Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims)?)?;
-        let packed = claims["status_list"]["lst"].as_str().context("the token holds a list")?;
+        let compressed = claims["status_list"]["lst"].as_str().context("the token holds a list")?;
         let mut bits = Vec::new();
-        ZlibDecoder::new(&URL_SAFE_NO_PAD.decode(packed)?[..]).read_to_end(&mut bits)?;
+        ZlibDecoder::new(&URL_SAFE_NO_PAD.decode(compressed)?[..]).read_to_end(&mut bits)?;
         Ok((token.len(), bits))
     }
 }

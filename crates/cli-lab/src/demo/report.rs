@@ -9,7 +9,7 @@ use jeton_cli_base::output::Printout;
 /// Returns whether every guarantee held, including those that the report has no counter for. A run
 /// also fails if some kind of event never happened, because it proves nothing about that event.
 pub fn is_ok(drill: &Drill) -> bool {
-    let everything_happened = drill.totals.have_all() && drill.leader_kills > 0;
+    let everything_happened = drill.totals.covers_all_events() && drill.leader_kills > 0;
     drill.verdict.ok() && drill.digests_equal && everything_happened
 }
 
@@ -21,16 +21,16 @@ pub fn printout(drill: &Drill) -> Printout {
     let slowest = millis(totals.slowest_denial);
     let kills = drill.leader_kills;
     Printout::default()
-        .fact("rotated", totals.rotated)
+        .field("rotated", totals.rotated)
         .labelled("replayed", "replayed, identical successor", totals.replayed)
         .labelled("reused", "thefts caught", totals.reused)
         .labelled("revoked", "revocations in force", totals.revoked)
         // Acknowledged operations whose effect is missing.
-        .fact("lost", verdict.count(Rule::Lost))
+        .field("lost", verdict.count(Rule::Lost))
         // Tokens with two successors.
-        .fact("double_successors", verdict.count(Rule::DoubleSuccessor))
+        .field("double_successors", verdict.count(Rule::DoubleSuccessor))
         // Families that were revoked although nobody requested it.
-        .fact("false_revocations", verdict.count(Rule::FalseRevocation))
+        .field("false_revocations", verdict.count(Rule::FalseRevocation))
         .json("leader_kills", kills)
         .row("leader killed", format!("{kills} ×"))
         .json("unavailable_ms", unavailable)
@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    fn good() -> Drill {
+    fn passing_drill() -> Drill {
         Drill {
             totals: Totals {
                 rotated: 9,
@@ -93,8 +93,8 @@ mod tests {
     }
 
     #[test]
-    fn the_result_is_one_object_with_the_promised_keys_in_order() {
-        let json = serde_json::to_string(&printout(&good())).unwrap();
+    fn json_has_documented_keys_in_order() {
+        let json = serde_json::to_string(&printout(&passing_drill())).unwrap();
         assert_eq!(
             json,
             "{\"rotated\":9,\"replayed\":5,\"reused\":2,\"revoked\":3,\"lost\":0,\
@@ -107,9 +107,9 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_is_not_ok_whether_or_not_it_has_a_number() {
+    fn any_violation_fails_the_run() {
         for rule in [Rule::Lost, Rule::MissedTheft, Rule::Undecided] {
-            let mut drill = good();
+            let mut drill = passing_drill();
             let detail = String::new();
             drill.verdict.violations.push(Violation {
                 rule,
@@ -122,21 +122,21 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_a_kill_or_a_theft_or_a_lock_proves_nothing() {
-        let mut drill = good();
+    fn run_fails_if_a_scenario_never_occurred() {
+        let mut drill = passing_drill();
         drill.leader_kills = 0;
         assert!(!is_ok(&drill));
-        let mut drill = good();
+        let mut drill = passing_drill();
         drill.totals.reused = 0;
         assert!(!is_ok(&drill));
         let unset: [fn(&mut Totals); 4] =
             [|t| t.codes = 0, |t| t.grants = 0, |t| t.stale_refused = 0, |t| t.denied = 0];
         for unset in unset {
-            let mut drill = good();
+            let mut drill = passing_drill();
             unset(&mut drill.totals);
             assert!(!is_ok(&drill));
         }
-        let mut drill = good();
+        let mut drill = passing_drill();
         drill.digests_equal = false;
         assert!(!is_ok(&drill));
     }

@@ -11,9 +11,9 @@ use jeton_harness::recorder::Totals;
 use tokio::time::Instant;
 
 /// Interval between updates on a terminal.
-pub const TICK_TERMINAL: Duration = Duration::from_millis(250);
+pub const TERMINAL_UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between progress lines when standard error is not a terminal.
-pub const TICK_PLAIN: Duration = Duration::from_secs(2);
+pub const PLAIN_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The visible state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,9 +29,9 @@ pub struct NodeLine {
 /// Shows the progress on standard error.
 #[derive(Debug)]
 pub struct View {
-    terminal: bool,
+    is_terminal: bool,
     started: Instant,
-    drawn: usize,
+    drawn_lines: usize,
     last: (Instant, Totals),
 }
 
@@ -40,23 +40,23 @@ impl View {
     pub fn new() -> Self {
         let now = Instant::now();
         Self {
-            terminal: io::stderr().is_terminal(),
+            is_terminal: io::stderr().is_terminal(),
             started: now,
-            drawn: 0,
+            drawn_lines: 0,
             last: (now, Totals::default()),
         }
     }
 
     /// Returns how often [`View::update`] should be called.
-    pub fn tick(&self) -> Duration {
-        if self.terminal { TICK_TERMINAL } else { TICK_PLAIN }
+    pub fn update_interval(&self) -> Duration {
+        if self.is_terminal { TERMINAL_UPDATE_INTERVAL } else { PLAIN_UPDATE_INTERVAL }
     }
 
     /// Prints an event on a line that later updates don't erase.
-    pub fn say(&mut self, what: &str) {
-        let line = format!("{} {what}", clock(self.started.elapsed()));
+    pub fn print_event(&mut self, message: &str) {
+        let line = format!("{} {message}", format_elapsed(self.started.elapsed()));
         emit(&self.erase());
-        jeton_cli_base::output::say(&line);
+        jeton_cli_base::output::print_stderr(&line);
     }
 
     /// Prints the current state. Replaces the last update on a terminal.
@@ -65,13 +65,13 @@ impl View {
         let (before, old) = self.last;
         let rate = rate(totals.rotated - old.rotated, now - before);
         self.last = (now, totals);
-        let text = if self.terminal {
-            let lines = live(self.started.elapsed(), totals, rate, nodes);
+        let text = if self.is_terminal {
+            let lines = format_live(self.started.elapsed(), totals, rate, nodes);
             let erase = self.erase();
-            self.drawn = lines.lines().count();
+            self.drawn_lines = lines.lines().count();
             erase + &lines
         } else {
-            plain(self.started.elapsed(), totals, rate)
+            format_plain(self.started.elapsed(), totals, rate)
         };
         emit(&text);
     }
@@ -84,14 +84,14 @@ impl View {
 
     /// Returns the escape sequence that erases the last update.
     fn erase(&mut self) -> String {
-        match std::mem::take(&mut self.drawn) {
+        match std::mem::take(&mut self.drawn_lines) {
             0 => String::new(),
             lines => format!("\x1b[{lines}A\x1b[J"),
         }
     }
 }
 
-fn live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> String {
+fn format_live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> String {
     let mut text = String::new();
     for node in nodes {
         let applied = node.applied.map(|a| format!("applied {a}")).unwrap_or_default();
@@ -99,20 +99,20 @@ fn live(elapsed: Duration, totals: Totals, rate: u64, nodes: &[NodeLine]) -> Str
         let _ = writeln!(text, "   {:<8} {:<10} {applied}", node.name, node.role);
     }
     // Split the counts over two lines, because a wrapped line could not be erased.
-    let [refreshes, others] = counts(totals, rate);
-    format!("{text}{} {refreshes},\n{:9} {others}\n", clock(elapsed), "")
+    let [refreshes, others] = format_counts(totals, rate);
+    format!("{text}{} {refreshes},\n{:9} {others}\n", format_elapsed(elapsed), "")
 }
 
-fn plain(elapsed: Duration, totals: Totals, rate: u64) -> String {
-    format!("{} {}\n", clock(elapsed), counts(totals, rate).join(", "))
+fn format_plain(elapsed: Duration, totals: Totals, rate: u64) -> String {
+    format!("{} {}\n", format_elapsed(elapsed), format_counts(totals, rate).join(", "))
 }
 
-fn counts(totals: Totals, rate: u64) -> [String; 2] {
-    let Totals { rotated, replayed, reused, revoked, refused_dead, codes, grants, .. } = totals;
+fn format_counts(totals: Totals, rate: u64) -> [String; 2] {
+    let Totals { rotated, replayed, reused, revoked, refused_revoked, codes, grants, .. } = totals;
     [
         format!("{rotated} rotated ({rate}/s), {replayed} replayed, {reused} thefts caught"),
         format!(
-            "{revoked} revocations, {refused_dead} refused as revoked, {codes} codes, \
+            "{revoked} revocations, {refused_revoked} refused as revoked, {codes} codes, \
              {grants} locks"
         ),
     ]
@@ -123,7 +123,7 @@ fn rate(count: u64, time: Duration) -> u64 {
     count.saturating_mul(1_000) / millis
 }
 
-fn clock(elapsed: Duration) -> String {
+fn format_elapsed(elapsed: Duration) -> String {
     format!("[{:>5.1} s]", elapsed.as_secs_f64())
 }
 
@@ -138,12 +138,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_s_lines_are_replaced_and_what_is_said_stays() {
-        let mut view = View { terminal: true, ..View::new() };
+    fn last_update_is_erased_exactly_once() {
+        let mut view = View { is_terminal: true, ..View::new() };
         assert_eq!(view.erase(), "");
         let nodes = [NodeLine { name: "node-1".into(), role: "leader", applied: Some(9) }];
         view.update(Totals::default(), &nodes);
-        assert_eq!(view.drawn, 3);
+        assert_eq!(view.drawn_lines, 3);
         assert_eq!(view.erase(), "\x1b[3A\x1b[J");
         assert_eq!(view.erase(), "");
     }
@@ -154,12 +154,12 @@ mod tests {
         let replayed = 999_999;
         let reused = 9_999;
         let revoked = 9_999;
-        let refused_dead = 99_999;
+        let refused_revoked = 99_999;
         let codes = 99_999;
         let grants = 99_999;
         let totals = Totals { rotated, replayed, reused, revoked, ..Totals::default() };
-        let totals = Totals { refused_dead, codes, grants, ..totals };
-        let lines = live(Duration::from_secs(600), totals, 99_999, &[]);
+        let totals = Totals { refused_revoked, codes, grants, ..totals };
+        let lines = format_live(Duration::from_secs(600), totals, 99_999, &[]);
         assert!(lines.lines().all(|line| line.len() <= 80), "{lines}");
     }
 

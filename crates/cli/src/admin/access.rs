@@ -9,11 +9,11 @@ use jeton_client::{ApiKey, Grant, OsEntropy, Role, TenantId};
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::admin::released_streams;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, Printout, say};
+use jeton_cli_base::output::{Format, Printout, print_stderr};
 
-const NOTES: &str = "\
+const AFTER_HELP: &str = "\
 Roles:
   auth-server       tokens, sessions, records and locks of a tenant
   resource-server   check access tokens, and watch revocations
@@ -26,7 +26,7 @@ Nodes check roles if their setting access_control is true.";
 
 /// Works with identities.
 #[derive(Debug, Subcommand)]
-#[command(after_help = NOTES)]
+#[command(after_help = AFTER_HELP)]
 pub enum AccessCommand {
     /// List all identities.
     List,
@@ -38,7 +38,7 @@ pub enum AccessCommand {
         #[arg(value_name = "NAME")]
         name: String,
         /// The role to grant. Without one, the identity can read the cluster's status and metrics.
-        #[arg(value_name = "ROLE", value_parser = role)]
+        #[arg(value_name = "ROLE", value_parser = parse_role)]
         role: Option<Role>,
         /// The tenant that the role applies to. Default: all tenants.
         #[arg(long, value_name = "TENANT", requires = "role")]
@@ -53,7 +53,7 @@ pub enum AccessCommand {
         #[arg(value_name = "NAME")]
         name: String,
         /// The role to withdraw.
-        #[arg(value_name = "ROLE", value_parser = role)]
+        #[arg(value_name = "ROLE", value_parser = parse_role)]
         role: Role,
         /// The tenant that the role was granted for. Default: the role for all tenants.
         #[arg(long, value_name = "TENANT")]
@@ -99,14 +99,14 @@ pub enum KeyCommand {
     },
 }
 
-fn role(text: &str) -> Result<Role, String> {
+fn parse_role(text: &str) -> Result<Role, String> {
     let found = Role::ALL.into_iter().find(|role| role.name() == text.replace('_', "-"));
     let names: Vec<&str> = Role::ALL.iter().map(|role| role.name()).collect();
     found.ok_or_else(|| format!("roles are {}", names.join(", ")))
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<AccessCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
@@ -118,28 +118,29 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
         }
         AccessCommand::Who => {
             let caller = admin.who_am_i(timeout).await?;
-            let everybody = || "anonymous, and may do everything: access control is off".to_owned();
+            let anonymous = || "anonymous, and may do everything: access control is off".to_owned();
             let printout = Printout::default()
                 .json("name", caller.name.clone())
-                .row("you are", caller.name.unwrap_or_else(everybody))
-                .fact("roles", roles(&caller.grants));
+                .row("you are", caller.name.unwrap_or_else(anonymous))
+                .field("roles", roles(&caller.grants));
             format.print(&printout)?;
         }
         AccessCommand::Grant { name, role, tenant, certificates } => {
-            let mut identity = find(&admin, &name, timeout).await?;
+            let mut identity = get_or_new(&admin, &name, timeout).await?;
             if let Some(role) = role {
-                identity.grant(role, tenant_of(tenant)?);
+                identity.grant(role, parse_tenant(tenant)?);
             }
             for certificate in certificates {
                 if !identity.certificates.contains(&certificate) {
                     identity.certificates.push(certificate);
                 }
             }
-            let (set, streams) = admin.set_identity_with_streams(&identity, None, timeout).await?;
-            let provable = !set.certificates.is_empty() || !set.keys.is_empty();
-            format.print(&printout(set).and(released_streams::printout(streams)))?;
-            if !provable {
-                say(&format!(
+            let (updated, streams) =
+                admin.set_identity_with_streams(&identity, None, timeout).await?;
+            let can_authenticate = !updated.certificates.is_empty() || !updated.keys.is_empty();
+            format.print(&printout(updated).and(released_streams::printout(streams)))?;
+            if !can_authenticate {
+                print_stderr(&format!(
                     "{name} can't authenticate yet: set its --certificate, or create a key with \
                      `jeton access key add {name}`"
                 ));
@@ -147,27 +148,32 @@ pub async fn run(args: OfCluster<AccessCommand>, format: Format) -> anyhow::Resu
         }
         AccessCommand::Withdraw { name, role, tenant } => {
             let mut identity = get_identity(&admin, &name, timeout).await?;
-            let grant = Grant { role, tenant: tenant_of(tenant)? };
+            let grant = Grant { role, tenant: parse_tenant(tenant)? };
             if !identity.grants.contains(&grant) {
-                let has = roles(&identity.grants).join(", ");
-                return Err(Usage::error(format!("{name} has no such role; it has: {has}")));
+                let current_roles = roles(&identity.grants).join(", ");
+                return Err(Usage::error(format!(
+                    "{name} has no such role; it has: {current_roles}"
+                )));
             }
             identity.grants.retain(|known| *known != grant);
-            let (set, streams) = admin.set_identity_with_streams(&identity, None, timeout).await?;
-            format.print(&printout(set).and(released_streams::printout(streams)))?;
+            let (updated, streams) =
+                admin.set_identity_with_streams(&identity, None, timeout).await?;
+            format.print(&printout(updated).and(released_streams::printout(streams)))?;
         }
         AccessCommand::Delete { name } => {
             let identity = get_identity(&admin, &name, timeout).await?;
             let streams = admin.remove_identity_with_streams(&identity, timeout).await?;
-            let removed = Printout::result("REMOVED").fact("name", name);
+            let removed = Printout::result("REMOVED").field("name", name);
             format.print(&removed.and(released_streams::printout(streams)))?;
         }
-        AccessCommand::Key { command } => return key(&admin, command, timeout, format).await,
+        AccessCommand::Key { command } => {
+            return run_key_command(&admin, command, timeout, format).await;
+        }
     }
     Ok(Exit::Ok)
 }
 
-async fn key(
+async fn run_key_command(
     admin: &Admin,
     command: KeyCommand,
     timeout: Duration,
@@ -175,20 +181,21 @@ async fn key(
 ) -> anyhow::Result<Exit> {
     match command {
         KeyCommand::Add { name, options } => {
-            let mut identity = find(admin, &name, timeout).await?;
+            let mut identity = get_or_new(admin, &name, timeout).await?;
             let is_new = identity.version == 0;
-            let ends_at = options.make_room(&mut identity.keys);
+            let ends_at = options.apply_expiry(&mut identity.keys);
             let key = ApiKey::random(&OsEntropy)?;
-            let set = admin.set_identity_with_streams(&identity, Some((&key, ends_at)), timeout);
-            let (set, streams) =
-                store_then_register(options.to.as_deref(), key.reveal(), set).await?;
-            let owner = Printout::default().fact("name", &*name);
+            let request =
+                admin.set_identity_with_streams(&identity, Some((&key, ends_at)), timeout);
+            let (updated, streams) =
+                store_then_register(options.to.as_deref(), key.reveal(), request).await?;
+            let owner = Printout::default().field("name", &*name);
             let file = options.to.as_deref();
-            let shown = file.is_none().then(|| key.reveal());
-            let added = key_options::add_new_key(owner, &set.keys, "key", shown, file);
+            let revealed = file.is_none().then(|| key.reveal());
+            let added = key_options::add_new_key(owner, &updated.keys, "key", revealed, file);
             format.print(&added.and(released_streams::printout(streams)))?;
             if is_new {
-                say(&format!(
+                print_stderr(&format!(
                     "{name} is a new identity: without a role, it can only read the cluster's \
                      status and metrics, and use streams that it owns (`jeton stream set … \
                      --owner {name}`)"
@@ -207,23 +214,26 @@ async fn key(
     Ok(Exit::Ok)
 }
 
-fn tenant_of(tenant: Option<String>) -> anyhow::Result<Option<TenantId>> {
+fn parse_tenant(tenant: Option<String>) -> anyhow::Result<Option<TenantId>> {
     let tenant = tenant.map(|name| TenantId::new(&name));
     tenant.transpose().map_err(|error| Usage::error(error.to_string()))
 }
 
 /// Returns the identity with this name, or a new one.
-async fn find(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
-    let all = admin.identities(timeout).await?;
-    Ok(all.into_iter().find(|known| known.name == name).unwrap_or_else(|| Identity::new(name)))
+async fn get_or_new(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
+    let identities = admin.identities(timeout).await?;
+    Ok(identities
+        .into_iter()
+        .find(|known| known.name == name)
+        .unwrap_or_else(|| Identity::new(name)))
 }
 
 async fn get_identity(admin: &Admin, name: &str, timeout: Duration) -> anyhow::Result<Identity> {
-    let identity = find(admin, name, timeout).await?;
+    let identity = get_or_new(admin, name, timeout).await?;
     if identity.version == 0 {
-        let words =
+        let message =
             format!("there is no identity {name}: `jeton access grant {name} ROLE` creates it");
-        return Err(Usage::error(words));
+        return Err(Usage::error(message));
     }
     Ok(identity)
 }
@@ -238,9 +248,9 @@ fn roles(grants: &[Grant]) -> Vec<String> {
 
 fn printout(identity: Identity) -> Printout {
     Printout::default()
-        .fact("name", identity.name)
-        .fact("roles", roles(&identity.grants))
-        .fact("certificates", identity.certificates)
+        .field("name", identity.name)
+        .field("roles", roles(&identity.grants))
+        .field("certificates", identity.certificates)
         .json("keys", key_options::list(&identity.keys))
         .row("keys", key_options::describe_keys(&identity.keys))
         .json("version", identity.version)

@@ -15,24 +15,24 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, OfCluster};
+use jeton_cli_base::input::flags::{ClusterScoped, Connection};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, escape, say, time, write};
+use jeton_cli_base::output::{Format, Printout, escape, print_stderr, time, write};
 use source::{LogSource, ParsedLine};
 use tampering::{Fault, LogLine, find_faults};
 
 /// Timeout for the cluster to learn of a new log. Nodes report their logs once a second.
-const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const LOG_DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for polling the cluster until it knows a new log.
-const POLL_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-const NOTES: &str = "\
+const AFTER_HELP: &str = "\
 Without files, the logs of all members are read. For a removed node, name its files.
 What the lines mean: docs/reference/audit.md.";
 
 /// Works with audit logs.
 #[derive(Debug, Subcommand)]
-#[command(after_help = NOTES)]
+#[command(after_help = AFTER_HELP)]
 pub enum AuditCommand {
     /// Check whether audit logs are unchanged, and print which lines were changed, inserted or
     /// removed. The cluster checks them against its own records, which also cover removed nodes.
@@ -72,7 +72,7 @@ pub enum AuditCommand {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<AuditCommand>, format: Format) -> anyhow::Result<Exit> {
     match args.command {
         AuditCommand::Verify { files, older_are_gone } => {
             let (printout, exit) = verify(&args.connection, files, older_are_gone).await?;
@@ -82,40 +82,43 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
         AuditCommand::Search { files, who, action, tenant, outcome, since, until } => {
             let sources = if files.is_empty() {
                 let admin = connect::client(&args.connection).await?.admin();
-                source::of(&args.connection, &admin, files).await?
+                source::resolve(&args.connection, &admin, files).await?
             } else {
                 files.into_iter().map(LogSource::File).collect()
             };
-            let asked = [
+            let filters = [
                 ("user.name", who),
                 ("event.action", action),
                 ("jeton.tenant", tenant),
                 ("event.outcome", outcome),
             ];
-            let fits = |line: &Value| {
-                let is = |(name, want): &(&str, Option<String>)| {
+            let is_match = |line: &Value| {
+                let field_matches = |(name, want): &(&str, Option<String>)| {
                     want.as_ref().is_none_or(|want| line[name].as_str() == Some(want))
                 };
-                let at = line["@timestamp"].as_str().and_then(|at| time::parse(at).ok());
-                let begun = since.is_none_or(|since| at.is_some_and(|at| at >= since));
-                let over = until.is_some_and(|until| at.is_none_or(|at| at >= until));
-                asked.iter().all(is) && begun && !over
+                let timestamp =
+                    line["@timestamp"].as_str().and_then(|timestamp| time::parse(timestamp).ok());
+                let is_after_start =
+                    since.is_none_or(|since| timestamp.is_some_and(|timestamp| timestamp >= since));
+                let is_past_end =
+                    until.is_some_and(|until| timestamp.is_none_or(|timestamp| timestamp >= until));
+                filters.iter().all(field_matches) && is_after_start && !is_past_end
             };
-            let mut reads = true;
+            let mut has_reader = true;
             let mut exit = Exit::Ok;
             for source in sources {
-                let read = source.lines(&args.connection, |_, line| {
+                let read = source.for_each_line(&args.connection, |_, line| {
                     if let Ok(value) = serde_json::from_slice::<Value>(line)
-                        && reads
-                        && fits(&value)
+                        && has_reader
+                        && is_match(&value)
                     {
-                        reads = show(&value, line, format)?;
+                        has_reader = print_line(&value, line, format)?;
                     }
                     Ok(())
                 });
                 match (read.await, &source) {
                     (Err(error), LogSource::Member(..)) => {
-                        say(&format!("not checked: {source}: {error:#}"));
+                        print_stderr(&format!("not checked: {source}: {error:#}"));
                         exit = Exit::Failed;
                     }
                     (read, _) => read?,
@@ -127,7 +130,7 @@ pub async fn run(args: OfCluster<AuditCommand>, format: Format) -> anyhow::Resul
 }
 
 /// Prints a line. Returns whether the output still has a reader.
-fn show(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
+fn print_line(value: &Value, line: &[u8], format: Format) -> anyhow::Result<bool> {
     if format == Format::Json {
         return write(&format!("{}\n", escape::json(&String::from_utf8_lossy(line))));
     }
@@ -151,57 +154,57 @@ async fn verify(
     older_are_gone: bool,
 ) -> anyhow::Result<(Printout, Exit)> {
     let admin = connect::client(connection).await?.admin();
-    let sources = source::of(connection, &admin, files).await?;
+    let sources = source::resolve(connection, &admin, files).await?;
     // Fetch the chains first, so that lines written during the read don't count as missing.
     let mut chains = admin.check_audit_lines(&[], connection.timeout).await?.1;
     let mut names = Vec::new();
     let mut lines = Vec::new();
-    let mut said = Vec::new();
-    let mut unseen = Vec::new();
+    let mut parsed_lines = Vec::new();
+    let mut unchecked = Vec::new();
     let mut members = Vec::new();
     for source in sources {
         let file = names.len();
-        let begin = lines.len();
+        let first_index = lines.len();
         names.push(source.to_string());
-        let read = source.lines(connection, |number, line| {
-            let found = ParsedLine::of(line);
+        let read = source.for_each_line(connection, |number, line| {
+            let found = ParsedLine::parse(line);
             lines.push(LogLine {
                 file,
                 number,
-                chain: found.as_ref().map(|it| it.line.chain),
-                sequence: found.as_ref().and_then(|it| it.sequence),
-                code: found.as_ref().map(|it| it.line.code),
-                after: found.as_ref().and_then(|it| it.after),
-                removed: found.as_ref().and_then(|it| it.removed),
+                chain: found.as_ref().map(|parsed| parsed.line.chain),
+                sequence: found.as_ref().and_then(|parsed| parsed.sequence),
+                mac: found.as_ref().map(|parsed| parsed.line.code),
+                previous_mac: found.as_ref().and_then(|parsed| parsed.previous_mac),
+                removed: found.as_ref().and_then(|parsed| parsed.removed_through),
                 genuine: false,
             });
-            said.extend(found.map(|it| (lines.len() - 1, it.line)));
+            parsed_lines.extend(found.map(|parsed| (lines.len() - 1, parsed.line)));
             Ok(())
         });
         match (read.await, source) {
             (Ok(()), LogSource::Member(node, _)) => members.push(node),
             (Err(error), LogSource::Member(..)) => {
-                lines.truncate(begin);
-                said.retain(|(at, _)| *at < begin);
-                unseen.push(format!("{}: {error:#}", names[file]));
+                lines.truncate(first_index);
+                parsed_lines.retain(|(index, _)| *index < first_index);
+                unchecked.push(format!("{}: {error:#}", names[file]));
             }
             (read, LogSource::File(_)) => read?,
         }
     }
-    wait_for_chains(&said, &mut chains, &admin, connection).await?;
-    for part in said.chunks(Admin::AUDIT_LINES_MAX) {
-        let asked: Vec<AuditLine> = part.iter().map(|(_, line)| *line).collect();
-        let genuine = admin.check_audit_lines(&asked, connection.timeout).await?.0;
-        part.iter().zip(genuine).for_each(|((at, _), genuine)| lines[*at].genuine = genuine);
+    wait_for_chains(&parsed_lines, &mut chains, &admin, connection).await?;
+    for batch in parsed_lines.chunks(Admin::AUDIT_LINES_MAX) {
+        let request: Vec<AuditLine> = batch.iter().map(|(_, line)| *line).collect();
+        let genuine = admin.check_audit_lines(&request, connection.timeout).await?.0;
+        batch.iter().zip(genuine).for_each(|((index, _), genuine)| lines[*index].genuine = genuine);
     }
     // Logs of unreachable members may be given as files. If a node replaced another one, its log
     // file begins with the log of that node.
-    let is_there = |chain: &AuditChain| {
+    let was_read = |chain: &AuditChain| {
         members.contains(&chain.node) || lines.iter().any(|line| line.chain == Some(chain.chain))
     };
-    let looked_at: Vec<AuditChain> = chains.into_iter().filter(is_there).collect();
-    let faults = find_faults(&lines, &looked_at, older_are_gone);
-    let (result, exit) = match (faults.is_empty(), unseen.is_empty()) {
+    let checked_chains: Vec<AuditChain> = chains.into_iter().filter(was_read).collect();
+    let faults = find_faults(&lines, &checked_chains, older_are_gone);
+    let (result, exit) = match (faults.is_empty(), unchecked.is_empty()) {
         (false, _) => ("BROKEN", Exit::Refused),
         (true, false) => ("INCOMPLETE", Exit::Failed),
         (true, true) => ("INTACT", Exit::Ok),
@@ -215,24 +218,25 @@ async fn verify(
             .json("known_lines", log.sequence)
     };
     let printout = Printout::result(result)
-        .fact("lines", lines.len())
-        .parts("logs", looked_at.iter().map(log))
-        .parts("faults", faults.iter().map(|it| fault_printout(it, &names)))
-        .notes(unseen.iter().map(|log| format!("not checked: {log}")))
-        .json("unseen", unseen);
+        .field("lines", lines.len())
+        .parts("logs", checked_chains.iter().map(log))
+        .parts("faults", faults.iter().map(|fault| fault_printout(fault, &names)))
+        .notes(unchecked.iter().map(|log| format!("not checked: {log}")))
+        .json("unseen", unchecked);
     Ok((printout, exit))
 }
 
 /// Formats a tampering fault, with its location, if any, and the affected sequence numbers.
 fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
-    let place = fault.place();
+    let location = fault.location();
     let numbers = fault.numbers();
-    let at = place.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
+    let prefix =
+        location.map(|(file, line)| format!("{}:{line}: ", names[file])).unwrap_or_default();
     Printout::default()
-        .note(format!("{at}{fault}"))
+        .note(format!("{prefix}{fault}"))
         .json("fault", fault.name())
-        .json_if("file", place.map(|(file, _)| names[file].as_str()))
-        .json_if("line", place.map(|(_, line)| line))
+        .json_if("file", location.map(|(file, _)| names[file].as_str()))
+        .json_if("line", location.map(|(_, line)| line))
         .json_if("first", numbers.map(|(first, _)| first))
         .json_if("last", numbers.map(|(_, last)| last))
         .json("what", fault.to_string())
@@ -241,17 +245,17 @@ fn fault_printout(fault: &Fault, names: &[String]) -> Printout {
 /// Waits until the cluster knows the chains of all these lines: a node reports its log only after
 /// writing the first lines. Gives up after [`LOG_DISCOVERY_TIMEOUT`].
 async fn wait_for_chains(
-    said: &[(usize, AuditLine)],
+    parsed_lines: &[(usize, AuditLine)],
     chains: &mut Vec<AuditChain>,
     admin: &Admin,
     connection: &Connection,
 ) -> anyhow::Result<()> {
-    let named: BTreeSet<ChainId> = said.iter().map(|(_, line)| line.chain).collect();
-    let until = Instant::now() + KNOWN_WITHIN;
-    while named.iter().any(|named| chains.iter().all(|known| known.chain != *named))
-        && Instant::now() < until
+    let chain_ids: BTreeSet<ChainId> = parsed_lines.iter().map(|(_, line)| line.chain).collect();
+    let deadline = Instant::now() + LOG_DISCOVERY_TIMEOUT;
+    while chain_ids.iter().any(|id| chains.iter().all(|known| known.chain != *id))
+        && Instant::now() < deadline
     {
-        sleep(POLL_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         for chain in admin.check_audit_lines(&[], connection.timeout).await?.1 {
             if chains.iter().all(|known| known.chain != chain.chain) {
                 // The cluster knew none of its lines when the log was read, so none can be missing

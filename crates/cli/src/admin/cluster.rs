@@ -12,7 +12,7 @@ use clap::Subcommand;
 
 pub use check::is_check_command;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Printout};
 
@@ -93,7 +93,7 @@ pub enum ClusterCommand {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<ClusterCommand>, format: Format) -> anyhow::Result<Exit> {
     if matches!(args.command, ClusterCommand::Init { .. }) && args.connection.endpoints.len() > 1 {
         return Err(Usage::error(
             "cluster init takes one endpoint, that of the first node: with another one, a repeated \
@@ -102,15 +102,15 @@ pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Res
     }
     let admin = async || connect::client(&args.connection).await.map(|client| client.admin());
     let timeout = args.connection.timeout;
-    let done = match args.command {
+    let printout = match args.command {
         ClusterCommand::Status => status::printout(admin().await?.status(timeout).await?),
         // These two commands query each node separately.
         ClusterCommand::Check => return check::run(&args.connection, format).await,
         ClusterCommand::Bundle { to } => return bundle::run(&args.connection, &to, format).await,
         ClusterCommand::Init { members } => {
-            let made = admin().await?.init(&members, timeout).await?;
-            let result = if made.created { "CREATED" } else { "EXISTS" };
-            Printout::result(result).fact("cluster", made.cluster.to_string())
+            let response = admin().await?.init(&members, timeout).await?;
+            let result = if response.created { "CREATED" } else { "EXISTS" };
+            Printout::result(result).field("cluster", response.cluster.to_string())
         }
         ClusterCommand::Add { peer_address, voter } => {
             let node = admin().await?.add_member(&peer_address, voter, timeout).await?;
@@ -145,6 +145,6 @@ pub async fn run(args: OfCluster<ClusterCommand>, format: Format) -> anyhow::Res
                 .row("by", format!("{} s", by_ms / 1_000))
         }
     };
-    format.print(&done)?;
+    format.print(&printout)?;
     Ok(Exit::Ok)
 }

@@ -12,7 +12,7 @@ use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Printout};
 
 /// The environment variable that holds the local node's listen address.
-const LISTENS: &str = "JETON_CLIENT_LISTEN";
+const LISTEN_ENV_VAR: &str = "JETON_CLIENT_LISTEN";
 
 #[derive(Debug, Args)]
 pub struct HealthArgs {
@@ -24,8 +24,10 @@ pub struct HealthArgs {
 pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
     let mut connection = args.connection;
     if connection.endpoints == [default_endpoint()] {
-        if let Some(own) = std::env::var(LISTENS).ok().and_then(|text| text.parse().ok()) {
-            connection.endpoints = vec![reachable(own).to_string()];
+        if let Some(listen_address) =
+            std::env::var(LISTEN_ENV_VAR).ok().and_then(|text| text.parse().ok())
+        {
+            connection.endpoints = vec![local_address(listen_address).to_string()];
         }
         apply_node_tls(&mut connection, |name| std::env::var(name).ok())?;
     }
@@ -35,22 +37,26 @@ pub async fn run(args: HealthArgs, format: Format) -> anyhow::Result<Exit> {
         let scope = "only the first address was tried (jeton status shows the whole cluster)";
         if has_others { error.context(scope) } else { error }
     })?;
-    let mut serves = client.admin().serves(connection.timeout).await?;
-    let mut why_not = None;
+    let mut is_ready = client.admin().serves(connection.timeout).await?;
+    let mut not_ready_reason = None;
     // The status is more current than the load balancers' health check, and includes the reason. A
     // caller that may not read the status gets the health check's result.
-    if !serves && let Ok(status) = client.admin().status(connection.timeout).await {
-        serves = status.not_ready.is_none();
-        why_not = status.not_ready;
+    if !is_ready && let Ok(status) = client.admin().status(connection.timeout).await {
+        is_ready = status.not_ready.is_none();
+        not_ready_reason = status.not_ready;
     }
-    let words = match (serves, &why_not) {
+    let message = match (is_ready, &not_ready_reason) {
         (true, _) => "the node serves".to_owned(),
-        (false, Some(why)) => format!("the node is not ready: {why}"),
+        (false, Some(reason)) => format!("the node is not ready: {reason}"),
         (false, None) => "the node does not serve".to_owned(),
     };
-    format
-        .print(&Printout::default().json("serves", serves).json("why_not", why_not).note(words))?;
-    Ok(if serves { Exit::Ok } else { Exit::Refused })
+    format.print(
+        &Printout::default()
+            .json("serves", is_ready)
+            .json("why_not", not_ready_reason)
+            .note(message),
+    )?;
+    Ok(if is_ready { Exit::Ok } else { Exit::Refused })
 }
 
 /// If the node requires TLS, connects with TLS and the name in the node's certificate, unless flags
@@ -60,8 +66,8 @@ fn apply_node_tls(
     setting: impl Fn(&str) -> Option<String>,
 ) -> anyhow::Result<()> {
     let Connection { tls, tls_ca, tls_cert, tls_name, .. } = &*connection;
-    let is_said = *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some();
-    if is_said || setting("JETON_CLIENT_TLS").as_deref() != Some("require") {
+    let has_tls_flags = *tls || tls_ca.is_some() || tls_cert.is_some() || tls_name.is_some();
+    if has_tls_flags || setting("JETON_CLIENT_TLS").as_deref() != Some("require") {
         return Ok(());
     }
     let file = |name| setting(name).filter(|file| !file.is_empty());
@@ -69,7 +75,7 @@ fn apply_node_tls(
     connection.tls_ca = file("JETON_CLIENT_TLS_AUTHORITIES").map(PathBuf::from);
     if let Some(certificate) = file("JETON_CLIENT_TLS_CERTIFICATE") {
         // Neither a URI nor a wildcard is the name of a host.
-        let mut names = jeton_pki::names_in(Path::new(&certificate))?.into_iter();
+        let mut names = jeton_pki::read_names(Path::new(&certificate))?.into_iter();
         connection.tls_name =
             names.find(|name| !name.contains("://")).map(|name| name.replacen('*', "node", 1));
     }
@@ -77,13 +83,13 @@ fn apply_node_tls(
 }
 
 /// Returns a local address for connecting to a node that listens on `address`.
-fn reachable(mut listens: SocketAddr) -> SocketAddr {
-    match listens.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => listens.set_ip(Ipv4Addr::LOCALHOST.into()),
-        IpAddr::V6(ip) if ip.is_unspecified() => listens.set_ip(Ipv6Addr::LOCALHOST.into()),
+fn local_address(mut address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(ip) if ip.is_unspecified() => address.set_ip(Ipv6Addr::LOCALHOST.into()),
         _ => {}
     }
-    listens
+    address
 }
 
 #[cfg(test)]
@@ -91,14 +97,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_listens_everywhere_is_asked_on_this_machine() {
-        let asked = |text: &str| reachable(text.parse().unwrap()).to_string();
-        assert_eq!(asked("0.0.0.0:7401"), "127.0.0.1:7401");
-        assert_eq!(asked("[::]:7401"), "[::1]:7401");
-        assert_eq!(asked("10.0.0.1:7401"), "10.0.0.1:7401");
+    fn wildcard_address_resolves_to_loopback() {
+        let resolve = |text: &str| local_address(text.parse().unwrap()).to_string();
+        assert_eq!(resolve("0.0.0.0:7401"), "127.0.0.1:7401");
+        assert_eq!(resolve("[::]:7401"), "[::1]:7401");
+        assert_eq!(resolve("10.0.0.1:7401"), "10.0.0.1:7401");
     }
     #[test]
-    fn a_node_that_requires_tls_is_called_by_the_name_in_its_certificate() {
+    fn required_tls_uses_name_from_node_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let day = std::time::Duration::from_secs(86_400);
         let (authority, _) = jeton_pki::Authority::new("test", day).unwrap();
@@ -106,7 +112,7 @@ mod tests {
         let issued = authority.issue(jeton_pki::Purpose::Node, &names, day).unwrap();
         let file = dir.path().join("cert.pem");
         jeton_pki::write(&file, &issued.certificate, true, "").unwrap();
-        let asked = |mode: &str| {
+        let resolve = |mode: &str| {
             let mut connection = Connection {
                 profile: None,
                 endpoints: vec![default_endpoint()],
@@ -127,9 +133,9 @@ mod tests {
             apply_node_tls(&mut connection, setting).unwrap();
             (connection.tls, connection.tls_ca, connection.tls_name)
         };
-        let (tls, authorities, name) = asked("require");
+        let (tls, authorities, name) = resolve("require");
         assert_eq!((tls, name.as_deref()), (true, Some("node.example")));
         assert_eq!(authorities.as_deref(), Some(Path::new("ca.pem")));
-        assert!(!asked("prefer").0, "it is called without, as before");
+        assert!(!resolve("prefer").0, "it is called without, as before");
     }
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use jeton_client::admin::{Issuer, IssuerChange};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Json, Printout, duration, time};
 
@@ -68,7 +68,7 @@ pub struct KeyArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<IssuerCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<IssuerCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
@@ -90,7 +90,7 @@ pub async fn run(args: OfCluster<IssuerCommand>, format: Format) -> anyhow::Resu
         }
         IssuerCommand::Delete { tenant } => {
             admin.remove_issuer(&tenant, timeout).await?;
-            format.print(&Printout::result("REMOVED").fact("tenant", tenant))?;
+            format.print(&Printout::result("REMOVED").field("tenant", tenant))?;
         }
     }
     Ok(Exit::Ok)
@@ -101,7 +101,7 @@ fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> 
     let change = change.algorithm(&algorithm);
     let Some(file) = key else { return Ok(change) };
     let unreadable = |error| Usage::error(format!("cannot read {}: {error}", file.display()));
-    let bytes = jeton_server::text::bytes_of(&file).map_err(unreadable)?;
+    let bytes = jeton_server::text::read_bytes(&file).map_err(unreadable)?;
     // Text around the key, such as the names that `openssl pkcs12` writes, may be in any encoding.
     let pem =
         jeton_server::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
@@ -110,26 +110,26 @@ fn with_key(change: IssuerChange, new: KeyArgs) -> anyhow::Result<IssuerChange> 
 
 fn printout(issuer: Issuer) -> Printout {
     let now = time::now().0;
-    let in_words = issuer.keys.iter().map(|key| match (key.signs_from.0, key.ends_at) {
+    let key_descriptions = issuer.keys.iter().map(|key| match (key.signs_from.0, key.ends_at) {
         (from, _) if from > now => {
-            format!("{} (signs in {})", key.id, duration::show_rounded(from - now))
+            format!("{} (signs in {})", key.id, duration::format_rounded(from - now))
         }
-        (_, Some(at)) if at.0 > now => {
-            format!("{} (ends in {})", key.id, duration::show_rounded(at.0 - now))
+        (_, Some(ends_at)) if ends_at.0 > now => {
+            format!("{} (ends in {})", key.id, duration::format_rounded(ends_at.0 - now))
         }
         _ => key.id.clone(),
     });
-    let in_words = in_words.collect::<Vec<_>>().join(", ");
+    let key_descriptions = key_descriptions.collect::<Vec<_>>().join(", ");
     let keys = issuer.keys.into_iter().map(|key| {
         Printout::default()
             .json("id", key.id)
             .json("signs_from_unix_ms", key.signs_from.0)
-            .json_if("ends_at_unix_ms", key.ends_at.map(|at| at.0))
+            .json_if("ends_at_unix_ms", key.ends_at.map(|ends_at| ends_at.0))
     });
     Printout::default()
-        .fact("tenant", issuer.tenant)
+        .field("tenant", issuer.tenant)
         .labelled("url", "issuer", issuer.url)
-        .fact("endpoints", issuer.endpoints)
+        .field("endpoints", issuer.endpoints)
         .json("keys", keys.collect::<Json>())
-        .row("keys", in_words)
+        .row("keys", key_descriptions)
 }

@@ -26,16 +26,16 @@ pub struct KeyOptions {
 
 impl KeyOptions {
     /// Sets when the other keys expire, and removes expired ones. Returns when the new key expires.
-    pub fn make_room(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
+    pub fn apply_expiry(&self, keys: &mut Vec<HeldKey>) -> Option<UnixMs> {
         let now = now();
         if let Some(others_end_in) = self.others_end_in {
             let end = add_duration(now, others_end_in);
             for key in &mut *keys {
-                key.ends_at = Some(key.ends_at.map_or(end, |at| at.min(end)));
+                key.ends_at = Some(key.ends_at.map_or(end, |ends_at| ends_at.min(end)));
             }
         }
         // Expired keys would only take up space.
-        keys.retain(|key| key.ends_at.is_none_or(|at| at > now));
+        keys.retain(|key| key.ends_at.is_none_or(|ends_at| ends_at > now));
         self.lifetime.map(|lifetime| add_duration(now, lifetime))
     }
 }
@@ -45,7 +45,7 @@ impl KeyOptions {
 pub async fn store_then_register<T, E>(
     file: Option<&Path>,
     text: &str,
-    taken: impl Future<Output = Result<T, E>>,
+    registration: impl Future<Output = Result<T, E>>,
 ) -> anyhow::Result<T>
 where
     anyhow::Error: From<E>,
@@ -54,11 +54,13 @@ where
         let advice = "choose another file, or remove it";
         jeton_pki::write(path, &format!("{text}\n"), false, advice)?;
     }
-    let taken = taken.await;
-    if taken.is_err() && let Some(path) = file {
+    let registration = registration.await;
+    if registration.is_err()
+        && let Some(path) = file
+    {
         jeton_pki::remove(path);
     }
-    Ok(taken?)
+    Ok(registration?)
 }
 
 /// Adds the new key or secret (the last of `keys`) to its owner's printout. Shows either its text,
@@ -66,14 +68,14 @@ where
 pub fn add_new_key(
     owner: Printout,
     keys: &[HeldKey],
-    what: &'static str,
+    label: &'static str,
     text: Option<&str>,
     file: Option<&Path>,
 ) -> Printout {
     owner
-        .fact("number", keys.last().map_or(0, |key| key.number))
-        .fact_if(what, text)
-        .fact_if("file", file.map(|file| file.display().to_string()))
+        .field("number", keys.last().map_or(0, |key| key.number))
+        .field_if(label, text)
+        .field_if("file", file.map(|file| file.display().to_string()))
         .notes(text.map(|_| "\nIt is not shown again."))
 }
 
@@ -83,7 +85,7 @@ pub fn list(keys: &[HeldKey]) -> Json {
         Printout::default()
             .json("number", key.number)
             .json("made_at_unix_ms", key.made_at.0)
-            .json("ends_at_unix_ms", key.ends_at.map(|at| at.0))
+            .json("ends_at_unix_ms", key.ends_at.map(|ends_at| ends_at.0))
     };
     keys.iter().map(key).collect()
 }
@@ -93,12 +95,14 @@ pub fn describe_keys(keys: &[HeldKey]) -> String {
     let now = now().0;
     let key = |key: &HeldKey| match key.ends_at {
         None => key.number.to_string(),
-        Some(at) if at.0 <= now => format!("{} (ended)", key.number),
-        Some(at) => format!("{} (ends in {})", key.number, duration::show_rounded(at.0 - now)),
+        Some(ends_at) if ends_at.0 <= now => format!("{} (ended)", key.number),
+        Some(ends_at) => {
+            format!("{} (ends in {})", key.number, duration::format_rounded(ends_at.0 - now))
+        }
     };
     keys.iter().map(key).collect::<Vec<_>>().join(", ")
 }
 
-fn add_duration(now: UnixMs, by: Duration) -> UnixMs {
-    UnixMs(now.0.saturating_add(by.as_millis() as u64))
+fn add_duration(now: UnixMs, duration: Duration) -> UnixMs {
+    UnixMs(now.0.saturating_add(duration.as_millis() as u64))
 }

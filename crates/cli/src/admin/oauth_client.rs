@@ -11,9 +11,9 @@ use jeton_core::text::hex;
 use crate::admin::key_options::{self, KeyOptions, store_then_register};
 use crate::admin::released_streams;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, Printout, say};
+use jeton_cli_base::output::{Format, Printout, print_stderr};
 
 const NOTES: &str = "\
 `list` doesn't show the clients in a node's setting gateway_clients: only that node knows them.";
@@ -78,7 +78,7 @@ pub enum SecretCommand {
         options: KeyOptions,
         /// Add a secret that the client already has, by the SHA-256 of its text: 64 hexadecimal
         /// digits, as in gateway_clients.
-        #[arg(long, value_name = "DIGITS", value_parser = sha256, conflicts_with = "to")]
+        #[arg(long, value_name = "DIGITS", value_parser = parse_sha256, conflicts_with = "to")]
         sha256: Option<KeyHash>,
     },
     /// Revoke a secret at once.
@@ -114,13 +114,13 @@ fn parse_reach(text: &str) -> Result<OauthReach, String> {
     OauthReach::named(text).ok_or_else(|| "write own, any or none".to_owned())
 }
 
-fn sha256(text: &str) -> Result<KeyHash, String> {
+fn parse_sha256(text: &str) -> Result<KeyHash, String> {
     let hash = hex::decode_array(text.trim()).map(KeyHash);
     hash.ok_or_else(|| "a SHA-256 has 64 hexadecimal digits".to_owned())
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: ClusterScoped<OauthClientCommand>, format: Format) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
@@ -139,7 +139,7 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<
             introspect,
             access_token_kind,
         } => {
-            let mut client = find(&admin, &named, timeout).await?;
+            let mut client = find_or_new_client(&admin, &named, timeout).await?;
             if public {
                 client.kind = OauthKind::Public;
                 client.revoke = OauthReach::Own;
@@ -152,19 +152,19 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<
                 client.kind = OauthKind::ResourceServer { audience: audience.into() };
                 client.introspect = OauthReach::Any;
             }
-            let new = client.version == 0 && client.kind == OauthKind::Confidential;
-            if new {
+            let is_new = client.version == 0 && client.kind == OauthKind::Confidential;
+            if is_new {
                 client.revoke = OauthReach::Own;
             }
             client.revoke = revoke.unwrap_or(client.revoke);
             client.introspect = introspect.unwrap_or(client.introspect);
             client.access_token_kind = access_token_kind.or(client.access_token_kind);
             let set = admin.set_oauth_client(&client, None, timeout).await?;
-            let provable = set.kind == OauthKind::Public || !set.secrets.is_empty();
+            let can_authenticate = set.kind == OauthKind::Public || !set.secrets.is_empty();
             format.print(&printout(set))?;
-            if !provable {
+            if !can_authenticate {
                 let ClientArgs { id, tenant } = named;
-                say(&format!(
+                print_stderr(&format!(
                     "{id} can't authenticate yet: create a secret with `jeton oauth-client secret \
                      add {id} --tenant {tenant}`"
                 ));
@@ -173,16 +173,18 @@ pub async fn run(args: OfCluster<OauthClientCommand>, format: Format) -> Result<
         OauthClientCommand::Delete { named } => {
             let client = get_client(&admin, &named, timeout).await?;
             let streams = admin.remove_oauth_client_with_streams(&client, timeout).await?;
-            let removed = Printout::result("REMOVED").fact("client", named.id);
-            let removed = removed.fact("tenant", named.tenant);
+            let removed = Printout::result("REMOVED").field("client", named.id);
+            let removed = removed.field("tenant", named.tenant);
             format.print(&removed.and(released_streams::printout(streams)))?;
         }
-        OauthClientCommand::Secret { command } => secret(&admin, command, timeout, format).await?,
+        OauthClientCommand::Secret { command } => {
+            run_secret_command(&admin, command, timeout, format).await?
+        }
     }
     Ok(Exit::Ok)
 }
 
-async fn secret(
+async fn run_secret_command(
     admin: &Admin,
     command: SecretCommand,
     timeout: Duration,
@@ -191,15 +193,15 @@ async fn secret(
     match command {
         SecretCommand::Add { named, options, sha256 } => {
             let mut client = get_client(admin, &named, timeout).await?;
-            let ends_at = options.make_room(&mut client.secrets);
+            let ends_at = options.apply_expiry(&mut client.secrets);
             let secret = OauthSecret::random(&OsEntropy)?;
             let hash = sha256.unwrap_or_else(|| secret.hash());
             let set = admin.set_oauth_client(&client, Some((hash, ends_at)), timeout);
             let set = store_then_register(options.to.as_deref(), secret.reveal(), set).await?;
-            let owner = Printout::default().fact("client", named.id);
+            let owner = Printout::default().field("client", named.id);
             let file = options.to.as_deref();
-            let shown = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
-            format.print(&key_options::add_new_key(owner, &set.secrets, "secret", shown, file))
+            let displayed = (file.is_none() && sha256.is_none()).then(|| secret.reveal());
+            format.print(&key_options::add_new_key(owner, &set.secrets, "secret", displayed, file))
         }
         SecretCommand::Remove { named, number } => {
             let mut client = get_client(admin, &named, timeout).await?;
@@ -213,21 +215,26 @@ async fn secret(
 }
 
 /// Returns the client with this name, or a new one.
-async fn find(admin: &Admin, named: &ClientArgs, timeout: Duration) -> Result<OauthClient> {
+async fn find_or_new_client(
+    admin: &Admin,
+    named: &ClientArgs,
+    timeout: Duration,
+) -> Result<OauthClient> {
     let all = admin.oauth_clients(timeout).await?;
-    let known = all.into_iter().find(|it| it.id == named.id && it.tenant == named.tenant);
-    Ok(known.unwrap_or_else(|| OauthClient::new(&named.tenant, &named.id)))
+    let existing =
+        all.into_iter().find(|client| client.id == named.id && client.tenant == named.tenant);
+    Ok(existing.unwrap_or_else(|| OauthClient::new(&named.tenant, &named.id)))
 }
 
 async fn get_client(admin: &Admin, named: &ClientArgs, timeout: Duration) -> Result<OauthClient> {
-    let client = find(admin, named, timeout).await?;
+    let client = find_or_new_client(admin, named, timeout).await?;
     if client.version == 0 {
         let ClientArgs { id, tenant } = named;
-        let words = format!(
+        let message = format!(
             "the tenant {tenant} has no client {id}: `jeton oauth-client set {id} --tenant \
              {tenant}` creates it"
         );
-        return Err(Usage::error(words));
+        return Err(Usage::error(message));
     }
     Ok(client)
 }
@@ -238,13 +245,14 @@ fn printout(client: OauthClient) -> Printout {
         OauthKind::Public => ("public", None),
         OauthKind::ResourceServer { audience } => ("resource_server", Some(audience.to_string())),
     };
-    let of = audience.as_ref().map(|audience| format!(" of {audience}")).unwrap_or_default();
+    let audience_suffix =
+        audience.as_ref().map(|audience| format!(" of {audience}")).unwrap_or_default();
     let access_tokens = client.access_token_kind.clone().map(|kind| ("access tokens", kind));
     Printout::default()
-        .fact("client", client.id)
-        .fact("tenant", client.tenant)
+        .field("client", client.id)
+        .field("tenant", client.tenant)
         .json("kind", kind)
-        .row("kind", format!("{kind}{of}"))
+        .row("kind", format!("{kind}{audience_suffix}"))
         .json_if("audience", audience)
         .labelled("revoke", "revokes", client.revoke.name())
         .labelled("introspect", "introspects", client.introspect.name())

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use jeton_pki::{AUTHORITY, AUTHORITY_KEY, Authority, Purpose};
+use jeton_pki::{Authority, CA_CERTIFICATE_FILE, CA_KEY_FILE, Purpose};
 
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Printout, duration};
@@ -14,9 +14,9 @@ Each directory gets cert.pem, key.pem and ca.pem. Keep ca-key.pem off the nodes:
 anyone can impersonate them.";
 
 /// File name of a certificate in its directory.
-const CERTIFICATE: &str = "cert.pem";
+const CERTIFICATE_FILE: &str = "cert.pem";
 /// File name of a certificate's private key.
-const KEY: &str = "key.pem";
+const KEY_FILE: &str = "key.pem";
 
 /// The arguments of `jeton pki`.
 #[derive(Debug, Args)]
@@ -82,58 +82,61 @@ pub struct CertificateArgs {
 
 /// Runs the command.
 pub fn run(args: &PkiArgs, format: Format) -> anyhow::Result<Exit> {
-    let made = match &args.command {
+    let report = match &args.command {
         PkiCommand::Revoke { certificates, authority } => {
             let authorities = jeton_pki::revoke(authority, certificates)?;
             Printout::default()
-                .fact("authorities", shown(&authorities))
+                .field("authorities", display_path(&authorities))
                 .note("Add its content to ca.pem on all nodes: they read it within half a minute")
         }
         PkiCommand::Authority { dir, name, lifetime } => {
             let (_, issued) = Authority::new(name, *lifetime)?;
             let advice = "an authority exists there; to create another, name another directory";
-            let certificate = dir.join(AUTHORITY);
-            let key = dir.join(AUTHORITY_KEY);
+            let certificate = dir.join(CA_CERTIFICATE_FILE);
+            let key = dir.join(CA_KEY_FILE);
             jeton_pki::write(&key, &issued.key, false, advice)?;
             jeton_pki::write(&certificate, &issued.certificate, false, advice)?;
             printout(vec![name.clone()], &certificate, &key, None, issued.ends_at_unix_ms)
         }
-        PkiCommand::Node(issue) => issue.make(Purpose::Node)?,
-        PkiCommand::Client(issue) => issue.make(Purpose::Client)?,
+        PkiCommand::Node(issue) => issue.issue_certificate(Purpose::Node)?,
+        PkiCommand::Client(issue) => issue.issue_certificate(Purpose::Client)?,
     };
-    format.print(&made)?;
+    format.print(&report)?;
     Ok(Exit::Ok)
 }
 
 impl CertificateArgs {
-    fn make(&self, purpose: Purpose) -> anyhow::Result<Printout> {
+    fn issue_certificate(&self, purpose: Purpose) -> anyhow::Result<Printout> {
         let authority = Authority::read(&self.authority)?;
-        let at = |name: &str| self.to.join(name);
-        let names =
-            if self.renew { jeton_pki::names_in(&at(CERTIFICATE))? } else { self.names.clone() };
+        let output_path = |name: &str| self.to.join(name);
+        let names = if self.renew {
+            jeton_pki::read_names(&output_path(CERTIFICATE_FILE))?
+        } else {
+            self.names.clone()
+        };
         if names.is_empty() {
-            let path = shown(&at(CERTIFICATE));
+            let path = display_path(&output_path(CERTIFICATE_FILE));
             return Err(Usage::error(format!("the certificate in {path} has no names to copy")));
         }
         let issued = authority.issue(purpose, &names, self.lifetime)?;
         let advice = "add --renew to replace it, or name another directory";
-        jeton_pki::write(&at(KEY), &issued.key, self.renew, advice)?;
-        jeton_pki::write(&at(CERTIFICATE), &issued.certificate, self.renew, advice)?;
+        jeton_pki::write(&output_path(KEY_FILE), &issued.key, self.renew, advice)?;
+        jeton_pki::write(&output_path(CERTIFICATE_FILE), &issued.certificate, self.renew, advice)?;
         // Append the authority: it may be new, and nodes may have to trust the old one for a while.
-        let authorities = at(AUTHORITY);
-        let known = std::fs::read_to_string(&authorities).unwrap_or_default();
-        if !known.contains(authority.certificate().trim()) {
-            let both = format!("{}{known}", authority.certificate());
-            jeton_pki::write(&authorities, &both, true, advice)?;
+        let authorities = output_path(CA_CERTIFICATE_FILE);
+        let existing = std::fs::read_to_string(&authorities).unwrap_or_default();
+        if !existing.contains(authority.certificate().trim()) {
+            let bundle = format!("{}{existing}", authority.certificate());
+            jeton_pki::write(&authorities, &bundle, true, advice)?;
         }
-        let certificate = at(CERTIFICATE);
-        let key = at(KEY);
+        let certificate = output_path(CERTIFICATE_FILE);
+        let key = output_path(KEY_FILE);
         let ends_at = issued.ends_at_unix_ms;
         Ok(printout(names, &certificate, &key, Some(&authorities), ends_at))
     }
 }
 
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     path.display().to_string()
 }
 
@@ -146,10 +149,10 @@ fn printout(
     ends_at_unix_ms: u64,
 ) -> Printout {
     Printout::default()
-        .fact("names", names)
-        .fact("certificate", shown(certificate))
-        .fact("key", shown(key))
-        .fact_if("authorities", authorities.map(shown))
+        .field("names", names)
+        .field("certificate", display_path(certificate))
+        .field("key", display_path(key))
+        .field_if("authorities", authorities.map(display_path))
         .time("ends_at_unix_ms", "ends at", ends_at_unix_ms)
         .ordered(["names", "certificate", "key", "ends at"])
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 
-use jeton_cli_base::input::profiles::{PROFILE, Profile, Profiles};
+use jeton_cli_base::input::profiles::{PROFILE_VAR, Profile, Profiles};
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash};
 
@@ -60,35 +60,41 @@ pub struct ProfileArgs {
     #[arg(long)]
     tls: bool,
     /// Use TLS, and trust the certificate authorities in this file (PEM).
-    #[arg(long, value_name = "FILE", value_parser = file)]
+    #[arg(long, value_name = "FILE", value_parser = parse_file_path)]
     tls_ca: Option<String>,
     /// Use TLS with this client certificate (PEM).
-    #[arg(long, value_name = "FILE", value_parser = file, requires = "tls_key")]
+    #[arg(long, value_name = "FILE", value_parser = parse_file_path, requires = "tls_key")]
     tls_cert: Option<String>,
     /// The private key of the client certificate (PEM).
-    #[arg(long, value_name = "FILE", value_parser = file, requires = "tls_cert")]
+    #[arg(long, value_name = "FILE", value_parser = parse_file_path, requires = "tls_cert")]
     tls_key: Option<String>,
     /// The name that nodes' certificates must have.
     #[arg(long, value_name = "NAME")]
     tls_name: Option<String>,
     /// Send the API key in this file.
-    #[arg(long, value_name = "FILE", value_parser = file)]
+    #[arg(long, value_name = "FILE", value_parser = parse_file_path)]
     api_key_file: Option<String>,
 }
 
 /// Makes a file's path absolute. Doesn't resolve symlinks, since renewals replace their targets.
-fn file(path: &str) -> Result<String> {
-    let whole: PathBuf = std::path::absolute(path)?;
-    anyhow::ensure!(whole.is_file(), "there is no such file");
-    whole.into_os_string().into_string().map_err(|_| Usage::error("its folder's name is not UTF-8"))
+fn parse_file_path(path: &str) -> Result<String> {
+    let absolute: PathBuf = std::path::absolute(path)?;
+    anyhow::ensure!(absolute.is_file(), "there is no such file");
+    absolute
+        .into_os_string()
+        .into_string()
+        .map_err(|_| Usage::error("its folder's name is not UTF-8"))
 }
 
 impl ProfileArgs {
-    fn profile(self) -> Profile {
+    fn into_profile(self) -> Profile {
         let flags = [
             ("endpoint", Some(self.endpoint.join(","))),
             ("tenant", self.tenant),
-            ("timeout", self.timeout.map(|it| duration::show(jeton_core::ids::millis(it)))),
+            (
+                "timeout",
+                self.timeout.map(|timeout| duration::format(jeton_core::ids::millis(timeout))),
+            ),
             ("tls", self.tls.then(|| "true".to_owned())),
             ("tls-ca", self.tls_ca),
             ("tls-cert", self.tls_cert),
@@ -102,42 +108,41 @@ impl ProfileArgs {
 
 /// Runs the command.
 pub fn run(command: ProfileCommand, format: Format) -> Result<Exit> {
-    let mut all = Profiles::load()?;
-    let done = match command {
-        ProfileCommand::List => return format.print(&list(&all)).map(|()| Exit::Ok),
+    let mut store = Profiles::load()?;
+    let printout = match command {
+        ProfileCommand::List => return format.print(&list(&store)).map(|()| Exit::Ok),
         ProfileCommand::Set(args) => {
             let name = args.name.clone();
-            all.profiles.insert(name.clone(), args.profile());
+            store.profiles.insert(name.clone(), args.into_profile());
             let hint =
                 format!("Add --profile {name} to a command, or run: jeton profile use {name}");
-            Printout::result("SAVED").fact("profile", name).note(hint)
+            Printout::result("SAVED").field("profile", name).note(hint)
         }
         ProfileCommand::Use { name, .. } => {
-            name.as_deref().map(|name| all.get(name)).transpose()?;
-            all.default.clone_from(&name);
-            Printout::result("SAVED").fact("default", name).notes(
-                std::env::var(PROFILE)
-                    .ok()
-                    .filter(|it| !it.is_empty())
-                    .map(|it| format!("In this shell, {PROFILE}={it} wins over the default.")),
+            name.as_deref().map(|name| store.get(name)).transpose()?;
+            store.default.clone_from(&name);
+            Printout::result("SAVED").field("default", name).notes(
+                std::env::var(PROFILE_VAR).ok().filter(|value| !value.is_empty()).map(|value| {
+                    format!("In this shell, {PROFILE_VAR}={value} wins over the default.")
+                }),
             )
         }
         ProfileCommand::Delete { name } => {
-            all.get(&name)?;
-            all.profiles.remove(&name);
-            all.default.take_if(|default| *default == name);
-            Printout::result("DELETED").fact("profile", name)
+            store.get(&name)?;
+            store.profiles.remove(&name);
+            store.default.take_if(|default| *default == name);
+            Printout::result("DELETED").field("profile", name)
         }
     };
-    format.print(&done.fact("file", all.save()?.display().to_string()))?;
+    format.print(&printout.field("file", store.save()?.display().to_string()))?;
     Ok(Exit::Ok)
 }
 
-fn list(all: &Profiles) -> Printout {
-    let items = all.profiles.iter().map(|(name, profile)| {
-        let is_default = all.default.as_ref() == Some(name);
+fn list(store: &Profiles) -> Printout {
+    let items = store.profiles.iter().map(|(name, profile)| {
+        let is_default = store.default.as_ref() == Some(name);
         Printout::default()
-            .fact("profile", name.as_str())
+            .field("profile", name.as_str())
             .json("default", is_default)
             .json("flags", serde_json::json!(profile))
             .row("default", if is_default { "yes" } else { "no" })

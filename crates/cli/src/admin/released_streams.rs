@@ -9,15 +9,15 @@ pub(super) fn printout(streams: Vec<ReleasedStream>) -> Printout {
     if streams.is_empty() {
         return Printout::default();
     }
-    let one = |ReleasedStream { tenant, id, disabled, .. }| {
-        let fate = if disabled { "disabled" } else { "stays, since an operator created it" };
+    let format_stream = |ReleasedStream { tenant, id, disabled, .. }| {
+        let outcome = if disabled { "disabled" } else { "stays, since an operator created it" };
         Printout::default()
-            .row("stream", format!("{id} in {tenant}: {fate}"))
+            .row("stream", format!("{id} in {tenant}: {outcome}"))
             .json("tenant", tenant)
             .json("stream", id)
             .json("disabled", disabled)
     };
-    Printout::default().parts("streams", streams.into_iter().map(one)).note(
+    Printout::default().parts("streams", streams.into_iter().map(format_stream)).note(
         "\nThese streams have no owner now. Delete one with `jeton stream delete`, or hand it over \
          with `jeton stream set STREAM --owner NAME --status enabled`.",
     )

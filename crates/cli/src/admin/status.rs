@@ -13,13 +13,13 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::errors::full_message;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::numbers::{counted, grouped};
+use jeton_cli_base::output::numbers::{format_count, format_number};
 use jeton_cli_base::output::terminal::Screen;
 use jeton_cli_base::output::{self, Format, Printout, or_dash, time};
 
-const WATCH_EVERY: Duration = Duration::from_secs(2);
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// The states of members that don't respond.
-const SILENT: [&str; 2] = ["unreachable", "not answering"];
+const UNRESPONSIVE_STATES: [&str; 2] = ["unreachable", "not answering"];
 /// The duration of one traffic sample.
 const SAMPLE_SECONDS: u64 = 10;
 
@@ -40,41 +40,44 @@ pub async fn run(args: StatusArgs, format: Format) -> Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     if !args.watch {
-        return format.print(&look(&admin, timeout).await?).map(|()| Exit::Ok);
+        return format.print(&fetch_report(&admin, timeout).await?).map(|()| Exit::Ok);
     }
-    let is_redrawn = format == Format::Table && Screen::of(io::stdout()).can_redraw();
+    let is_redrawn = format == Format::Table && Screen::detect(io::stdout()).can_redraw();
     loop {
-        let seen = look(&admin, timeout.min(WATCH_EVERY)).await;
-        let seen = seen.unwrap_or_else(|it| Printout::default().fact("error", full_message(&it)));
-        let seen = seen.note(format!("\nAs of {}", time::show(time::now().0)));
-        let text = format.text_on(&seen, Screen::of(io::stdout()))?;
+        let report = fetch_report(&admin, timeout.min(WATCH_INTERVAL)).await;
+        let report =
+            report.unwrap_or_else(|error| Printout::default().field("error", full_message(&error)));
+        let report = report.note(format!("\nAs of {}", time::format(time::now().0)));
+        let text = format.render_for(&report, Screen::detect(io::stdout()))?;
         if !output::write(&if is_redrawn { format!("\x1b[H\x1b[J{text}") } else { text })? {
             return Ok(Exit::Ok);
         }
-        tokio::time::sleep(WATCH_EVERY).await;
+        tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 
-async fn look(admin: &Admin, timeout: Duration) -> Result<Printout> {
+async fn fetch_report(admin: &Admin, timeout: Duration) -> Result<Printout> {
     let status = admin.status(timeout).await?;
     // A node has no overview while it is starting, or if it runs an older release.
-    Ok(match admin.overview(timeout.min(WATCH_EVERY)).await {
+    Ok(match admin.overview(timeout.min(WATCH_INTERVAL)).await {
         Ok(overview) => {
             // The overview has waited for silent members, and an election may have ended meanwhile.
-            let has_waited = overview.members.iter().any(|it| !it.counted);
+            let has_waited = overview.members.iter().any(|member| !member.counted);
             let status = if has_waited { admin.status(timeout).await? } else { status };
-            glance(&status, &overview).and(status::printout(status).for_programs())
+            overview_printout(&status, &overview).and(status::printout(status).json_only())
         }
         Err(_) => status::printout(status),
     })
 }
 
-fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
-    let table = Printout::under(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
+fn overview_printout(status: &ClusterStatus, overview: &Overview) -> Printout {
+    let table = Printout::with_headings(["NODE", "ROLE", "STATE", "ADDRESS", "UP", "VERSION"]);
     let table = status.members.iter().fold(table, |table, member| {
-        let stated = overview.members.iter().find(|it| it.node_id == member.node_id);
-        let is_away = stated.is_some_and(|it| SILENT.contains(&&*it.state));
-        let up = member.report.up_ms.filter(|_| member.reachable != Some(false) && !is_away);
+        let summary = overview.members.iter().find(|entry| entry.node_id == member.node_id);
+        let is_unresponsive =
+            summary.is_some_and(|entry| UNRESPONSIVE_STATES.contains(&&*entry.state));
+        let uptime_ms =
+            member.report.up_ms.filter(|_| member.reachable != Some(false) && !is_unresponsive);
         table.cells([
             member.node_id.to_string(),
             if member.leader && member.reachable == Some(false) {
@@ -83,41 +86,44 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
                 role(member)
             }
             .to_owned(),
-            stated.map_or_else(|| member_state(status, member), |it| it.state.clone()),
+            summary.map_or_else(|| member_state(status, member), |entry| entry.state.clone()),
             member.client_address.clone(),
-            or_dash(up.map(|ms| rounded_duration(Duration::from_millis(ms)))),
+            or_dash(uptime_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
             or_dash(member.version.as_ref()),
         ])
     });
     let active = overview.active_logins.zip(overview.active_sessions).map(|(logins, sessions)| {
         format!(
             "The latest count found {} and {}.",
-            counted(logins, "active login"),
-            counted(sessions, "session")
+            format_count(logins, "active login"),
+            format_count(sessions, "session")
         )
     });
     let sample = overview.samples.last();
-    let traffic = sample.filter(|it| it.calls > 0).map(|it| {
-        let calls = counted(it.calls, "call");
-        let failed = grouped(it.failures);
-        let p99 = f64::from(it.p99_micros) / 1_000.0;
+    let traffic = sample.filter(|sample| sample.calls > 0).map(|sample| {
+        let calls = format_count(sample.calls, "call");
+        let failed = format_number(sample.failures);
+        let p99 = f64::from(sample.p99_micros) / 1_000.0;
         format!(
             "Recent traffic: {calls} in {SAMPLE_SECONDS} s, 99 % within {p99:.1} ms, {failed} \
              failed."
         )
     });
-    let problems = status.problems.iter().map(|it| ProblemReport::from(it.clone()).sentence());
+    let problems =
+        status.problems.iter().map(|problem| ProblemReport::from(problem.clone()).sentence());
     // Nodes report an unresponsive member only after a few seconds.
-    let unreported = overview.members.iter().filter(|it| {
-        SILENT.contains(&&*it.state)
-            && status.members.iter().any(|of| of.node_id == it.node_id && of.silent.is_none())
+    let unreported = overview.members.iter().filter(|member| {
+        UNRESPONSIVE_STATES.contains(&&*member.state)
+            && status
+                .members
+                .iter()
+                .any(|peer| peer.node_id == member.node_id && peer.silent.is_none())
     });
     let unreported = unreported
-        .map(|it| format!("Node {} has not answered. Check whether it runs.", it.node_id));
-    let election = (status.problems.is_empty() && !status.members.iter().any(|it| it.leader))
-        .then_some(
-            "The nodes are electing a leader, and calls wait for that. Ask again in a moment.",
-        );
+        .map(|member| format!("Node {} has not answered. Check whether it runs.", member.node_id));
+    let election = (status.problems.is_empty()
+        && !status.members.iter().any(|member| member.leader))
+    .then_some("The nodes are electing a leader, and calls wait for that. Ask again in a moment.");
     let peers = status.members.iter().any(|member| member.silent.is_some()).then_some(
         "A node has two addresses: the table shows the one for clients, and a report the peer \
          address, which other nodes use.",
@@ -128,12 +134,12 @@ fn glance(status: &ClusterStatus, overview: &Overview) -> Printout {
         .notes(election)
         .notes(active)
         .notes(traffic)
-        .notes(problems.map(|words| format!("\nNode {} reports: {words}", status.node_id)))
+        .notes(problems.map(|message| format!("\nNode {} reports: {message}", status.node_id)))
         .notes(peers)
-        .notes(status.unprotected.iter().map(|words| format!("Not protected: {words}")))
+        .notes(status.unprotected.iter().map(|message| format!("Not protected: {message}")))
         .json("summary", overview.summary.as_str())
         .json("active_logins", overview.active_logins)
         .json("active_sessions", overview.active_sessions)
-        .json("calls_per_s", sample.map(|it| it.calls as f64 / SAMPLE_SECONDS as f64))
-        .json("p99_us", sample.map(|it| it.p99_micros))
+        .json("calls_per_s", sample.map(|sample| sample.calls as f64 / SAMPLE_SECONDS as f64))
+        .json("p99_us", sample.map(|sample| sample.p99_micros))
 }

@@ -5,7 +5,7 @@ use jeton_client::StreamStatus;
 use jeton_client::admin::{Delivery, Stream};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
 
@@ -108,7 +108,7 @@ pub enum DeliveryStatus {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: TenantScoped<StreamCommand>, format: Format) -> anyhow::Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let admin = client.admin();
     let tenant = args.tenant.tenant;
@@ -137,20 +137,20 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
                 (.., Some(url)) => Some(Delivery::Logout(url)),
                 _ => None,
             };
-            let before = admin.streams(&tenant, timeout).await?;
-            let before = before.into_iter().find(|stream| stream.id == id);
-            let mut stream = match (before, delivery) {
-                (Some(mut before), delivery) => {
-                    before.delivery = delivery.unwrap_or(before.delivery);
-                    before
+            let existing = admin.streams(&tenant, timeout).await?;
+            let existing = existing.into_iter().find(|stream| stream.id == id);
+            let mut stream = match (existing, delivery) {
+                (Some(mut existing), delivery) => {
+                    existing.delivery = delivery.unwrap_or(existing.delivery);
+                    existing
                 }
                 (None, Some(delivery)) => Stream::new(&tenant, &id, delivery),
                 (None, None) => {
-                    let words = format!(
+                    let message = format!(
                         "there is no stream {id} yet: choose how it receives events, with --poll, \
                          --push or --logout"
                     );
-                    return Err(Usage::error(words));
+                    return Err(Usage::error(message));
                 }
             };
             stream.audience = audience;
@@ -164,30 +164,31 @@ pub async fn run(args: InTenant<StreamCommand>, format: Format) -> anyhow::Resul
                 Some(DeliveryStatus::Disabled) => StreamStatus::Disabled,
                 None => stream.status,
             };
-            let shown = authorization_from.map(|name| {
+            let authorization = authorization_from.map(|name| {
                 let unset = |_| {
                     Usage::error(format!("the environment variable {name} is not set, or not text"))
                 };
                 std::env::var(&name).map_err(unset)
             });
-            let shown = shown.transpose()?.unwrap_or_default();
-            format.print(&printout(admin.set_stream(&stream, &shown, timeout).await?))?;
+            let authorization = authorization.transpose()?.unwrap_or_default();
+            format.print(&printout(admin.set_stream(&stream, &authorization, timeout).await?))?;
         }
         StreamCommand::Retry { id } => {
-            let known = admin.streams(&tenant, timeout).await?;
-            if known.iter().all(|stream| stream.id != id) {
+            let streams = admin.streams(&tenant, timeout).await?;
+            if streams.iter().all(|stream| stream.id != id) {
                 return Err(Usage::error(format!("there is no stream {id}")));
             }
             format.print(&printout(admin.retry_stream(&tenant, &id, timeout).await?))?;
         }
         StreamCommand::Delete { id } => {
             admin.remove_stream(&tenant, &id, timeout).await?;
-            format.print(&Printout::result("REMOVED").fact("stream", id).fact("tenant", tenant))?;
+            format
+                .print(&Printout::result("REMOVED").field("stream", id).field("tenant", tenant))?;
         }
         StreamCommand::Send { event, subject, details } => {
             let tenant = client.tenant(&tenant)?;
             let position = tenant.send_signal(&*subject, &event, &details, timeout).await?;
-            format.print(&Printout::result("SENT").fact("position", position.to_string()))?;
+            format.print(&Printout::result("SENT").field("position", position.to_string()))?;
         }
     }
     Ok(Exit::Ok)
@@ -199,14 +200,14 @@ fn printout(stream: Stream) -> Printout {
         Delivery::Logout(url) => ("logout", Some(url)),
         _ => ("poll", None),
     };
-    let to = url.as_ref().map(|url| format!(" {url}")).unwrap_or_default();
+    let url_suffix = url.as_ref().map(|url| format!(" {url}")).unwrap_or_default();
     // The time of the oldest event that the receiver has not acknowledged.
     let behind_since = stream.behind_since.map(|at| at.0);
     let acknowledged = match behind_since {
         None => "all".to_owned(),
         Some(since) => {
             let ago = time::now().0.saturating_sub(since);
-            format!("nothing of the last {}", duration::show_rounded(ago))
+            format!("nothing of the last {}", duration::format_rounded(ago))
         }
     };
     let owner = Some(&stream.owner).filter(|owner| !owner.is_empty());
@@ -216,10 +217,10 @@ fn printout(stream: Stream) -> Printout {
             (false, 1) => "refuses an event".to_owned(),
             (false, count) => format!("refuses {count} events"),
         };
-        let ago = duration::show_rounded(time::now().0.saturating_sub(problem.at.0));
+        let ago = duration::format_rounded(time::now().0.saturating_sub(problem.at.0));
         format!("{refused}; {} {ago} ago: {}", problem.event, problem.reason)
     });
-    let failed = stream.problem.map(|problem| {
+    let problem_json = stream.problem.map(|problem| {
         Printout::default()
             .json("refused", problem.refused)
             .json("all_wait", problem.all_wait)
@@ -229,13 +230,13 @@ fn printout(stream: Stream) -> Printout {
             .json("at_unix_ms", problem.at.0)
     });
     Printout::default()
-        .fact("stream", stream.id)
+        .field("stream", stream.id)
         .json("tenant", stream.tenant)
         .json("delivery", delivery)
-        .row("delivery", format!("{delivery}{to}"))
+        .row("delivery", format!("{delivery}{url_suffix}"))
         .json_if("url", url)
         .json("audience", stream.audience)
-        .fact("status", stream.status.name())
+        .field("status", stream.status.name())
         .json("events", stream.events)
         .row("acknowledged", acknowledged)
         .row("owner", or_dash(owner))
@@ -246,5 +247,5 @@ fn printout(stream: Stream) -> Printout {
         .json("heard_at_unix_ms", stream.heard_at.0)
         .json_if("behind_since_unix_ms", behind_since)
         .row("problem", or_dash(problem))
-        .json_if("problem", failed)
+        .json_if("problem", problem_json)
 }

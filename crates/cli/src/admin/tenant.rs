@@ -7,14 +7,14 @@ use jeton_client::admin::{Admin, SettingsChange};
 use jeton_client::{ActiveLogins, Kid, TenantView};
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Json, Printout, duration, or_dash};
 use jeton_cli_base::with;
 
-const PAGE_ROWS: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 /// The maximum number of clients in a tenant's table. Those with the most logins are listed.
-const CLIENTS_SHOWN: usize = 10;
+const TOP_CLIENTS_MAX: usize = 10;
 
 /// Works with tenants.
 #[derive(Debug, Subcommand)]
@@ -116,7 +116,7 @@ pub struct SettingsFlags {
 }
 
 impl SettingsFlags {
-    fn change(&self) -> SettingsChange {
+    fn to_change(&self) -> SettingsChange {
         with!(
             SettingsChange::new(),
             grace_default = self.grace,
@@ -134,20 +134,20 @@ impl SettingsFlags {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<TenantCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
-    let done = match args.command {
+    let report = match args.command {
         TenantCommand::List => list(&admin, timeout).await?,
-        TenantCommand::Create { tenant, settings, reuse_name: true } => {
-            printout(admin.create_tenant_reusing_name(&tenant, settings.change(), timeout).await?)
-        }
+        TenantCommand::Create { tenant, settings, reuse_name: true } => printout(
+            admin.create_tenant_reusing_name(&tenant, settings.to_change(), timeout).await?,
+        ),
         TenantCommand::Create { tenant, settings, .. } => {
-            printout(admin.create_tenant(&tenant, settings.change(), timeout).await?)
+            printout(admin.create_tenant(&tenant, settings.to_change(), timeout).await?)
         }
         TenantCommand::Show { tenant } => printout(admin.get_tenant(&tenant, timeout).await?),
         TenantCommand::Set { tenant, if_version, settings } => {
-            let change = settings.change();
+            let change = settings.to_change();
             if change == SettingsChange::new() {
                 return Err(Usage::error("nothing to change: name at least one setting"));
             }
@@ -155,7 +155,7 @@ pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Resu
         }
         TenantCommand::Delete { tenant } => {
             let rows = admin.delete_tenant(&tenant, timeout).await?;
-            Printout::result("DELETED").fact("tenant", tenant).json("rows", rows)
+            Printout::result("DELETED").field("tenant", tenant).json("rows", rows)
         }
         TenantCommand::RotateKey { tenant } => {
             let kid = admin.rotate_tenant_key(&tenant, timeout).await?;
@@ -166,20 +166,20 @@ pub async fn run(args: OfCluster<TenantCommand>, format: Format) -> anyhow::Resu
             key_printout("MARKED", tenant, Kid(kid))
         }
     };
-    format.print(&done)?;
+    format.print(&report)?;
     Ok(Exit::Ok)
 }
 
 async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
     let mut tenants: Vec<TenantView> = Vec::new();
-    let mut next: Option<String> = None;
+    let mut cursor: Option<String> = None;
     loop {
-        let page = admin.list_tenants(PAGE_ROWS, next.as_deref(), timeout).await?;
+        let page = admin.list_tenants(PAGE_SIZE, cursor.as_deref(), timeout).await?;
         tenants.extend(page.tenants);
-        next = page.next;
-        if next.is_none() {
+        cursor = page.next;
+        if cursor.is_none() {
             // The cluster returns shorter names first.
-            tenants.sort_by(|one, other| one.tenant.as_str().cmp(other.tenant.as_str()));
+            tenants.sort_by(|left, right| left.tenant.as_str().cmp(right.tenant.as_str()));
             let tenants: Vec<_> = tenants.into_iter().map(printout).collect();
             let headings =
                 ["TENANT", "LOGINS", "SESSIONS", "KEY", "GRACE", "IDLE", "ROTATIONS", "SHADOW"];
@@ -195,7 +195,7 @@ async fn list(admin: &Admin, timeout: Duration) -> anyhow::Result<Printout> {
 }
 
 fn key_printout(result: &'static str, tenant: String, kid: Kid) -> Printout {
-    Printout::result(result).fact("tenant", tenant).labelled("kid", "key", kid.0)
+    Printout::result(result).field("tenant", tenant).labelled("kid", "key", kid.0)
 }
 
 /// Formats a tenant.
@@ -207,12 +207,12 @@ fn printout(view: TenantView) -> Printout {
         rate => format!("{rate}/s, burst {}", settings.rotation_burst),
     };
     Printout::default()
-        .fact("tenant", view.tenant.to_string())
-        .fact("version", view.version)
+        .field("tenant", view.tenant.to_string())
+        .field("version", view.version)
         .labelled("kid", "key id", view.kid.0)
         .json("compromised_kids", compromised)
         .duration("grace_default_ms", "grace by default", settings.grace_default.0)
-        .fact("grace_until_used", settings.grace_until_used)
+        .field("grace_until_used", settings.grace_until_used)
         .duration("family_lifetime_max_ms", "longest login", settings.family_lifetime_max.0)
         .duration("idle_default_ms", "idle lifetime", settings.idle_default.0)
         .duration("access_ttl_max_ms", "longest access token", settings.access_ttl_max.0)
@@ -221,7 +221,10 @@ fn printout(view: TenantView) -> Printout {
         .row("rotations of a family", limit)
         .labelled("shadow", "shadow mode", settings.shadow)
         .json("families_max_soft", settings.families_max_soft)
-        .row("families, soft quota", or_dash(Some(settings.families_max_soft).filter(|it| *it > 0)))
+        .row(
+            "families, soft quota",
+            or_dash(Some(settings.families_max_soft).filter(|quota| *quota > 0)),
+        )
         .json("ancestors_max", settings.ancestors_max)
         .row(
             "reuse is noticed for",
@@ -238,14 +241,14 @@ fn printout(view: TenantView) -> Printout {
 /// Formats a tenant's counts of active logins and sessions.
 fn logins(logins: ActiveLogins) -> Printout {
     let clients = logins.clients.iter();
-    let largest = clients.clone().take(CLIENTS_SHOWN);
+    let largest = clients.clone().take(TOP_CLIENTS_MAX);
     let largest: Vec<_> = largest.map(|(client, count)| format!("{client} {count}")).collect();
     let clients = clients.map(|(client, families)| {
         Printout::default().json("client", client.as_str()).json("families", *families)
     });
     Printout::default()
         .labelled("families", "logins", logins.families)
-        .fact("sessions", logins.sessions)
+        .field("sessions", logins.sessions)
         .json("clients", clients.collect::<Json>())
         .rows((!largest.is_empty()).then(|| ("logins of clients", largest.join(", "))))
         .json("position", logins.position.to_string())

@@ -7,7 +7,7 @@ use clap::{Command, CommandFactory as _};
 use super::Cli;
 use jeton_cli_base::output::exit;
 use jeton_cli_base::output::terminal::{
-    BAD, COLUMNS, DOUBTFUL, FAINT, GOOD, LITERAL, STRONG, wrap_hanging,
+    BAD, CAUTION, DEFAULT_COLUMNS, FAINT, GOOD, LITERAL, STRONG, wrap_hanging,
 };
 
 /// Usage examples, separated by blank lines. Each has a comment and one command.
@@ -23,21 +23,23 @@ pub(super) const GROUPS: [(&str, &str); 6] = [
     ("Test a cluster", "bench chaos"),
 ];
 /// The commands whose first example appears at the end of the top-level help.
-const FIRST_STEPS: [&str; 4] = ["dev", "token create", "why", "revoke"];
+const FEATURED_COMMANDS: [&str; 4] = ["dev", "token create", "why", "revoke"];
 
 /// Builds the root command with its styled help.
 pub fn command() -> Command {
     let styles = Styles::plain().header(STRONG).usage(STRONG).literal(LITERAL);
-    let styles = styles.error(BAD.bold()).valid(GOOD).invalid(DOUBTFUL);
-    let root = Cli::command().styles(styles).max_term_width(COLUMNS);
+    let styles = styles.error(BAD.bold()).valid(GOOD).invalid(CAUTION);
+    let root = Cli::command().styles(styles).max_term_width(DEFAULT_COLUMNS);
     let root = root.mut_subcommands(|command| with_examples(command, ""));
-    let groups: String = GROUPS.iter().map(|(title, names)| group(&root, title, names)).collect();
-    let examples = section(FIRST_STEPS.iter().filter_map(|path| examples_of(path).next()));
+    let groups: String =
+        GROUPS.iter().map(|(title, names)| render_group(&root, title, names)).collect();
+    let examples =
+        render_examples(FEATURED_COMMANDS.iter().filter_map(|path| find_examples(path).next()));
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}{STRONG}Options:{STRONG:#}\n\
          {{options}}{{after-help}}"
     ))
-    .after_long_help(format!("{examples}\n\n{}", reflowed(exit::HELP)))
+    .after_long_help(format!("{examples}\n\n{}", reflow(exit::HELP)))
     .after_help(examples)
 }
 
@@ -47,15 +49,15 @@ pub fn add_advice(error: &mut clap::Error, command: &Command) {
     if error.get(ContextKind::Usage).is_some() {
         error.insert(ContextKind::Usage, ContextValue::StyledStr(command.clone().render_usage()));
     }
-    let word = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let tip = match error.kind() {
-        ErrorKind::InvalidSubcommand if word(ContextKind::InvalidSubcommand) == "logout" => {
+        ErrorKind::InvalidSubcommand if context(ContextKind::InvalidSubcommand) == "logout" => {
             "to log a user out, run jeton revoke --subject USER"
         }
         ErrorKind::UnknownArgument
             if ["revoke", "suspend", "resume"].contains(&command.get_name())
                 && command.get_positionals().next().is_none()
-                && !word(ContextKind::InvalidArg).starts_with('-') =>
+                && !context(ContextKind::InvalidArg).starts_with('-') =>
         {
             "put --subject before the name of a user, or --client before an app"
         }
@@ -64,7 +66,7 @@ pub fn add_advice(error: &mut clap::Error, command: &Command) {
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
-fn group(root: &Command, title: &str, names: &str) -> String {
+fn render_group(root: &Command, title: &str, names: &str) -> String {
     let line = |name| {
         let about = root.find_subcommand(name)?.get_about()?;
         Some(format!("  {LITERAL}{name:<16}{LITERAL:#}{about}\n"))
@@ -74,7 +76,7 @@ fn group(root: &Command, title: &str, names: &str) -> String {
 }
 
 /// Returns the examples of the command at `path` (such as `token`) and of its subcommands.
-fn examples_of(path: &str) -> impl Iterator<Item = &'static str> + use<> {
+fn find_examples(path: &str) -> impl Iterator<Item = &'static str> + use<> {
     let path = path.to_owned();
     EXAMPLES.trim_end().split("\n\n").filter(move |example| {
         let rest = example.split_once("jeton ").and_then(|(_, words)| words.strip_prefix(&path));
@@ -82,7 +84,7 @@ fn examples_of(path: &str) -> impl Iterator<Item = &'static str> + use<> {
     })
 }
 
-fn section<'a>(examples: impl Iterator<Item = &'a str>) -> String {
+fn render_examples<'a>(examples: impl Iterator<Item = &'a str>) -> String {
     let line = |line: &str| {
         if line.starts_with('#') {
             format!("\n  {FAINT}{line}{FAINT:#}")
@@ -96,19 +98,20 @@ fn section<'a>(examples: impl Iterator<Item = &'a str>) -> String {
 
 fn with_examples(command: Command, parent: &str) -> Command {
     let path = format!("{parent}{}", command.get_name());
-    let first = |sub: &Command| examples_of(&format!("{path} {}", sub.get_name())).next();
+    let first = |sub: &Command| find_examples(&format!("{path} {}", sub.get_name())).next();
     let mut text = if command.has_subcommands() {
-        section(command.get_subcommands().filter_map(first).take(4))
+        render_examples(command.get_subcommands().filter_map(first).take(4))
     } else {
-        section(examples_of(&path))
+        render_examples(find_examples(&path))
     };
-    text.extend(command.get_after_help().map(|it| format!("\n\n{}", reflowed(&it.to_string()))));
+    text.extend(command.get_after_help().map(|note| format!("\n\n{}", reflow(&note.to_string()))));
     command.after_help(text).mut_subcommands(|sub| with_examples(sub, &format!("{path} ")))
 }
 
 /// Rewraps the paragraphs of a note. Indented and numbered lines are not joined.
-fn reflowed(note: &str) -> String {
-    let is_prose = |line: &str| line.starts_with(|it: char| it != ' ' && !it.is_ascii_digit());
+fn reflow(note: &str) -> String {
+    let is_prose =
+        |line: &str| line.starts_with(|first: char| first != ' ' && !first.is_ascii_digit());
     let mut lines: Vec<String> = Vec::new();
     for line in note.lines() {
         match lines.last_mut() {
@@ -116,7 +119,7 @@ fn reflowed(note: &str) -> String {
             _ => lines.push(line.to_owned()),
         }
     }
-    lines.iter().map(|line| wrap_hanging(line, COLUMNS)).collect::<Vec<_>>().join("\n")
+    lines.iter().map(|line| wrap_hanging(line, DEFAULT_COLUMNS)).collect::<Vec<_>>().join("\n")
 }
 
 #[cfg(test)]
@@ -135,22 +138,28 @@ mod tests {
 
     #[test]
     fn each_help_has_an_example_and_fits_80_columns() {
-        let mut root = command().term_width(COLUMNS);
+        let mut root = command().term_width(DEFAULT_COLUMNS);
         root.build();
-        let mut open = vec![root];
-        let mut faults = Vec::new();
-        while let Some(mut command) = open.pop() {
+        let mut pending = vec![root];
+        let mut long_lines = Vec::new();
+        while let Some(mut command) = pending.pop() {
             let text = format!("{}{}", command.render_help(), command.render_long_help());
             assert!(text.contains("Examples:\n  # "), "{text}");
-            faults
-                .extend(text.lines().filter(|it| it.chars().count() > COLUMNS).map(str::to_owned));
-            let below = command.get_subcommands().filter(|it| it.get_name() != "help");
-            open.extend(below.filter(|it| !it.is_hide_set()).cloned());
+            long_lines.extend(
+                text.lines()
+                    .filter(|line| line.chars().count() > DEFAULT_COLUMNS)
+                    .map(str::to_owned),
+            );
+            let subcommands = command.get_subcommands().filter(|sub| sub.get_name() != "help");
+            pending.extend(subcommands.filter(|sub| !sub.is_hide_set()).cloned());
         }
-        faults.extend(
-            EXAMPLES.lines().filter(|it| it.chars().count() > COLUMNS - 2).map(str::to_owned),
+        long_lines.extend(
+            EXAMPLES
+                .lines()
+                .filter(|line| line.chars().count() > DEFAULT_COLUMNS - 2)
+                .map(str::to_owned),
         );
-        assert!(faults.is_empty(), "{faults:#?}");
+        assert!(long_lines.is_empty(), "{long_lines:#?}");
     }
 
     #[test]
@@ -158,10 +167,13 @@ mod tests {
         let mut root = command();
         for example in EXAMPLES.split("\n\n") {
             let words = example[example.find("jeton ").expect(example)..].split_whitespace();
-            let words = words.take_while(|it| !["|", ">"].contains(it)).filter(|it| *it != "\\");
+            let words =
+                words.take_while(|word| !["|", ">"].contains(word)).filter(|word| *word != "\\");
             // A profile's files must exist.
-            let words = words.map(|it| if it.starts_with("ops/") { "Cargo.toml" } else { it });
-            if let Err(error) = root.try_get_matches_from_mut(words.map(|it| it.trim_matches('\'')))
+            let words =
+                words.map(|word| if word.starts_with("ops/") { "Cargo.toml" } else { word });
+            if let Err(error) =
+                root.try_get_matches_from_mut(words.map(|word| word.trim_matches('\'')))
             {
                 panic!("{example}\n{error}");
             }

@@ -96,17 +96,19 @@ pub async fn run(args: CheckArgs, format: Format) -> anyhow::Result<Exit> {
 fn printout(access: Access, position: Position) -> Printout {
     let printout = match access {
         Access::Denied(denied) => {
-            let basis = basis(denied.basis);
+            let basis = basis_name(denied.basis);
             let cause = cause(denied.cause);
-            let at = denied.position;
+            let revoked_position = denied.position;
             Printout::result("DENIED")
                 .json("basis", basis)
                 .json("cause", cause)
-                .json("revoked_position", at.to_string())
+                .json("revoked_position", revoked_position.to_string())
                 .json("revoked_at_unix_ms", denied.at.0)
-                .at_terminal("since", &time::show(denied.at.0))
-                .at_terminal("why", in_words(denied.basis))
-                .note(format!("Denied by {basis}: revoked ({cause}) at position {at}."))
+                .at_terminal("since", &time::format(denied.at.0))
+                .at_terminal("why", explain_denial(denied.basis))
+                .note(format!(
+                    "Denied by {basis}: revoked ({cause}) at position {revoked_position}."
+                ))
         }
         Access::Active => Printout::result("ACTIVE").at_terminal(
             "why",
@@ -118,7 +120,7 @@ fn printout(access: Access, position: Position) -> Printout {
 }
 
 /// Explains why a token is denied.
-fn in_words(basis: Basis) -> &'static str {
+fn explain_denial(basis: Basis) -> &'static str {
     match basis {
         Basis::Jti => "this token was revoked",
         Basis::Suspension => "its user, app or tenant is suspended, until jeton resume",
@@ -133,8 +135,8 @@ fn in_words(basis: Basis) -> &'static str {
 }
 
 /// Returns a basis's name in the API.
-fn basis(basis: Basis) -> &'static str {
-    match basis {
+fn basis_name(basis_name: Basis) -> &'static str {
+    match basis_name {
         Basis::Jti => "JTI",
         Basis::Suspension => "SUSPENSION",
         Basis::Session => "SESSION",
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_denial_names_its_basis_and_its_position_as_a_string() {
+    fn denial_json_has_basis_and_string_position() {
         let denied = Denied {
             basis: Basis::IssuedAt,
             cause: RevocationCause::Cutoff,

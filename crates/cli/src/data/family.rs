@@ -12,11 +12,11 @@ use serde_json::Value;
 
 use crate::data::token::list;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::input::parse::{family_id, pair};
 use jeton_cli_base::input::secret_args::KeyArg;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::refusal::{ending, refused, state};
+use jeton_cli_base::output::refusal::{describe_end, refused, state};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash, time};
 use jeton_cli_base::with;
 
@@ -129,8 +129,8 @@ pub enum CapPolicyFlag {
 
 impl CreateArgs {
     /// Builds the creation request from the flags.
-    pub fn family(&self) -> anyhow::Result<NewFamily> {
-        let mut new = with!(
+    pub fn to_new_family(&self) -> anyhow::Result<NewFamily> {
+        let mut request = with!(
             NewFamily::new(&self.subject, &self.client),
             device = &self.device,
             grace = self.grace,
@@ -144,12 +144,15 @@ impl CreateArgs {
             ip = &self.ip
         );
         if self.grace_until_used {
-            new = new.grace_until_used();
+            request = request.grace_until_used();
         }
         if let Some(region) = &self.region {
-            new = new.attribute("region", region);
+            request = request.attribute("region", region);
         }
-        Ok(self.attributes.iter().fold(new, |new, (name, value)| new.attribute(name, value)))
+        Ok(self
+            .attributes
+            .iter()
+            .fold(request, |request, (name, value)| request.attribute(name, value)))
     }
 
     fn consumption(&self) -> anyhow::Result<Option<Consumption>> {
@@ -175,12 +178,12 @@ impl CreateArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: TenantScoped<FamilyCommand>, format: Format) -> anyhow::Result<Exit> {
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let timeout = args.connection.timeout;
     format.print(&match &args.command {
-        FamilyCommand::List(asked) => list::list(asked, tenant, timeout).await?,
-        FamilyCommand::Count(asked) => list::count(asked, tenant, timeout).await?,
+        FamilyCommand::List(filter) => list::list(filter, tenant, timeout).await?,
+        FamilyCommand::Count(filter) => list::count(filter, tenant, timeout).await?,
         FamilyCommand::Show { family } => {
             let read =
                 tenant().await?.get_family(*family, Consistency::Linearizable, timeout).await?;
@@ -192,24 +195,24 @@ pub async fn run(args: InTenant<FamilyCommand>, format: Format) -> anyhow::Resul
 
 /// Formats a family.
 pub fn printout(view: FamilyView) -> Printout {
-    let grace = duration::show(view.grace.0);
+    let grace = duration::format(view.grace.0);
     let until_used = if view.grace_until_used { ", and until the successor is used" } else { "" };
-    let ends = view.dead.is_none().then(|| time::show(view.idle_expires_at.0));
-    let why = view.dead.as_ref().map(ending);
+    let ends = view.dead.is_none().then(|| time::format(view.idle_expires_at.0));
+    let end_reason = view.dead.as_ref().map(describe_end);
     Printout::default()
-        .fact("family", view.family.to_string())
-        .fact("subject", view.subject.to_string())
-        .fact("client", view.client.to_string())
-        .fact("device", view.device.map(|device| device.to_string()))
-        .fact("session", view.session.map(|session| session.to_string()))
-        .fact("grant", view.grant.map(|grant| grant.to_string()))
-        .fact("parent", view.parent.map(|parent| parent.to_string()))
+        .field("family", view.family.to_string())
+        .field("subject", view.subject.to_string())
+        .field("client", view.client.to_string())
+        .field("device", view.device.map(|device| device.to_string()))
+        .field("session", view.session.map(|session| session.to_string()))
+        .field("grant", view.grant.map(|grant| grant.to_string()))
+        .field("parent", view.parent.map(|parent| parent.to_string()))
         .and(state(view.dead.as_ref()))
         .json("opaque", view.opaque)
         .row("tokens", if view.opaque { "opaque" } else { "native" })
-        .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
-        .notes(why)
-        .fact("generation", view.generation.0)
+        .part("dead", view.dead.map(|dead| refused(dead).json_only()))
+        .notes(end_reason)
+        .field("generation", view.generation.0)
         .json("version", view.version)
         .labelled("created_position", "created at position", view.created.to_string())
         .time("created_at_unix_ms", "signed in", view.created_at.0)
@@ -239,11 +242,13 @@ pub fn printout(view: FamilyView) -> Printout {
 
 /// Formats the attributes of a family or a session.
 pub fn attributes(pairs: &[(Arc<str>, Arc<str>)]) -> Printout {
-    let sorted: BTreeMap<&str, &str> = pairs.iter().map(|(name, it)| (&**name, &**it)).collect();
-    let shown: Vec<String> = sorted.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let sorted: BTreeMap<&str, &str> =
+        pairs.iter().map(|(name, value)| (&**name, &**value)).collect();
+    let formatted: Vec<String> =
+        sorted.iter().map(|(name, value)| format!("{name}={value}")).collect();
     Printout::default()
         .json("attributes", sorted.into_iter().collect::<Value>())
-        .row("attributes", or_dash((!shown.is_empty()).then(|| shown.join(", "))))
+        .row("attributes", or_dash((!formatted.is_empty()).then(|| formatted.join(", "))))
 }
 
 #[cfg(test)]
@@ -251,11 +256,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_as_they_are_printed() {
+    fn family_id_round_trips_through_text() {
         let text = "00112233445566778899aabbccddeeff";
         assert_eq!(family_id(text).unwrap().to_string(), text);
-        for wrong in ["", "0011", "+0112233445566778899aabbccddeeff", "g".repeat(32).as_str()] {
-            assert!(family_id(wrong).is_err(), "{wrong}");
+        for invalid in ["", "0011", "+0112233445566778899aabbccddeeff", "g".repeat(32).as_str()] {
+            assert!(family_id(invalid).is_err(), "{invalid}");
         }
     }
 }

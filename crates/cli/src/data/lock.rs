@@ -16,13 +16,13 @@ use jeton_client::{
 use jeton_core::reply::Refusal;
 use tokio::time::{Instant, timeout};
 
-use guard::{GuardedCommand, code_of, time_to_end};
+use guard::{GuardedCommand, shell_exit_code, shutdown_timeout};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::environment::{FENCE, LOCK};
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::environment::{FENCE_VAR, LOCK_VAR};
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::refusal::refused;
-use jeton_cli_base::output::{Format, Printout, duration, or_dash, say};
+use jeton_cli_base::output::{Format, Printout, duration, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 use jeton_cli_base::with;
 
@@ -37,9 +37,9 @@ pub enum LockCommand {
     /// Acquire a lock for the duration of its ttl. It is not renewed automatically.
     Acquire(AcquireArgs),
     /// Renew a lease for another ttl, counted from now.
-    Renew(HeldArgs),
+    Renew(LeaseArgs),
     /// Release a lock.
-    Release(HeldArgs),
+    Release(LeaseArgs),
     /// Show a lock's holder, and how many callers wait for it.
     #[command(alias = "status")]
     Show {
@@ -74,7 +74,7 @@ pub struct AcquireArgs {
 
 /// A lease, named by its lock, holder and fence.
 #[derive(Debug, Args)]
-pub struct HeldArgs {
+pub struct LeaseArgs {
     /// The lock.
     #[arg(value_name = "LOCK")]
     pub lock: String,
@@ -102,59 +102,61 @@ pub struct RunArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: TenantScoped<LockCommand>, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     match &args.command {
         LockCommand::List => {
             format.print(&list::list(&args.connection, &args.tenant).await?).map(|()| Exit::Ok)
         }
-        LockCommand::Acquire(asked) => {
+        LockCommand::Acquire(options) => {
             let tenant = tenant().await?;
-            match acquire(&tenant, asked, timeout).await? {
+            match acquire(&tenant, options, timeout).await? {
                 Acquisition::Granted(lease) => {
                     let LeaseName { lock, holder, fence } = lease.into_name();
-                    let ttl_ms = jeton_core::ids::millis(asked.ttl);
+                    let ttl_ms = jeton_core::ids::millis(options.ttl);
                     let granted = Printout::result("GRANTED")
-                        .fact("lock", lock.as_str())
-                        .fact("holder", holder.as_str())
-                        .fact("fence", fence.to_string())
+                        .field("lock", lock.as_str())
+                        .field("holder", holder.as_str())
+                        .field("fence", fence.to_string())
                         .duration("ttl_ms", "ttl", ttl_ms);
                     format.print(&granted)?;
                     Ok(Exit::Ok)
                 }
-                Acquisition::Held { holder, remaining } => refuse(held(holder, remaining), format),
+                Acquisition::Held { holder, remaining } => {
+                    print_refusal(held_refusal(holder, remaining), format)
+                }
             }
         }
         LockCommand::Renew(name) => {
-            let name = name.lease()?;
+            let name = name.lease_name()?;
             if tenant().await?.renew_leases(&[name], timeout).await?.is_empty() {
                 format.print(&Printout::result("RENEWED")).map(|()| Exit::Ok)
             } else {
-                refuse(Refusal::Lost, format)
+                print_refusal(Refusal::Lost, format)
             }
         }
         LockCommand::Release(name) => {
-            let name = name.lease()?;
+            let name = name.lease_name()?;
             if tenant().await?.release_lease(name, timeout).await? {
                 format.print(&Printout::result("RELEASED")).map(|()| Exit::Ok)
             } else {
-                refuse(Refusal::Lost, format)
+                print_refusal(Refusal::Lost, format)
             }
         }
         LockCommand::Show { lock } => {
             let consistency = Consistency::Linearizable;
-            let seen = tenant().await?.get_lock(lock, consistency, timeout).await?;
-            format.print(&status_printout(seen.value))?;
+            let response = tenant().await?.get_lock(lock, consistency, timeout).await?;
+            format.print(&status_printout(response.value))?;
             Ok(Exit::Ok)
         }
         LockCommand::Run(run) => {
             let tenant = tenant().await?;
             match acquire(&tenant, &run.ask, timeout).await? {
-                Acquisition::Granted(lease) => run_holding(run, lease, timeout, format).await,
+                Acquisition::Granted(lease) => run_with_lease(run, lease, timeout, format).await,
                 Acquisition::Held { holder, remaining } => {
-                    let why = jeton_wire::refusal::message(&held(holder, remaining));
-                    say(&format!("error: the command was not run: {why}"));
+                    let reason = jeton_wire::refusal::message(&held_refusal(holder, remaining));
+                    print_stderr(&format!("error: the command was not run: {reason}"));
                     Ok(Exit::Refused)
                 }
             }
@@ -162,23 +164,23 @@ pub async fn run(args: InTenant<LockCommand>, format: Format) -> Result<Exit> {
     }
 }
 
-async fn acquire(tenant: &Tenant, ask: &AcquireArgs, timeout: Duration) -> Result<Acquisition> {
-    let new = NewLease::new(&ask.lock).ttl(ask.ttl).wait(ask.wait);
-    Ok(tenant.acquire(with!(new, holder = &ask.holder), timeout).await?)
+async fn acquire(tenant: &Tenant, options: &AcquireArgs, timeout: Duration) -> Result<Acquisition> {
+    let request = NewLease::new(&options.lock).ttl(options.ttl).wait(options.wait);
+    Ok(tenant.acquire(with!(request, holder = &options.holder), timeout).await?)
 }
 
-fn held(holder: HolderId, remaining: Duration) -> Refusal {
+fn held_refusal(holder: HolderId, remaining: Duration) -> Refusal {
     let remaining = jeton_core::ids::millis(remaining);
     Refusal::Held { holder, remaining: jeton_core::ids::DurationMs(remaining) }
 }
 
-fn refuse(refusal: Refusal, format: Format) -> Result<Exit> {
+fn print_refusal(refusal: Refusal, format: Format) -> Result<Exit> {
     format.print(&refused(refusal))?;
     Ok(Exit::Refused)
 }
 
-impl HeldArgs {
-    fn lease(&self) -> Result<LeaseName> {
+impl LeaseArgs {
+    fn lease_name(&self) -> Result<LeaseName> {
         let lock = LockName::new(&self.lock).map_err(|error| Usage::error(error.to_string()))?;
         let holder =
             HolderId::new(&self.holder).map_err(|error| Usage::error(error.to_string()))?;
@@ -187,26 +189,28 @@ impl HeldArgs {
 }
 
 /// Runs the user's command, and ends this process with the same exit code.
-async fn run_holding(
+async fn run_with_lease(
     run: &RunArgs,
     lease: Lease,
     timeout: Duration,
     format: Format,
 ) -> Result<Exit> {
-    let mut signals = UnixSignals::ending()?;
-    let variables = [(FENCE, lease.fence().to_string()), (LOCK, run.ask.lock.clone())];
+    let mut signals = UnixSignals::termination()?;
+    let variables = [(FENCE_VAR, lease.fence().to_string()), (LOCK_VAR, run.ask.lock.clone())];
     let kill_after = run.kill_after;
     let ttl = run.ask.ttl;
     let mut command = GuardedCommand::start(&run.command, variables, kill_after, ttl, format)?;
     let mut lost = false;
-    let ended = loop {
+    let exit_status = loop {
         tokio::select! {
             biased;
-            ended = command.wait() => break ended?,
-            () = is_ending(&lease, time_to_end(kill_after, ttl)), if !lost => {
-                say("error: the lease was lost, or can't be renewed: the command is stopped");
+            exit_status = command.wait() => break exit_status?,
+            () = wait_for_lease_loss(&lease, shutdown_timeout(kill_after, ttl)), if !lost => {
+                print_stderr(
+                    "error: the lease was lost, or can't be renewed: the command is stopped",
+                );
                 lost = true;
-                command.end();
+                command.stop();
             }
             signal = signals.next() => match signal {
                 // A terminal sends this signal to the command itself.
@@ -219,16 +223,16 @@ async fn run_holding(
     if lease.is_held()
         && let Err(error) = lease.release(timeout).await
     {
-        say(&format!("warning: the lock was not released, and will expire: {error}"));
+        print_stderr(&format!("warning: the lock was not released, and will expire: {error}"));
     }
     // This process has nothing left to do, so it ends with the command's exit code.
-    std::process::exit(code_of(ended))
+    std::process::exit(shell_exit_code(exit_status))
 }
 
 /// Waits until the lease is lost or within `margin` of expiry. Renewals normally happen earlier.
-async fn is_ending(lease: &Lease, left: Duration) {
-    while let Some(rest) = lease.until().checked_duration_since(Instant::now() + left) {
-        if rest.is_zero() || timeout(rest, lease.lost()).await.is_ok() {
+async fn wait_for_lease_loss(lease: &Lease, margin: Duration) {
+    while let Some(remaining) = lease.until().checked_duration_since(Instant::now() + margin) {
+        if remaining.is_zero() || timeout(remaining, lease.lost()).await.is_ok() {
             return;
         }
     }
@@ -237,12 +241,12 @@ async fn is_ending(lease: &Lease, left: Duration) {
 fn status_printout(LockView { held, waiters }: LockView) -> Printout {
     let held = held.as_ref();
     Printout::default()
-        .fact("state", if held.is_some() { "HELD" } else { "FREE" })
-        .fact("holder", held.map(|held| held.holder.to_string()))
+        .field("state", if held.is_some() { "HELD" } else { "FREE" })
+        .field("holder", held.map(|held| held.holder.to_string()))
         // A string, since not every JSON reader can represent the number.
-        .fact("fence", held.map(|held| held.fence.to_string()))
+        .field("fence", held.map(|held| held.fence.to_string()))
         .duration("ttl_ms", "ttl", held.map(|held| held.ttl.0))
         .json("remaining_ms", held.map(|held| held.remaining.0))
-        .row("left", or_dash(held.map(|held| duration::show_rounded(held.remaining.0))))
+        .row("left", or_dash(held.map(|held| duration::format_rounded(held.remaining.0))))
         .labelled("waiters", "waiting", waiters)
 }

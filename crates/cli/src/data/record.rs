@@ -13,7 +13,7 @@ use jeton_wire::operation::{Kind, refusal_message};
 
 use crate::data::revoke;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::input::parse::{family_id, pair};
 use jeton_cli_base::input::secret_args::KeyArg;
 use jeton_cli_base::output::errors::ReplacementMessage;
@@ -26,7 +26,7 @@ mod kind;
 mod report;
 mod transact;
 
-use report::text_of;
+use report::format_value;
 
 const NOTES: &str = "\
 Keys go to the cluster as digests: the first 16 bytes of their SHA-256. Write `hex:` and 32
@@ -54,7 +54,7 @@ pub enum RecordCommand {
     /// Check whether a proof is presented for the first time.
     #[command(override_usage = "jeton record seen-once [OPTIONS] <KIND>\n         --issuer <ID> \
                                 --id <ID> --expires-at <TIME>")]
-    SeenOnce(SeenArgs),
+    SeenOnce(SeenOnceArgs),
     /// Delete records that were kept after they expired.
     CollectExpired {
         /// The kind of the records.
@@ -74,7 +74,7 @@ pub enum RecordCommand {
 
 /// A record, named by its kind and key.
 #[derive(Debug, Args)]
-pub struct OneArgs {
+pub struct RecordKeyArgs {
     /// The record's kind.
     #[arg(value_name = "KIND")]
     pub kind: String,
@@ -88,7 +88,7 @@ pub struct OneArgs {
 pub struct GetArgs {
     /// The record.
     #[command(flatten)]
-    pub one: OneArgs,
+    pub one: RecordKeyArgs,
     /// Treat the key as an index key, and show the newest record that has it.
     #[arg(long)]
     pub index: bool,
@@ -99,7 +99,7 @@ pub struct GetArgs {
 pub struct UpdateArgs {
     /// The record.
     #[command(flatten)]
-    pub one: OneArgs,
+    pub one: RecordKeyArgs,
     /// The new value, or `-` to read it from standard input; at most 256 KiB.
     #[arg(long, value_name = "TEXT")]
     pub value: Option<String>,
@@ -126,7 +126,7 @@ pub struct UpdateArgs {
 pub struct PutArgs {
     /// The record.
     #[command(flatten)]
-    pub one: OneArgs,
+    pub one: RecordKeyArgs,
     /// The value, or `-` to read it from standard input; at most 256 KiB.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub value: String,
@@ -205,7 +205,7 @@ pub struct FindArgs {
 pub struct LookUpArgs {
     /// The record.
     #[command(flatten)]
-    pub one: OneArgs,
+    pub one: RecordKeyArgs,
     /// Treat the key as an index key.
     #[arg(long)]
     pub index: bool,
@@ -241,7 +241,7 @@ pub struct DeleteArgs {
 pub struct ConsumeArgs {
     /// The record.
     #[command(flatten)]
-    pub one: OneArgs,
+    pub one: RecordKeyArgs,
     /// A precondition of the record; may be repeated.
     #[arg(long = "if", value_name = "NAME=VALUE", value_parser = pair)]
     pub preconditions: Vec<(String, String)>,
@@ -261,7 +261,7 @@ pub struct ConsumeArgs {
 
 /// The arguments of `jeton record seen-once`.
 #[derive(Debug, Args)]
-pub struct SeenArgs {
+pub struct SeenOnceArgs {
     /// The kind of proof.
     #[arg(value_name = "KIND")]
     pub kind: String,
@@ -280,18 +280,18 @@ pub struct SeenArgs {
 }
 
 /// Runs the command. Describes refusals in terms of records.
-pub async fn run(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: TenantScoped<RecordCommand>, format: Format) -> Result<Exit> {
     execute(args, format).await.map_err(|error| {
         if let Some(Error::Refused(refusal)) = error.downcast_ref()
-            && let Some(words) = refusal_message(Kind::GetRecord, refusal)
+            && let Some(message) = refusal_message(Kind::GetRecord, refusal)
         {
-            return error.context(ReplacementMessage(words.into()));
+            return error.context(ReplacementMessage(message.into()));
         }
         error
     })
 }
 
-async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> {
+async fn execute(args: TenantScoped<RecordCommand>, format: Format) -> Result<Exit> {
     let client = connect::client(&args.connection).await?;
     let timeout = args.connection.timeout;
     let tenant = client.tenant(&args.tenant.tenant)?;
@@ -300,17 +300,19 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
             format.print(&put_printout(tenant.put_record(new_record(&put)?, timeout).await?))?;
         }
         RecordCommand::Update(update) => {
-            format.print(&put_printout(tenant.update_record(change(&update)?, timeout).await?))?;
+            format.print(&put_printout(
+                tenant.update_record(build_update(&update)?, timeout).await?,
+            ))?;
         }
-        RecordCommand::Show(GetArgs { one: OneArgs { kind, key }, index }) => {
+        RecordCommand::Show(GetArgs { one: RecordKeyArgs { kind, key }, index }) => {
             let key = key.digest()?;
-            let how = Consistency::Linearizable;
+            let consistency = Consistency::Linearizable;
             let read = if index {
-                tenant.newest_record(&kind, key, how, timeout).await?
+                tenant.newest_record(&kind, key, consistency, timeout).await?
             } else {
-                tenant.get_record(&kind, key, how, timeout).await?
+                tenant.get_record(&kind, key, consistency, timeout).await?
             };
-            format.print(&report::record(read.value))?;
+            format.print(&report::format_record(read.value))?;
         }
         RecordCommand::Find(find) => {
             let FindArgs { kind, index, page_size, page } = find;
@@ -321,9 +323,9 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
         }
         RecordCommand::LookUp(LookUpArgs { one, index, guesser }) => {
             let key = one.key.digest()?;
-            let by = if index { RecordName::Index(key) } else { RecordName::Key(key) };
-            let found = tenant.look_up_record(&one.kind, by, guesser, timeout).await?;
-            format.print(&report::record(found))?;
+            let name = if index { RecordName::Index(key) } else { RecordName::Key(key) };
+            let found = tenant.look_up_record(&one.kind, name, guesser, timeout).await?;
+            format.print(&report::format_record(found))?;
         }
         RecordCommand::Delete(delete) => {
             format.print(&run_delete(&tenant, delete, timeout).await?)?;
@@ -332,7 +334,7 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
             return run_consume(&tenant, consume, timeout, format).await;
         }
         RecordCommand::SeenOnce(seen) => {
-            let SeenArgs { kind, issuer, id, expires_at, issued_at } = seen;
+            let SeenOnceArgs { kind, issuer, id, expires_at, issued_at } = seen;
             // A proof without a time of issue may be of any age.
             let issued_at = issued_at.unwrap_or_default();
             let seen =
@@ -347,12 +349,12 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
         }
         RecordCommand::CollectExpired { kind, before } => {
             let Collected { count, more } = tenant.collect_expired(&kind, before, timeout).await?;
-            let late = "The timeout passed before all records were deleted: run it again.";
+            let timeout_note = "The timeout passed before all records were deleted: run it again.";
             let printout = Printout::default()
                 .json("result", "COLLECTED")
                 .labelled("count", "collected", count)
                 .json("more", more);
-            format.print(&printout.notes(more.then_some(late)))?;
+            format.print(&printout.notes(more.then_some(timeout_note)))?;
         }
         RecordCommand::Transact(args) => {
             return transact::run(&tenant, args, timeout, format).await;
@@ -365,16 +367,18 @@ async fn execute(args: InTenant<RecordCommand>, format: Format) -> Result<Exit> 
 }
 
 fn put_printout(put: Updated) -> Printout {
-    Printout::result("PUT").fact("version", put.version).fact("position", put.position.to_string())
+    Printout::result("PUT")
+        .field("version", put.version)
+        .field("position", put.position.to_string())
 }
 
 /// Returns `text` as bytes, or reads standard input for `-`. Fails if a key is also read from
 /// there.
-fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
+fn read_value(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
     if text != "-" {
         return Ok(text.as_bytes().to_vec());
     }
-    if *key == KeyArg::Piped || index.contains(&KeyArg::Piped) {
+    if *key == KeyArg::Stdin || index.contains(&KeyArg::Stdin) {
         return Err(Usage::error("key and value can't both come from standard input"));
     }
     let mut value = Vec::new();
@@ -382,9 +386,9 @@ fn value_of(text: &str, key: &KeyArg, index: &[KeyArg]) -> Result<Vec<u8>> {
     Ok(value)
 }
 
-fn change(args: &UpdateArgs) -> Result<RecordUpdate> {
-    let OneArgs { kind, key } = &args.one;
-    let value = args.value.as_ref().map(|text| value_of(text, key, &args.index)).transpose()?;
+fn build_update(args: &UpdateArgs) -> Result<RecordUpdate> {
+    let RecordKeyArgs { kind, key } = &args.one;
+    let value = args.value.as_ref().map(|text| read_value(text, key, &args.index)).transpose()?;
     let mut change = with!(
         RecordUpdate::new(kind, key.digest()?),
         value = value,
@@ -401,8 +405,8 @@ fn change(args: &UpdateArgs) -> Result<RecordUpdate> {
 }
 
 fn new_record(args: &PutArgs) -> Result<NewRecord> {
-    let value = value_of(&args.value, &args.one.key, &args.index)?;
-    let mut new = with!(
+    let value = read_value(&args.value, &args.one.key, &args.index)?;
+    let mut record = with!(
         NewRecord::new(&args.one.kind, args.one.key.digest()?).value(value),
         expires_at = args.expires_at,
         idle = args.idle,
@@ -418,15 +422,18 @@ fn new_record(args: &PutArgs) -> Result<NewRecord> {
         family = args.family
     );
     if let [kind, key] = &args.made_from[..] {
-        new = new.made_from(kind, KeyArg::parse(key).map_err(Usage::error)?.digest()?);
+        record = record.made_from(kind, KeyArg::parse(key).map_err(Usage::error)?.digest()?);
     }
     if args.create_only {
-        new = new.create_only();
+        record = record.create_only();
     }
     for key in &args.index {
-        new = new.index_key(key.digest()?);
+        record = record.index_key(key.digest()?);
     }
-    Ok(args.preconditions.iter().fold(new, |new, (name, value)| new.precondition(name, value)))
+    Ok(args
+        .preconditions
+        .iter()
+        .fold(record, |record, (name, value)| record.precondition(name, value)))
 }
 
 async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Result<Printout> {
@@ -445,7 +452,10 @@ async fn run_delete(tenant: &Tenant, args: DeleteArgs, timeout: Duration) -> Res
         return Ok(Printout::result("DELETED"));
     }
     let existed = tenant.delete_record(&args.kind, key, args.if_version, timeout).await?;
-    Ok(revoke::result(if existed { Revocation::Revoked } else { Revocation::Unknown }, "DELETED"))
+    Ok(revoke::result_printout(
+        if existed { Revocation::Revoked } else { Revocation::Unknown },
+        "DELETED",
+    ))
 }
 
 async fn run_consume(
@@ -471,10 +481,10 @@ async fn run_consume(
     match tenant.consume(consumption, timeout).await? {
         jeton_client::Consumed::First { record, position } => {
             let printout = Printout::result("FIRST")
-                .fact("value", text_of(&record.value))
+                .field("value", format_value(&record.value))
                 .json("created_at_unix_ms", record.created_at.0)
-                .fact("origin", record.origin.to_string())
-                .fact("position", position.to_string());
+                .field("origin", record.origin.to_string())
+                .field("position", position.to_string());
             format.print(&printout)?;
             Ok(Exit::Ok)
         }
@@ -490,7 +500,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_are_split_at_the_first_sign() {
+    fn attribute_is_split_at_first_equals_sign() {
         assert_eq!(pair("a=b=c").unwrap(), ("a".to_owned(), "b=c".to_owned()));
         assert!(pair("ab").is_err());
     }

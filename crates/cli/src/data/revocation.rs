@@ -7,14 +7,14 @@ use jeton_client::{Consistency, Error, Position, Refusal, RevocationProgress, Sw
 
 use crate::data::revoke::exceptions_printout;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, InTenant, TenantFlag};
+use jeton_cli_base::input::flags::{Connection, TenantFlag, TenantScoped};
 use jeton_cli_base::output::errors::ReplacementMessage;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::numbers::counted;
+use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Format, Printout};
 
-const UNKNOWN: &str = "no revocation is kept at this position. Check the tenant, and take a \
-    position from jeton revocation list";
+const NOT_FOUND_MESSAGE: &str = "no revocation is kept at this position. Check the tenant, and \
+    take a position from jeton revocation list";
 
 /// Works with revocations.
 #[derive(Debug, Subcommand)]
@@ -30,10 +30,10 @@ pub enum RevocationCommand {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<RevocationCommand>, format: Format) -> anyhow::Result<Exit> {
-    let InTenant { connection, tenant, command } = args;
+pub async fn run(args: TenantScoped<RevocationCommand>, format: Format) -> anyhow::Result<Exit> {
+    let TenantScoped { connection, tenant, command } = args;
     format.print(&match command {
-        RevocationCommand::List(asked) => list::list(&asked, &connection, &tenant).await?,
+        RevocationCommand::List(list_args) => list::list(&list_args, &connection, &tenant).await?,
         RevocationCommand::Show { revocation } => {
             show(Position(revocation), &connection, &tenant).await?
         }
@@ -44,24 +44,24 @@ pub async fn run(args: InTenant<RevocationCommand>, format: Format) -> anyhow::R
 /// Fetches the revocation at `position`. Only revocations by criteria have their own row, so the
 /// others are looked up in the event lists.
 async fn show(
-    at: Position,
+    position: Position,
     connection: &Connection,
     tenant: &TenantFlag,
 ) -> anyhow::Result<Printout> {
     let client = connect::client(connection).await?;
     let name = &tenant.tenant;
     let timeout = connection.timeout;
-    match client.tenant(name)?.revocation(at, Consistency::Linearizable, timeout).await {
+    match client.tenant(name)?.revocation(position, Consistency::Linearizable, timeout).await {
         Err(error @ Error::Refused(Refusal::NotFound)) => {
-            let words = match list::find(&client.admin(), name, at, timeout).await {
+            let message = match list::find(&client.admin(), name, position, timeout).await {
                 Ok(Some(found)) => return Ok(found),
-                Ok(None) => UNKNOWN.to_owned(),
-                Err(why) => format!(
+                Ok(None) => NOT_FOUND_MESSAGE.to_owned(),
+                Err(list_error) => format!(
                     "no revocation by criteria is at this position, and the others can't be \
-                     listed: {why}"
+                     listed: {list_error}"
                 ),
             };
-            Err(anyhow::Error::new(error).context(ReplacementMessage(words.into())))
+            Err(anyhow::Error::new(error).context(ReplacementMessage(message.into())))
         }
         found => Ok(printout(found?.value)),
     }
@@ -69,33 +69,34 @@ async fn show(
 
 /// Formats a revocation.
 fn printout(view: RevocationProgress) -> Printout {
-    let it = view.matching;
-    let named = [
-        ("subject", it.subject.map(|id| id.to_string())),
-        ("client", it.client.map(|id| id.to_string())),
-        ("device", it.device.map(|id| id.to_string())),
-        ("session", it.session.map(|id| id.to_string())),
-        ("region", it.region.map(|text| text.to_string())),
-        ("ip", it.ip.map(|range| range.to_string())),
-        ("created_before_unix_ms", it.created_before.map(|before| before.0.to_string())),
+    let matching = view.matching;
+    let fields = [
+        ("subject", matching.subject.map(|id| id.to_string())),
+        ("client", matching.client.map(|id| id.to_string())),
+        ("device", matching.device.map(|id| id.to_string())),
+        ("session", matching.session.map(|id| id.to_string())),
+        ("region", matching.region.map(|text| text.to_string())),
+        ("ip", matching.ip.map(|range| range.to_string())),
+        ("created_before_unix_ms", matching.created_before.map(|before| before.0.to_string())),
     ];
-    let named = named.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
-    let attributes = it.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
-    let criteria: Vec<String> = named.chain(attributes).collect();
+    let fields = fields.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", value?)));
+    let attributes =
+        matching.attributes.iter().map(|(name, value)| format!("attribute {name}={value}"));
+    let criteria: Vec<String> = fields.chain(attributes).collect();
     let state = match &view.sweep {
         None => "CUTOFF",
         Some(SweepProgress { done_at: None, .. }) => "SWEEPING",
         Some(_) => "DONE",
     };
-    let in_words =
+    let description =
         if criteria.is_empty() { "the whole tenant".to_owned() } else { criteria.join(" ") };
     Printout::default()
         .labelled("revocation", "position", view.revocation.to_string())
         .time("at_unix_ms", "time", view.at.0)
         .json("state", state)
         .rows(view.sweep.as_ref().map(|_| ("state", state.to_owned())))
-        .row("criteria", in_words)
-        .fact_if("reason", view.reason.as_deref())
+        .row("criteria", description)
+        .field_if("reason", view.reason.as_deref())
         .json("criteria", criteria)
         .and(exceptions_printout(&view.kept))
         .and(view.sweep.map(sweep).unwrap_or_default())
@@ -105,13 +106,16 @@ fn printout(view: RevocationProgress) -> Printout {
 
 fn sweep(sweep: SweepProgress) -> Printout {
     let SweepProgress { looked, rows_estimate, families, sessions, done_at } = sweep;
-    let about = match rows_estimate {
+    let estimate_suffix = match rows_estimate {
         rows if rows <= looked || done_at.is_some() => String::new(),
         rows => format!(" of about {rows}"),
     };
     let progress = Printout::default()
-        .row("looked at", format!("{looked} rows{about}"))
-        .row("marked", format!("{}, {}", counted(families, "login"), counted(sessions, "session")))
+        .row("looked at", format!("{looked} rows{estimate_suffix}"))
+        .row(
+            "marked",
+            format!("{}, {}", format_count(families, "login"), format_count(sessions, "session")),
+        )
         .json("rows_looked_at", looked)
         .json("rows_estimate", rows_estimate)
         .json("families_marked", families)

@@ -12,13 +12,13 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::numbers::counted;
+use jeton_cli_base::output::numbers::format_count;
 use jeton_cli_base::output::{Format, Printout, duration, time};
 use jeton_cli_base::with;
 
 /// The lower bound for `--expires-at`. The client would reject an earlier time as a mix-up of
 /// units, but the flag accepts both seconds and milliseconds.
-const LONG_EXPIRED: UnixMs = UnixMs(1_000_000_000_000);
+const EXPIRY_MIN: UnixMs = UnixMs(1_000_000_000_000);
 
 const NOTES: &str = "\
 All criteria must match. Logins that begin afterwards stay active.
@@ -95,7 +95,7 @@ pub struct RevokeCriteria {
     #[arg(long, value_name = "RANGE")]
     pub ip: Option<String>,
     /// Everything that has this attribute. May be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = attribute)]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_attribute)]
     pub attribute: Vec<(String, String)>,
     /// Everything created before this time: Unix seconds, milliseconds, or RFC 3339.
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
@@ -136,12 +136,12 @@ impl RevokeCriteria {
     }
 
     /// Describes the scope of a revocation by these criteria.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         if self.all_users {
             return "the logins of all users".to_owned();
         }
-        let before = self.created_before.map(|at| time::show(at.0));
-        let named = [
+        let before = self.created_before.map(|at| time::format(at.0));
+        let clauses = [
             ("of the user", &self.subject),
             ("of the client", &self.client),
             ("on the device", &self.device),
@@ -151,28 +151,33 @@ impl RevokeCriteria {
             ("last seen at", &self.ip),
             ("created before", &before),
         ];
-        let named = named.iter().filter_map(|(how, it)| Some(format!("{how} {}", it.as_ref()?)));
+        let clauses = clauses
+            .iter()
+            .filter_map(|(phrase, value)| Some(format!("{phrase} {}", value.as_ref()?)));
         let attributes = self.attribute.iter().map(|(name, value)| format!("with {name}={value}"));
         let all = (!self.is_narrow()).then(|| "for all users".to_owned());
-        format!("everything {}", named.chain(attributes).chain(all).collect::<Vec<_>>().join(", "))
+        format!(
+            "everything {}",
+            clauses.chain(attributes).chain(all).collect::<Vec<_>>().join(", ")
+        )
     }
 }
 
-fn attribute(text: &str) -> Result<(String, String), String> {
+fn parse_attribute(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("write it as name=value")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
 /// Rejects criteria that would revoke less than they seem to.
-pub fn check(what: &RevokeCriteria) -> anyhow::Result<()> {
-    if what.created_before.is_some_and(|before| before < LONG_EXPIRED) {
-        let words = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
-        return Err(Usage::error(words));
+pub fn validate_criteria(criteria: &RevokeCriteria) -> anyhow::Result<()> {
+    if criteria.created_before.is_some_and(|before| before < EXPIRY_MIN) {
+        let message = "--created-before is decades ago: give a time like 2030-01-31T12:00:00Z";
+        return Err(Usage::error(message));
     }
-    for (name, value) in &what.attribute {
-        if what.attribute.iter().any(|other| other.0 == *name && other.1 != *value) {
-            let words = format!("--attribute has two values for {name:?}: revoke once for each");
-            return Err(Usage::error(words));
+    for (name, value) in &criteria.attribute {
+        if criteria.attribute.iter().any(|other| other.0 == *name && other.1 != *value) {
+            let message = format!("--attribute has two values for {name:?}: revoke once for each");
+            return Err(Usage::error(message));
         }
     }
     Ok(())
@@ -180,64 +185,64 @@ pub fn check(what: &RevokeCriteria) -> anyhow::Result<()> {
 
 /// Runs the command.
 pub async fn run(args: RevokeArgs, format: Format) -> anyhow::Result<Exit> {
-    check(&args.what)?;
+    validate_criteria(&args.what)?;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
     let timeout = args.connection.timeout;
-    let nothing = format!(
+    let no_match_note = format!(
         "Nothing matched, but the revocation is recorded. If you expected logins, jeton why USER \
          shows whether they had ended. Also check the spelling, and the tenant: it is {}.",
         tenant.id()
     );
     let (mut printout, position, note) = if let Some(family) = args.what.family {
-        outcome(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
+        outcome_parts(tenant.revoke_family(family, args.reason.as_deref(), timeout).await?)
     } else if let (Some(jti), Some(client)) = (&args.what.jti, &args.what.client) {
-        let expires_at = args.expires_at.map(|at| at.max(LONG_EXPIRED));
-        outcome(tenant.revoke_access_token(jti, client, expires_at, timeout).await?)
+        let expires_at = args.expires_at.map(|at| at.max(EXPIRY_MIN));
+        outcome_parts(tenant.revoke_access_token(jti, client, expires_at, timeout).await?)
     } else if args.dry_run {
-        let found = tenant.count_all_matching(&cut(&args), timeout).await?;
-        let doubts = exceptions::doubts(&tenant, &args).await;
+        let found = tenant.count_all_matching(&build_cut(&args), timeout).await?;
+        let warnings = exceptions::collect_warnings(&tenant, &args).await;
         let printout = Printout::result("DRY_RUN")
             .at_terminal("result", "DRY RUN")
-            .and(matched(found))
-            .and(scope(&args))
-            .notes(doubts);
+            .and(matches_printout(found))
+            .and(scope_printout(&args))
+            .notes(warnings);
         let note = "Nothing was revoked. Active and suspended logins count, but not ended ones.";
         format.print(&printout.note(note))?;
         return Ok(Exit::Ok);
     } else {
-        let (revoked, found) = tenant.revoke_and_count_all(cut(&args), timeout).await?;
+        let (revoked, found) = tenant.revoke_and_count_all(build_cut(&args), timeout).await?;
         let RevokedMatching { revocation, predicate, kept: except, .. } = revoked;
         let printout = Printout::result("REVOKED")
-            .fact("position", revocation.to_string())
+            .field("position", revocation.to_string())
             // For a predicate, a sweep will mark the matching rows.
             .json("predicate", predicate)
-            .and(found.map(matched).unwrap_or_default())
-            .and(scope(&args))
+            .and(found.map(matches_printout).unwrap_or_default())
+            .and(scope_printout(&args))
             .and(exceptions_printout(&except))
-            .rows(not_kept(&args, &except).map(|it| ("not kept", it)));
-        if found.as_ref().is_some_and(is_nothing) {
-            (printout.at_terminal("result", "NOTHING TO END"), revocation, &*nothing)
+            .rows(unapplied_exceptions(&args, &except).map(|id| ("not kept", id)));
+        if found.as_ref().is_some_and(matches_nothing) {
+            (printout.at_terminal("result", "NOTHING TO END"), revocation, &*no_match_note)
         } else {
-            (printout, revocation, DEAD)
+            (printout, revocation, REVOKED_NOTE)
         }
     };
     printout = printout.note(note);
     if args.wait_all {
-        printout =
-            printout.and(confirmations(client.admin().wait_for_all(position, timeout).await?));
+        printout = printout
+            .and(confirmations_printout(client.admin().wait_for_all(position, timeout).await?));
     }
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
 /// Echoes the criteria and the tenant, since a profile or variable may have selected the tenant.
-fn scope(args: &RevokeArgs) -> Printout {
+fn scope_printout(args: &RevokeArgs) -> Printout {
     let addresses = args.what.ip.as_ref().map(
         |_| "A login's address is that of its last accepted request. Refused requests don't count.",
     );
     Printout::default()
-        .at_terminal("criteria", &args.what.in_words())
+        .at_terminal("criteria", &args.what.describe())
         .at_terminal("tenant", &args.tenant.tenant)
         .notes(addresses)
         .notes(args.what.all_users.then_some(ALL_USERS_NOTE))
@@ -245,21 +250,21 @@ fn scope(args: &RevokeArgs) -> Printout {
 }
 
 /// Builds the revocation request from the arguments.
-pub fn cut(args: &RevokeArgs) -> Cut {
-    let what = &args.what;
-    let widest = if what.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
+pub fn build_cut(args: &RevokeArgs) -> Cut {
+    let criteria = &args.what;
+    let widest = if criteria.all_users { Cut::of_all_users() } else { Cut::of_whole_tenant() };
     let mut cut = with!(
-        what.grant.as_ref().map_or(widest, Cut::of_grant),
-        subject = &what.subject,
-        client = &what.client,
-        device = &what.device,
-        session = &what.session,
-        region = &what.region,
-        ip = &what.ip,
-        created_before = what.created_before,
+        criteria.grant.as_ref().map_or(widest, Cut::of_grant),
+        subject = &criteria.subject,
+        client = &criteria.client,
+        device = &criteria.device,
+        session = &criteria.session,
+        region = &criteria.region,
+        ip = &criteria.ip,
+        created_before = criteria.created_before,
         reason = &args.reason
     );
-    for (name, value) in &what.attribute {
+    for (name, value) in &criteria.attribute {
         cut = cut.attribute(name, value);
     }
     for family in &args.except_family {
@@ -271,61 +276,70 @@ pub fn cut(args: &RevokeArgs) -> Cut {
     cut
 }
 
-const DEAD: &str = "Revoked on every node, from this position on.";
+const REVOKED_NOTE: &str = "Revoked on every node, from this position on.";
 
 /// Formats the revocation of a single family or token.
 pub fn printout(revoked: Revoked) -> Printout {
-    let (printout, _, note) = outcome(revoked);
+    let (printout, _, note) = outcome_parts(revoked);
     printout.note(note)
 }
 
 /// Returns the printout, position and note for the revocation of a single family or token.
-fn outcome(revoked: Revoked) -> (Printout, Position, &'static str) {
+fn outcome_parts(revoked: Revoked) -> (Printout, Position, &'static str) {
     let note = match revoked.outcome {
-        Revocation::Revoked => DEAD,
+        Revocation::Revoked => REVOKED_NOTE,
         Revocation::Already => "It was no longer active.",
         Revocation::Unknown => {
             "Nothing to revoke: no such token or family is known, or it has expired."
         }
     };
     let position = revoked.position;
-    (result(revoked.outcome, "REVOKED").fact("position", position.to_string()), position, note)
+    (
+        result_printout(revoked.outcome, "REVOKED").field("position", position.to_string()),
+        position,
+        note,
+    )
 }
 
 /// Formats the outcome of ending a single item, with `success_label` as the result on success.
-pub fn result(outcome: Revocation, done: &'static str) -> Printout {
+pub fn result_printout(outcome: Revocation, success_label: &'static str) -> Printout {
     match outcome {
-        Revocation::Revoked => Printout::result(done),
+        Revocation::Revoked => Printout::result(success_label),
         Revocation::Already => Printout::result("ALREADY").at_terminal("result", "ALREADY ENDED"),
         Revocation::Unknown => Printout::result("UNKNOWN").at_terminal("result", "NOT FOUND"),
     }
 }
 
 /// Returns whether all counts are exact and zero.
-pub fn is_nothing(count: &FullMatchCount) -> bool {
+pub fn matches_nothing(count: &FullMatchCount) -> bool {
     count.exact
         && count.others_exact
         && count.families + count.sessions + count.records + count.redis_keys == 0
 }
 
 /// Describes the match counts, omitting those that are zero.
-pub fn in_words(count: &FullMatchCount) -> String {
-    listed(&amounts(count).into_iter().filter(|words| !words.starts_with("0 ")).collect::<Vec<_>>())
+pub fn describe_matches(count: &FullMatchCount) -> String {
+    join_with_and(
+        &format_counts(count)
+            .into_iter()
+            .filter(|message| !message.starts_with("0 "))
+            .collect::<Vec<_>>(),
+    )
 }
 
-fn amounts(count: &FullMatchCount) -> [String; 4] {
+fn format_counts(count: &FullMatchCount) -> [String; 4] {
     let (about, least) = if count.exact { ("", "") } else { ("about ", "at least ") };
     let bound = if count.others_exact { "" } else { "at least " };
-    let such = if count.records > 0 { " (such as a web session or a code)" } else { "" };
+    let examples = if count.records > 0 { " (such as a web session or a code)" } else { "" };
     [
-        format!("{about}{}", counted(count.families, "login")),
-        format!("{least}{}", counted(count.sessions, "session")),
-        format!("{bound}{}{such}", counted(count.records, "record")),
-        format!("{bound}{}", counted(count.redis_keys, "Redis key")),
+        format!("{about}{}", format_count(count.families, "login")),
+        format!("{least}{}", format_count(count.sessions, "session")),
+        format!("{bound}{}{examples}", format_count(count.records, "record")),
+        format!("{bound}{}", format_count(count.redis_keys, "Redis key")),
     ]
 }
 
-fn listed(parts: &[String]) -> String {
+fn join_with_and(parts: &[String]) -> String {
     match parts.split_last() {
         None => "0 logins".to_owned(),
         Some((only, [])) => only.clone(),
@@ -334,11 +348,11 @@ fn listed(parts: &[String]) -> String {
 }
 
 /// Formats the match counts.
-fn matched(count: FullMatchCount) -> Printout {
+fn matches_printout(count: FullMatchCount) -> Printout {
     let FullMatchCount { families, sessions, exact, records, redis_keys, others_exact } = count;
     let counts = Printout::default()
-        .row("matched", listed(&amounts(&count)))
-        .at_terminal("matched", &in_words(&count))
+        .row("matched", join_with_and(&format_counts(&count)))
+        .at_terminal("matched", &describe_matches(&count))
         .json("families", families)
         .json("sessions", sessions)
         .json("exact", exact)
@@ -349,10 +363,10 @@ fn matched(count: FullMatchCount) -> Printout {
 }
 
 /// Returns the requested exceptions that the cluster did not apply.
-fn not_kept(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
-    let families = args.except_family.iter().filter(|it| !kept.families.contains(it));
-    let is_kept = |id: &str| kept.sessions.iter().any(|it| it.as_str() == id);
-    let sessions = args.except_session.iter().filter(move |it| !is_kept(it));
+fn unapplied_exceptions(args: &RevokeArgs, kept: &Except) -> impl Iterator<Item = String> {
+    let families = args.except_family.iter().filter(|family| !kept.families.contains(family));
+    let is_kept = |id: &str| kept.sessions.iter().any(|session| session.as_str() == id);
+    let sessions = args.except_session.iter().filter(move |session| !is_kept(session));
     families.map(ToString::to_string).chain(sessions.cloned())
 }
 
@@ -369,11 +383,13 @@ pub fn exceptions_printout(Except { families, sessions }: &Except) -> Printout {
 
 /// Formats whether every member has applied the revocation. Lists those that have not confirmed it,
 /// with their client addresses.
-fn confirmations(pending: Option<Pending>) -> Printout {
-    let (nodes, safe_after) =
-        pending.map(|it| (it.nodes, it.bounded_reads_safe_after)).unwrap_or_default();
+fn confirmations_printout(pending: Option<Pending>) -> Printout {
+    let (nodes, safe_after) = pending
+        .map(|pending| (pending.nodes, pending.bounded_reads_safe_after))
+        .unwrap_or_default();
     let safe_ms = jeton_core::ids::millis(safe_after);
-    let nodes: Vec<_> = nodes.iter().map(|(node, at)| format!("{node} at {at}")).collect();
+    let nodes: Vec<_> =
+        nodes.iter().map(|(node, address)| format!("{node} at {address}")).collect();
     let note = if nodes.is_empty() {
         "Every member has applied it.".to_owned()
     } else {
@@ -381,7 +397,7 @@ fn confirmations(pending: Option<Pending>) -> Printout {
             "A pending node has not confirmed it yet, but answers no ordinary check before it has \
              caught up. Only callers that accept old answers (--max-age) may still get \"active\" \
              there, for at most {}.",
-            duration::show(safe_ms)
+            duration::format(safe_ms)
         )
     };
     let everywhere = Printout::default()

@@ -12,10 +12,10 @@ use jeton_client::{
 use crate::data::family::attributes;
 use crate::data::revoke;
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::input::parse::pair;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::refusal::{ending, refused, state};
+use jeton_cli_base::output::refusal::{describe_end, refused, state};
 use jeton_cli_base::output::{Format, Printout, duration, or_dash};
 use jeton_cli_base::with;
 
@@ -96,8 +96,8 @@ impl ProofArgs {
     fn proof(&self) -> Option<Proof> {
         let methods: Vec<_> = self.amr.iter().map(|method| method.as_str().into()).collect();
         let context = self.acr.as_deref().map(Into::into);
-        let named = !methods.is_empty() || context.is_some();
-        named.then_some(Proof { methods, context, at: None })
+        let is_given = !methods.is_empty() || context.is_some();
+        is_given.then_some(Proof { methods, context, at: None })
     }
 }
 
@@ -141,17 +141,17 @@ pub struct ListArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: InTenant<SessionCommand>, format: Format) -> Result<Exit> {
+pub async fn run(args: TenantScoped<SessionCommand>, format: Format) -> Result<Exit> {
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
     match args.command {
         SessionCommand::Create(args) => {
-            let made = tenant.create_session(new(&args), timeout).await?;
+            let response = tenant.create_session(new_session(&args), timeout).await?;
             let created = Printout::default()
-                .fact("session", args.session)
-                .fact("position", made.position.to_string())
-                .time("expires_at_unix_ms", "ends at", made.expires_at.0)
-                .time("idle_expires_at_unix_ms", "idle until", made.idle_expires_at.0);
+                .field("session", args.session)
+                .field("position", response.position.to_string())
+                .time("expires_at_unix_ms", "ends at", response.expires_at.0)
+                .time("idle_expires_at_unix_ms", "idle until", response.idle_expires_at.0);
             format.print(&created)?;
         }
         SessionCommand::Touch(args) => {
@@ -159,20 +159,21 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> Result<Exit>
                 args.at_version.map_or_else(SessionChange::none, SessionChange::at_version);
             if !args.attributes.is_empty() {
                 let pairs = args.attributes.iter();
-                change = change.attributes(pairs.map(|(n, v)| (n.as_str(), v.as_str())));
+                change =
+                    change.attributes(pairs.map(|(name, value)| (name.as_str(), value.as_str())));
             }
             let client = args.client.as_deref().map(ClientId::new).transpose()?;
             change = with!(change, client = client, proof = args.proof.proof());
-            let used = tenant.touch_session(&args.session, change, timeout).await?;
+            let response = tenant.touch_session(&args.session, change, timeout).await?;
             let touched = Printout::default()
-                .fact("version", used.version)
-                .fact("position", used.position.to_string())
-                .time("idle_expires_at_unix_ms", "idle until", used.idle_expires_at.0);
+                .field("version", response.version)
+                .field("position", response.position.to_string())
+                .time("idle_expires_at_unix_ms", "idle until", response.idle_expires_at.0);
             format.print(&touched)?;
         }
         SessionCommand::End { session, reason } => {
-            let done = tenant.end_session(&session, reason.as_deref(), timeout).await?;
-            format.print(&ended(&tenant, &session, done, timeout).await?)?;
+            let response = tenant.end_session(&session, reason.as_deref(), timeout).await?;
+            format.print(&ended_printout(&tenant, &session, response, timeout).await?)?;
         }
         SessionCommand::Show { session } => {
             let read = tenant.get_session(&session, Consistency::Linearizable, timeout).await?;
@@ -183,8 +184,8 @@ pub async fn run(args: InTenant<SessionCommand>, format: Format) -> Result<Exit>
     Ok(Exit::Ok)
 }
 
-fn new(args: &CreateArgs) -> NewSession {
-    let mut new = with!(
+fn new_session(args: &CreateArgs) -> NewSession {
+    let mut request = with!(
         NewSession::new(&args.session, &args.subject),
         device = &args.device,
         lifetime = args.lifetime,
@@ -194,15 +195,15 @@ fn new(args: &CreateArgs) -> NewSession {
     );
     for (name, value) in [("ip", &args.ip), ("region", &args.region)] {
         if let Some(value) = value {
-            new = new.attribute(name, value);
+            request = request.attribute(name, value);
         }
     }
-    args.attributes.iter().fold(new, |new, (name, value)| new.attribute(name, value))
+    args.attributes.iter().fold(request, |request, (name, value)| request.attribute(name, value))
 }
 
 /// Formats an ended session with all clients to notify. Fetches further pages if the clients didn't
 /// fit in the first response.
-async fn ended(
+async fn ended_printout(
     tenant: &Tenant,
     session: &str,
     ended: SessionEnded,
@@ -210,8 +211,8 @@ async fn ended(
 ) -> Result<Printout> {
     let mut clients = ended.clients;
     let mut next = ended.next;
-    while let Some(behind) = next {
-        let page = tenant.list_session_clients(session, Some(&behind), timeout).await?.value;
+    while let Some(cursor) = next {
+        let page = tenant.list_session_clients(session, Some(&cursor), timeout).await?.value;
         clients.extend(page.rows);
         next = page.next;
     }
@@ -221,8 +222,8 @@ async fn ended(
         Revocation::Unknown => "Nothing to end: no such session is known.",
     };
     let notify: Vec<String> = clients.iter().map(ToString::to_string).collect();
-    Ok(revoke::result(ended.outcome, "ENDED")
-        .fact("position", ended.position.to_string())
+    Ok(revoke::result_printout(ended.outcome, "ENDED")
+        .field("position", ended.position.to_string())
         .row("notify", or_dash((!notify.is_empty()).then(|| notify.join(", "))))
         .json("notify", notify)
         .legend(&[("notify", "lists the apps that your authorization server should tell")])
@@ -230,23 +231,23 @@ async fn ended(
 }
 
 async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Format) -> Result<()> {
-    let mut listed = Vec::new();
+    let mut rows = Vec::new();
     let mut next = args.page.clone();
     loop {
-        let left = args.limit - u32::try_from(listed.len()).unwrap_or(args.limit);
-        let mut asked = Sessions::of_subject(&args.subject).page_size(left);
+        let remaining = args.limit - u32::try_from(rows.len()).unwrap_or(args.limit);
+        let mut query = Sessions::of_subject(&args.subject).page_size(remaining);
         if args.ended {
-            asked = asked.include_ended();
+            query = query.include_ended();
         }
-        let read = tenant.list_sessions(&asked, next.as_deref(), timeout).await?;
-        listed.extend(read.value.rows.into_iter().map(printout));
+        let read = tenant.list_sessions(&query, next.as_deref(), timeout).await?;
+        rows.extend(read.value.rows.into_iter().map(printout));
         next = read.value.next;
-        if next.is_none() || listed.len() >= args.limit as usize {
+        if next.is_none() || rows.len() >= args.limit as usize {
             let headings = ["SESSION", "DEVICE", "STATE", "CLIENTS", "VERSION"];
-            let hint = (listed.is_empty() && !args.ended).then_some(
+            let hint = (rows.is_empty() && !args.ended).then_some(
                 "This list has only active sessions: --ended adds ended and suspended ones.",
             );
-            let page = Printout::listing("sessions", headings, listed).notes(hint).legend(&[
+            let page = Printout::listing("sessions", headings, rows).notes(hint).legend(&[
                 ("CLIENTS", "counts the apps that were used in it"),
                 ("VERSION", "grows when its data changes"),
             ]);
@@ -259,20 +260,20 @@ async fn list(tenant: &Tenant, args: &ListArgs, timeout: Duration, format: Forma
 fn printout(view: SessionView) -> Printout {
     let proof = view.proof.unwrap_or_default();
     let methods: Vec<String> = proof.methods.iter().map(|method| method.to_string()).collect();
-    let why = view.dead.as_ref().map(ending);
+    let end_reason = view.dead.as_ref().map(describe_end);
     let authenticated_at = view.authenticated_at.to_string();
     Printout::default()
-        .fact("session", view.session.to_string())
-        .fact("subject", view.subject.to_string())
-        .fact("device", view.device.map(|device| device.to_string()))
+        .field("session", view.session.to_string())
+        .field("subject", view.subject.to_string())
+        .field("device", view.device.map(|device| device.to_string()))
         .and(state(view.dead.as_ref()))
-        .part("dead", view.dead.map(|dead| refused(dead).for_programs()))
-        .notes(why)
-        .fact("version", view.version)
-        .fact("clients", view.clients)
+        .part("dead", view.dead.map(|dead| refused(dead).json_only()))
+        .notes(end_reason)
+        .field("version", view.version)
+        .field("clients", view.clients)
         .json("created_position", view.created.to_string())
         .time("created_at_unix_ms", "signed in", view.created_at.0)
-        .fact("authenticated_at_position", authenticated_at)
+        .field("authenticated_at_position", authenticated_at)
         .time("touched_at_unix_ms", "last used", view.touched_at.0)
         .json("expires_at_unix_ms", view.expires_at.0)
         .json("idle_expires_at_unix_ms", view.idle_expires_at.0)

@@ -1,6 +1,6 @@
 //! `jeton subject`: exports and erases the personal data of a user, and finds a key's user.
 
-mod of_key;
+mod key_owner;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,9 +8,9 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::OfCluster;
+use jeton_cli_base::input::flags::ClusterScoped;
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::{Format, Printout, duration, say, time, write};
+use jeton_cli_base::output::{Format, Printout, duration, print_stderr, time, write};
 
 const NOTES: &str = "\
 Payloads and values are in the field payload_base64, as the authorization server sent them.
@@ -34,7 +34,7 @@ pub enum SubjectCommand {
         named: SubjectArgs,
     },
     /// Show to which user a key of the Redis protocol belongs, or why it belongs to none.
-    OfKey(of_key::KeyArgs),
+    OfKey(key_owner::KeyArgs),
 }
 
 /// A user, named by tenant and subject.
@@ -49,20 +49,22 @@ pub struct SubjectArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<SubjectCommand>, format: Format) -> anyhow::Result<Exit> {
     let admin = connect::client(&args.connection).await?.admin();
     let timeout = args.connection.timeout;
     match args.command {
         SubjectCommand::OfKey(key) => {
             // Check that the tenant exists: the Redis protocol would fall back to "default".
             admin.get_tenant(&key.tenant, timeout).await?;
-            format.print(&of_key::ask(&args.connection, key).await?)?;
+            format.print(&key_owner::fetch_owner(&args.connection, key).await?)?;
         }
         SubjectCommand::Export { named: SubjectArgs { subject, tenant } } => {
-            let mut last = None;
+            let mut previous_page = None;
             let mut rows = 0;
             loop {
-                let page = admin.export_subject(&tenant, &subject, last.as_ref(), timeout).await?;
+                let page = admin
+                    .export_subject(&tenant, &subject, previous_page.as_ref(), timeout)
+                    .await?;
                 for row in &page.rows {
                     let mut line: Value = serde_json::from_str(&row.json)?;
                     if !row.payload.is_empty() {
@@ -76,9 +78,9 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
                 if page.is_last() {
                     break;
                 }
-                last = Some(page);
+                previous_page = Some(page);
             }
-            say(&format!("{rows} rows are about {subject}"));
+            print_stderr(&format!("{rows} rows are about {subject}"));
         }
         SubjectCommand::Erase { named: SubjectArgs { subject, tenant } } => {
             let erased = admin.erase_subject(&tenant, &subject, timeout).await?;
@@ -91,15 +93,15 @@ pub async fn run(args: OfCluster<SubjectCommand>, format: Format) -> anyhow::Res
                 )
             });
             let printout = Printout::result("ERASED")
-                .fact("subject", subject)
-                .fact("tenant", tenant)
-                .fact("rows", erased.rows)
+                .field("subject", subject)
+                .field("tenant", tenant)
+                .field("rows", erased.rows)
                 .json("gone_at_unix_ms", gone_at)
                 .json("still_suspended", erased.still_suspended)
                 .note(format!(
                     "\nThe revocation itself is kept for another {}, so that access tokens issued \
                      before it are refused.",
-                    duration::show(hours * 3_600_000)
+                    duration::format(hours * 3_600_000)
                 ));
             format.print(&printout.notes(suspension))?;
         }

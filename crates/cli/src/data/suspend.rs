@@ -4,7 +4,7 @@
 use clap::Args;
 use jeton_client::{ClientId, Cut, FamilyId, Held, SubjectId, Suspendable};
 
-use crate::data::revoke::{ALL_USERS_NOTE, in_words, is_nothing};
+use crate::data::revoke::{ALL_USERS_NOTE, describe_matches, matches_nothing};
 use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::input::parse::family_id;
@@ -90,12 +90,12 @@ pub struct ReauthenticateArgs {
 
 impl SuspensionRoot {
     /// Returns whether the root is a client or the whole tenant.
-    pub fn is_wide(&self) -> bool {
+    pub fn affects_many_users(&self) -> bool {
         self.tenant_wide || self.client.is_some()
     }
 
     /// Selects the logins of the subject, client or tenant. Must not be called for a family.
-    pub fn cut(&self) -> Cut {
+    pub fn to_cut(&self) -> Cut {
         assert!(self.family.is_none(), "no cut selects one family");
         match self {
             Self { subject: Some(subject), .. } => Cut::of_subject(subject),
@@ -115,14 +115,14 @@ impl SuspensionRoot {
         Printout::default().at_terminal(label, &name).at_terminal("tenant", &tenant.tenant)
     }
 
-    fn root(self) -> anyhow::Result<Suspendable> {
-        let wrong = |error| Usage::error(format!("{error}"));
+    fn into_suspendable(self) -> anyhow::Result<Suspendable> {
+        let usage_error = |error| Usage::error(format!("{error}"));
         Ok(match self {
             Self { subject: Some(subject), .. } => {
-                Suspendable::Subject(SubjectId::new(&subject).map_err(wrong)?)
+                Suspendable::Subject(SubjectId::new(&subject).map_err(usage_error)?)
             }
             Self { client: Some(client), .. } => {
-                Suspendable::Client(ClientId::new(&client).map_err(wrong)?)
+                Suspendable::Client(ClientId::new(&client).map_err(usage_error)?)
             }
             Self { family: Some(family), .. } => Suspendable::Family(family),
             Self { .. } => Suspendable::Tenant,
@@ -133,15 +133,15 @@ impl SuspensionRoot {
 /// Runs `jeton suspend`.
 pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> {
     let scope = args.what.scope(&args.tenant);
-    let what = args.what.root()?;
+    let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
-    let held = tenant.suspend(what.clone(), args.reason.as_deref(), timeout).await?;
-    let mut printout = printout("SUSPENDED", &held).and(scope);
-    if let Suspendable::Subject(subject) = what
+    let response = tenant.suspend(target.clone(), args.reason.as_deref(), timeout).await?;
+    let mut printout = printout("SUSPENDED", &response).and(scope);
+    if let Suspendable::Subject(subject) = target
         && let Ok(found) =
             tenant.count_all_matching(&Cut::of_subject(subject.as_str()), timeout).await
-        && is_nothing(&found)
+        && matches_nothing(&found)
     {
         printout = printout
             .note("This user is logged in nowhere. Check the spelling if that surprises you.");
@@ -152,29 +152,29 @@ pub async fn suspend(args: SuspendArgs, format: Format) -> anyhow::Result<Exit> 
 
 /// Runs `jeton resume`.
 pub async fn resume(args: ResumeArgs, format: Format) -> anyhow::Result<Exit> {
-    let remainder = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
-    let logout = args.log_out.then(|| args.what.cut());
+    let all_users_note = args.what.tenant_wide.then_some(ALL_USERS_NOTE);
+    let logout = args.log_out.then(|| args.what.to_cut());
     let scope = args.what.scope(&args.tenant);
-    let what = args.what.root()?;
+    let target = args.what.into_suspendable()?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let timeout = args.connection.timeout;
     let Some(logout) = logout else {
-        let held = tenant.resume(what, timeout).await?;
-        format.print(&printout("RESUMED", &held).and(scope))?;
+        let response = tenant.resume(target, timeout).await?;
+        format.print(&printout("RESUMED", &response).and(scope))?;
         return Ok(Exit::Ok);
     };
     // No login begins during the suspension, so none can slip in between the two writes.
     let (revoked, count) = tenant.revoke_and_count_all(logout, timeout).await?;
-    let held = tenant.resume(what, timeout).await?;
-    let ended = count.as_ref().map_or_else(|| "all logins".to_owned(), in_words);
+    let response = tenant.resume(target, timeout).await?;
+    let ended = count.as_ref().map_or_else(|| "all logins".to_owned(), describe_matches);
     let printout = Printout::result("RESUMED")
-        .json("already", held.already)
-        .fact("position", held.position.to_string())
-        .fact("revocation", revoked.revocation.to_string())
+        .json("already", response.already)
+        .field("position", response.position.to_string())
+        .field("revocation", revoked.revocation.to_string())
         .and(scope)
         .note(format!("The logout has ended {ended}."))
-        .notes(remainder)
-        .notes(held.already.then_some("There was no such suspension."));
+        .notes(all_users_note)
+        .notes(response.already.then_some("There was no such suspension."));
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
@@ -185,32 +185,34 @@ pub async fn reauthenticate(args: ReauthenticateArgs, format: Format) -> anyhow:
     let reason = args.reason.as_deref();
     let timeout = args.connection.timeout;
     let position = tenant.require_reauthentication(&args.subject, reason, timeout).await?;
-    let left = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
-    let left = match left {
-        Ok(left) if is_nothing(&left) => "The user is now logged in nowhere.".to_owned(),
-        Ok(left) => format!(
+    let remaining = tenant.count_all_matching(&Cut::of_subject(&args.subject), timeout).await;
+    let remaining = match remaining {
+        Ok(remaining) if matches_nothing(&remaining) => {
+            "The user is now logged in nowhere.".to_owned()
+        }
+        Ok(remaining) => format!(
             "Apps may keep the user logged in by what is left: {}. To end that, too, use jeton \
              revoke --subject.",
-            in_words(&left)
+            describe_matches(&remaining)
         ),
         Err(error) => format!("What the user still has could not be counted: {error}."),
     };
-    format.print(&printout("REQUIRED", &Held { already: false, position }).note(left))?;
+    format.print(&printout("REQUIRED", &Held { already: false, position }).note(remaining))?;
     Ok(Exit::Ok)
 }
 
-fn printout(result: &'static str, held: &Held) -> Printout {
-    let in_words = match result {
-        _ if held.already => "UNCHANGED",
+fn printout(result: &'static str, response: &Held) -> Printout {
+    let label = match result {
+        _ if response.already => "UNCHANGED",
         "REQUIRED" => "MUST LOG IN AGAIN",
         other => other,
     };
     Printout::default()
         .json("result", result)
-        .row("result", in_words)
-        .json("already", held.already)
-        .fact("position", held.position.to_string())
-        .note(match (result, held.already) {
+        .row("result", label)
+        .json("already", response.already)
+        .field("position", response.position.to_string())
+        .note(match (result, response.already) {
             ("REQUIRED", _) => {
                 "The user's sign-on sessions have ended, with the logins that belong to them."
             }

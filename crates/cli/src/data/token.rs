@@ -11,18 +11,18 @@ use jeton_client::{Check, Issued, RotateContext, Rotation, Validation};
 
 use crate::data::family::{self, CreateArgs};
 use crate::data::revoke;
-use crate::data::token::issued::{issued, superseded};
+use crate::data::token::issued::{issued, superseded_printout};
 use crate::data::token::list::{FilterArgs, ListArgs};
-use crate::data::token::opaque::{TokenArgument, mint, opaque};
+use crate::data::token::opaque::{TokenArgument, mint, opaque_printout};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::InTenant;
+use jeton_cli_base::input::flags::TenantScoped;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::refused;
 use jeton_cli_base::output::{Format, Printout};
 use jeton_cli_base::with;
 use jeton_cli_import::tokens::{self, ImportArgs};
 
-const REPLAYED: &[(&str, &str)] =
+const REPLAYED_LEGEND: &[(&str, &str)] =
     &[("REPLAYED", "is a harmless repeat within the grace: it gets the same successor")];
 
 /// Works with tokens.
@@ -91,17 +91,20 @@ pub struct ValidateArgs {
 
 /// Runs the command. Parses the token before connecting, so a malformed one fails without a
 /// cluster.
-pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: TenantScoped<TokenCommand>, format: Format) -> anyhow::Result<Exit> {
     let timeout = args.connection.timeout;
     let tenant = async || connect::tenant(&args.connection, &args.tenant).await;
     let (printout, exit) = match args.command {
         TokenCommand::Create(create) => {
-            let new = create.family()?;
+            let request = create.to_new_family()?;
             let tenant = tenant().await?;
             let printout = if create.opaque {
-                opaque("CREATED", &tenant.create_opaque_family(new, &mint()?, timeout).await?)
+                opaque_printout(
+                    "CREATED",
+                    &tenant.create_opaque_family(request, &mint()?, timeout).await?,
+                )
             } else {
-                native("CREATED", &tenant.create_family(new, timeout).await?)
+                native_printout("CREATED", &tenant.create_family(request, timeout).await?)
             };
             (printout, Exit::Ok)
         }
@@ -113,7 +116,7 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
             }
             match TokenArgument::read(&rotate.presented.token)? {
                 TokenArgument::Native(token) => {
-                    rotated(tenant().await?.rotate(&token, context, timeout).await?)
+                    rotation_printout(tenant().await?.rotate(&token, context, timeout).await?)
                 }
                 TokenArgument::Opaque(token) => {
                     opaque::rotate(&tenant().await?, &token, context, timeout).await?
@@ -158,15 +161,19 @@ pub async fn run(args: InTenant<TokenCommand>, format: Format) -> anyhow::Result
     Ok(exit)
 }
 
-fn rotated(rotation: Rotation) -> (Printout, Exit) {
+fn rotation_printout(rotation: Rotation) -> (Printout, Exit) {
     match rotation {
-        Rotation::Rotated(it) => (native("ROTATED", &it), Exit::Ok),
-        Rotation::Replayed(it) => (native("REPLAYED", &it).legend(REPLAYED), Exit::Ok),
-        Rotation::Superseded { head, position } => (superseded(head, position), Exit::Refused),
+        Rotation::Rotated(issuance) => (native_printout("ROTATED", &issuance), Exit::Ok),
+        Rotation::Replayed(issuance) => {
+            (native_printout("REPLAYED", &issuance).legend(REPLAYED_LEGEND), Exit::Ok)
+        }
+        Rotation::Superseded { head, position } => {
+            (superseded_printout(head, position), Exit::Refused)
+        }
         Rotation::Refused(refusal) => (refused(refusal), Exit::Refused),
     }
 }
 
-fn native(result: &'static str, it: &Issued) -> Printout {
-    issued(result, it.token.expose().expose(), it)
+fn native_printout(result: &'static str, issuance: &Issued) -> Printout {
+    issued(result, issuance.token.expose().expose(), issuance)
 }

@@ -10,7 +10,7 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::{Connection, TenantFlag};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::refusal::cause;
-use jeton_cli_base::output::{Format, Printout, reader_gone};
+use jeton_cli_base::output::{Format, Printout, stdout_closed};
 
 const NOTES: &str = "\
 If a node fails, it continues at another one, and repeats nothing. It ends when you stop it, when
@@ -43,57 +43,57 @@ pub async fn run(args: WatchArgs, format: Format) -> anyhow::Result<Exit> {
     jeton_server::logging::init(&config.log_filter, config.log_format)?;
     let tenant = connect::tenant(&args.connection, &args.tenant).await?;
     let begin = if args.snapshot { Begin::Snapshot } else { Begin::Now };
-    let probe_every = Duration::from_millis(500);
-    let silence_max = Duration::from_secs(2);
-    let mut watcher = tenant.watch(begin, probe_every, silence_max);
-    let mut left = args.events.unwrap_or(u64::MAX);
-    let mut gone = std::pin::pin!(reader_gone());
-    while left > 0 {
+    let probe_interval = Duration::from_millis(500);
+    let idle_timeout = Duration::from_secs(2);
+    let mut watcher = tenant.watch(begin, probe_interval, idle_timeout);
+    let mut remaining = args.events.unwrap_or(u64::MAX);
+    let mut output_closed = std::pin::pin!(stdout_closed());
+    while remaining > 0 {
         let notice = tokio::select! {
             notice = watcher.next() => notice,
-            () = &mut gone => break,
+            () = &mut output_closed => break,
         };
         let entries = match notice {
             Notice::Snapshot { entries, .. } => entries,
             Notice::Changed(entry) => vec![entry],
             Notice::Fresh { .. } => continue,
         };
-        for line in entries.iter().flat_map(lines) {
-            if left == 0 {
+        for line in entries.iter().flat_map(format_entry) {
+            if remaining == 0 {
                 break;
             }
-            left = if format.print_next(&line)? { left - 1 } else { 0 };
+            remaining = if format.print_next(&line)? { remaining - 1 } else { 0 };
         }
     }
     Ok(Exit::Ok)
 }
 
-fn lines(entry: &FeedEntry) -> Vec<Printout> {
-    entry.changes.iter().map(|change| line(entry, change)).collect()
+fn format_entry(entry: &FeedEntry) -> Vec<Printout> {
+    entry.changes.iter().map(|change| format_change(entry, change)).collect()
 }
 
 /// Formats a change.
-fn line(entry: &FeedEntry, change: &Change) -> Printout {
+fn format_change(entry: &FeedEntry, change: &Change) -> Printout {
     // The families and sessions that the revocation spares.
     let mut except: Vec<String> = Vec::new();
-    let (event, named) = match change {
+    let (event, fields) = match change {
         Change::FamilyRevoked { family, cause: by } => {
-            let named = vec![("family", family.to_string()), ("cause", cause(*by).to_owned())];
-            ("FAMILY_REVOKED", named)
+            let fields = vec![("family", family.to_string()), ("cause", cause(*by).to_owned())];
+            ("FAMILY_REVOKED", fields)
         }
         Change::SessionEnded { session } => {
             ("SESSION_ENDED", vec![("session", session.to_string())])
         }
-        Change::Cutoff { subject, client, device, session, except: left_alone } => {
-            except.extend(left_alone.families.iter().map(ToString::to_string));
-            except.extend(left_alone.sessions.iter().map(ToString::to_string));
-            let named = [
+        Change::Cutoff { subject, client, device, session, except: spared } => {
+            except.extend(spared.families.iter().map(ToString::to_string));
+            except.extend(spared.sessions.iter().map(ToString::to_string));
+            let fields = [
                 ("subject", subject.as_ref().map(ToString::to_string)),
                 ("client", client.as_ref().map(ToString::to_string)),
                 ("device", device.as_ref().map(ToString::to_string)),
                 ("session", session.as_ref().map(ToString::to_string)),
             ];
-            ("CUTOFF", named.into_iter().filter_map(|(name, id)| Some((name, id?))).collect())
+            ("CUTOFF", fields.into_iter().filter_map(|(name, id)| Some((name, id?))).collect())
         }
         Change::Reauthentication { subject } => {
             ("REAUTHENTICATION", vec![("subject", subject.to_string())])
@@ -101,25 +101,27 @@ fn line(entry: &FeedEntry, change: &Change) -> Printout {
         Change::AccessTokenRevoked { jti, client } => {
             ("ACCESS_TOKEN_REVOKED", vec![("client", client.to_string()), ("jti", jti.to_string())])
         }
-        Change::Suspended { what } => ("SUSPENDED", root(what)),
-        Change::Resumed { what } => ("RESUMED", root(what)),
+        Change::Suspended { what } => ("SUSPENDED", root_fields(what)),
+        Change::Resumed { what } => ("RESUMED", root_fields(what)),
         _ => ("OTHER", Vec::new()),
     };
-    let mut what: Vec<String> = named.iter().map(|(name, it)| format!("{name}={it}")).collect();
-    what.extend(except.iter().map(|name| format!("except={name}")));
+    let mut details: Vec<String> =
+        fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    details.extend(except.iter().map(|name| format!("except={name}")));
     let position = entry.position.to_string();
     let printout = Printout::default()
-        .cells([position.clone(), event.to_owned(), what.join(" ")])
+        .cells([position.clone(), event.to_owned(), details.join(" ")])
         .json("position", position)
         .json("at_unix_ms", entry.at.0)
         .json("event", event);
-    let printout = named.into_iter().fold(printout, |printout, (name, it)| printout.json(name, it));
+    let printout =
+        fields.into_iter().fold(printout, |printout, (name, value)| printout.json(name, value));
     printout.json_if("except", (!except.is_empty()).then_some(except))
 }
 
 /// Returns the fields that identify a suspended root. A whole tenant has none.
-fn root(what: &Suspendable) -> Vec<(&'static str, String)> {
-    match what {
+fn root_fields(target: &Suspendable) -> Vec<(&'static str, String)> {
+    match target {
         Suspendable::Subject(subject) => vec![("subject", subject.to_string())],
         Suspendable::Client(client) => vec![("client", client.to_string())],
         Suspendable::Family(family) => vec![("family", family.to_string())],
@@ -134,14 +136,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_one_line_and_its_position_a_string() {
+    fn change_renders_as_one_line_with_string_position() {
         let subject = SubjectId::new("alice").ok();
         let except = jeton_client::Except::default();
         let cut = Change::Cutoff { subject, client: None, device: None, session: None, except };
         let position = Position(1 << 60);
         let at = UnixMs(5);
         let entry = FeedEntry { position, at, until: UnixMs(9), changes: vec![cut] };
-        let line = lines(&entry).remove(0);
+        let line = format_entry(&entry).remove(0);
         let json = serde_json::to_value(&line).unwrap();
         assert_eq!(json["position"], "1152921504606846976");
         assert_eq!((&json["event"], &json["subject"]), (&"CUTOFF".into(), &"alice".into()));

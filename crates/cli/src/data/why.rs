@@ -65,33 +65,39 @@ impl LoginSelector {
     /// Resolves the positional argument to a token, family or subject. A family id or a long
     /// subject looks like an opaque token, so it is accepted only if a matching login exists. The
     /// token lookup comes first, since a valid token must not leave this process.
-    async fn resolved(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
-        let is_token = |word: &str| word == "-" || word.contains(jeton_core::token::PREFIX);
-        let Some(word) = self.token.clone().filter(|word| !is_token(word)) else { return Ok(self) };
-        if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&word) {
-            let newest = Consistency::Linearizable;
-            if unless_refused(tenant.get_family_of(&token, newest, timeout).await)?.is_some() {
+    async fn resolve(self, tenant: &Tenant, timeout: Duration) -> Result<Self> {
+        let is_token =
+            |argument: &str| argument == "-" || argument.contains(jeton_core::token::PREFIX);
+        let Some(argument) = self.token.clone().filter(|argument| !is_token(argument)) else {
+            return Ok(self);
+        };
+        if let Ok(TokenArgument::Opaque(token)) = TokenArgument::parse(&argument) {
+            let consistency = Consistency::Linearizable;
+            if none_if_refused(tenant.get_family_of(&token, consistency, timeout).await)?.is_some()
+            {
                 return Ok(self);
             }
-            if let Ok(family) = family_id(&word)
-                && unless_refused(tenant.get_family(family, newest, timeout).await)?.is_some()
+            if let Ok(family) = family_id(&argument)
+                && none_if_refused(tenant.get_family(family, consistency, timeout).await)?.is_some()
             {
                 return Ok(Self { token: None, family: Some(family), ..self });
             }
-            if !word.contains('@')
-                && (SubjectId::new(&word).is_err()
-                    || all(tenant, Families::of_subject(&word), timeout).await?.is_empty())
+            if !argument.contains('@')
+                && (SubjectId::new(&argument).is_err()
+                    || list_all_families(tenant, Families::of_subject(&argument), timeout)
+                        .await?
+                        .is_empty())
             {
                 return Ok(self);
             }
         }
-        Ok(Self { token: None, subject: Some(word), ..self })
+        Ok(Self { token: None, subject: Some(argument), ..self })
     }
 }
 
 /// Maps a refused or denied read to `None`, and passes other errors on. A denial is expected for
 /// support staff, who may list logins but not read a single login.
-fn unless_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+fn none_if_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Err(Error::Refused(_) | Error::Denied { .. }) => Ok(None),
         read => read.map(Some),
@@ -99,25 +105,25 @@ fn unless_refused<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
 }
 
 /// The criteria of revocations, by their positions.
-type KnownCriteria = BTreeMap<Position, Option<RevocationProgress>>;
+type CriteriaByPosition = BTreeMap<Position, Option<RevocationProgress>>;
 
 /// Fetches the revocations that ended `logins`. The cluster no longer has the older ones.
-async fn criteria(
+async fn fetch_criteria(
     tenant: &Tenant,
     logins: &[FamilyView],
     timeout: Duration,
-) -> Result<KnownCriteria> {
-    let mut known = KnownCriteria::new();
+) -> Result<CriteriaByPosition> {
+    let mut by_position = CriteriaByPosition::new();
     for login in logins {
         if let Some(Refusal::Revoked(by)) = &login.dead
             && matches!(by.cause, RevocationCause::Cutoff | RevocationCause::Predicate)
-            && let Entry::Vacant(entry) = known.entry(by.position)
+            && let Entry::Vacant(entry) = by_position.entry(by.position)
         {
             let read = tenant.revocation(by.position, Consistency::Linearizable, timeout).await;
-            entry.insert(unless_refused(read)?.map(|read| read.value));
+            entry.insert(none_if_refused(read)?.map(|read| read.value));
         }
     }
-    Ok(known)
+    Ok(by_position)
 }
 
 /// Runs the command.
@@ -125,18 +131,18 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
     let timeout = args.connection.timeout;
     let client = connect::client(&args.connection).await?;
     let tenant = client.tenant(&args.tenant.tenant)?;
-    let selector = args.whose.resolved(&tenant, timeout).await?;
-    let (known, whose) = find_logins(&tenant, selector, timeout).await?;
-    let history = client.admin().login_history(tenant.id().as_str(), &whose, timeout).await;
+    let selector = args.whose.resolve(&tenant, timeout).await?;
+    let (lookup, query) = find_logins(&tenant, selector, timeout).await?;
+    let history = client.admin().login_history(tenant.id().as_str(), &query, timeout).await;
     // Older releases have no login history, and the caller may lack permission to read it.
-    let trouble =
+    let history_error =
         history.as_ref().err().map(|error| format!("The history can't be read: {error}."));
     let history = history.unwrap_or_default();
-    let logins = match known {
+    let logins = match lookup {
         Err(Error::Refused(_) | Error::Denied { .. }) if !history.events.is_empty() => Vec::new(),
-        known => known?,
+        lookup => lookup?,
     };
-    let subject = if let WhoseLogins::Subject(subject) = &whose { Some(&**subject) } else { None };
+    let subject = if let WhoseLogins::Subject(subject) = &query { Some(&**subject) } else { None };
     let notes =
         suspensions::notes(&client.admin(), tenant.id().as_str(), subject, &logins, timeout).await;
     let hint = (logins.is_empty() && history.events.is_empty() && notes.is_empty()).then(|| {
@@ -147,11 +153,12 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
             tenant.id()
         )
     });
-    let criteria = criteria(&tenant, &logins, timeout).await;
-    let unread = criteria.as_ref().err().map(|it| format!("The criteria can't be read: {it}."));
-    let stories = explained(logins, &history, &criteria.unwrap_or_default(), trouble);
-    let stories = stories.notes(unread).notes(hint);
-    format.print(&Printout::default().notes(notes).and(stories))?;
+    let criteria = fetch_criteria(&tenant, &logins, timeout).await;
+    let criteria_error =
+        criteria.as_ref().err().map(|error| format!("The criteria can't be read: {error}."));
+    let report = build_report(logins, &history, &criteria.unwrap_or_default(), history_error);
+    let report = report.notes(criteria_error).notes(hint);
+    format.print(&Printout::default().notes(notes).and(report))?;
     Ok(Exit::Ok)
 }
 
@@ -159,44 +166,44 @@ pub async fn run(args: WhyArgs, format: Format) -> Result<Exit> {
 /// hours after it ends.
 async fn find_logins(
     tenant: &Tenant,
-    whose: LoginSelector,
+    selector: LoginSelector,
     timeout: Duration,
 ) -> Result<(Result<Vec<FamilyView>, Error>, WhoseLogins)> {
-    if let Some(token) = whose.token {
+    if let Some(token) = selector.token {
         let token = TokenArgument::read(&token)?;
-        let newest = Consistency::Linearizable;
-        let known = match &token {
-            TokenArgument::Native(token) => tenant.get_family_of(token, newest, timeout).await,
-            TokenArgument::Opaque(token) => tenant.get_family_of(token, newest, timeout).await,
+        let consistency = Consistency::Linearizable;
+        let lookup = match &token {
+            TokenArgument::Native(token) => tenant.get_family_of(token, consistency, timeout).await,
+            TokenArgument::Opaque(token) => tenant.get_family_of(token, consistency, timeout).await,
         };
-        let family = match (&known, &token) {
+        let family = match (&lookup, &token) {
             (Ok(login), _) => login.value.family,
             (Err(_), TokenArgument::Native(token)) => token.family(),
             // Only the cluster can find the login of such a token.
             (Err(_), TokenArgument::Opaque(_)) => FamilyId([0; 16]),
         };
-        return Ok((known.map(|login| vec![login.value]), WhoseLogins::Family(family)));
+        return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
-    if let Some(family) = whose.family {
-        let known = tenant.get_family(family, Consistency::Linearizable, timeout).await;
-        return Ok((known.map(|login| vec![login.value]), WhoseLogins::Family(family)));
+    if let Some(family) = selector.family {
+        let lookup = tenant.get_family(family, Consistency::Linearizable, timeout).await;
+        return Ok((lookup.map(|login| vec![login.value]), WhoseLogins::Family(family)));
     }
-    let (families, whose) = match (whose.subject, whose.session) {
+    let (families, query) = match (selector.subject, selector.session) {
         (Some(subject), _) => (Families::of_subject(&subject), WhoseLogins::Subject(subject)),
         (None, session) => {
             let session = session.unwrap_or_default();
             (Families::of_session(&session), WhoseLogins::Session(session))
         }
     };
-    Ok((Ok(all(tenant, families, timeout).await?), whose))
+    Ok((Ok(list_all_families(tenant, families, timeout).await?), query))
 }
 
 /// Builds the report by joining the logins' current state with their history.
-fn explained(
+fn build_report(
     mut logins: Vec<FamilyView>,
     history: &LoginHistory,
-    criteria: &KnownCriteria,
-    trouble: Option<String>,
+    criteria: &CriteriaByPosition,
+    history_error: Option<String>,
 ) -> Printout {
     for login in &history.logins {
         if logins.iter().all(|known| known.family != login.family) {
@@ -208,16 +215,16 @@ fn explained(
     for event in &history.events {
         events.entry(event.family).or_default().push(event);
     }
-    let mut explained = Vec::new();
+    let mut entries = Vec::new();
     for login in &logins {
         let events = events.remove(&login.family).unwrap_or_default();
-        let dead = login.dead.clone().map(|dead| refused(dead).for_programs());
+        let dead = login.dead.clone().map(|dead| refused(dead).json_only());
         let facts = Printout::default()
             .json("family", login.family.to_string())
             .json("client", login.client.to_string())
             .json("active", login.dead.is_none())
             .part("dead", dead);
-        explained.push((facts, describe_login(login, &events, criteria), events));
+        entries.push((facts, describe_login(login, &events, criteria), events));
     }
     // The remaining logins exist only in the history.
     for (family, events) in events {
@@ -225,21 +232,23 @@ fn explained(
             .json("family", family.to_string())
             .json("client", events[0].client.to_string())
             .json("active", false);
-        explained.push((facts, describe_from_history(&events), events));
+        entries.push((facts, describe_from_history(&events), events));
     }
-    let begun = logins.iter().map(|login| login.created_at).min();
-    let is_partial = begun.is_some_and(|at| !history.members.iter().any(|it| it.knows_all(at)));
+    let earliest_login = logins.iter().map(|login| login.created_at).min();
+    let is_partial =
+        earliest_login.is_some_and(|at| !history.members.iter().any(|member| member.knows_all(at)));
     let partial =
         "No node has the whole history of this, so events may be missing here.".to_owned();
-    let missing = trouble.or(is_partial.then_some(partial));
-    let nobody = explained.is_empty().then_some("No login was found, active or ended.");
+    let missing = history_error.or(is_partial.then_some(partial));
+    let empty_note = entries.is_empty().then_some("No login was found, active or ended.");
     let mut printout = Printout::default();
-    for (nth, (_, story, events)) in explained.iter().enumerate() {
-        let story = if nth == 0 { story.clone() } else { format!("\n{story}") };
-        printout = printout.note(story).notes(events.iter().filter_map(|event| line(event)));
+    for (index, (_, description, events)) in entries.iter().enumerate() {
+        let description = if index == 0 { description.clone() } else { format!("\n{description}") };
+        printout =
+            printout.note(description).notes(events.iter().filter_map(|event| format_event(event)));
     }
-    let logins = explained.into_iter().map(|(facts, story, events)| {
-        facts.json("why", story).parts("history", events.into_iter().map(for_programs))
+    let logins = entries.into_iter().map(|(facts, description, events)| {
+        facts.json("why", description).parts("history", events.into_iter().map(event_to_json))
     });
     let members = history.members.iter().map(|member| {
         Printout::default()
@@ -247,10 +256,14 @@ fn explained(
             .json("since_unix_ms", member.since.map(|since| since.0))
             .json("lost", member.lost)
     });
-    printout.notes(nobody).notes(missing).parts("logins", logins).parts("members", members)
+    printout.notes(empty_note).notes(missing).parts("logins", logins).parts("members", members)
 }
 
-async fn all(tenant: &Tenant, families: Families, timeout: Duration) -> Result<Vec<FamilyView>> {
+async fn list_all_families(
+    tenant: &Tenant,
+    families: Families,
+    timeout: Duration,
+) -> Result<Vec<FamilyView>> {
     let families = families.include_dead();
     let mut found = Vec::new();
     let mut next = None;
@@ -265,130 +278,151 @@ async fn all(tenant: &Tenant, families: Families, timeout: Duration) -> Result<V
 }
 
 /// Describes a login's state, or why it ended.
-fn describe_login(login: &FamilyView, events: &[&LoginEvent], criteria: &KnownCriteria) -> String {
+fn describe_login(
+    login: &FamilyView,
+    events: &[&LoginEvent],
+    criteria: &CriteriaByPosition,
+) -> String {
     let device = login.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
-    let whose = format!("The login of {} at {}{device}", login.subject, login.client);
-    let last = match login.generation.0 {
+    let intro = format!("The login of {} at {}{device}", login.subject, login.client);
+    let last_refresh = match login.generation.0 {
         0 => "It was never refreshed".to_owned(),
-        _ => format!("It was last refreshed at {}", time::show(login.rotated_at.0)),
+        _ => format!("It was last refreshed at {}", time::format(login.rotated_at.0)),
     };
     match &login.dead {
         None => format!(
-            "{whose} is active. {last}, and ends at {} if it isn't refreshed before.",
-            time::show(login.idle_expires_at.0.min(login.expires_at.0)),
+            "{intro} is active. {last_refresh}, and ends at {} if it isn't refreshed before.",
+            time::format(login.idle_expires_at.0.min(login.expires_at.0)),
         ),
         Some(Refusal::Revoked(by) | Refusal::Suspended(by)) => {
-            let (why, advice) =
-                cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
-            let why = match (by.cause, login.parent) {
+            let (reason, advice) =
+                describe_cause(by, events, criteria.get(&by.position).and_then(Option::as_ref));
+            let reason = match (by.cause, login.parent) {
                 (RevocationCause::Family, Some(_)) if by.position.0 > 0 => {
                     "this login, or the one that it was exchanged from, was revoked"
                 }
-                _ => &why,
+                _ => &reason,
             };
             let grace = match (by.cause, login.grace.0) {
                 (RevocationCause::Reuse, 0) => {
                     " This login's grace, the time for repeating a refresh, was 0.".to_owned()
                 }
-                (RevocationCause::Reuse, ms) => format!(" Its grace was {}.", duration::show(ms)),
+                (RevocationCause::Reuse, ms) => format!(" Its grace was {}.", duration::format(ms)),
                 _ => String::new(),
             };
-            format!("{whose} {}{grace}{advice}", refusal::stopped(by, why))
+            format!("{intro} {}{grace}{advice}", refusal::describe_revocation(by, reason))
         }
         Some(Refusal::Expired { .. }) => {
             let idle = login.idle_expires_at.0;
-            let whole = login.expires_at.0 <= idle;
-            let why = if whole { "its lifetime was over" } else { "nothing refreshed it in time" };
-            let at = time::show(login.expires_at.0.min(idle));
-            format!("{whose} ended at {at}, because {why}. {last}.")
+            let lifetime_expired = login.expires_at.0 <= idle;
+            let reason = if lifetime_expired {
+                "its lifetime was over"
+            } else {
+                "nothing refreshed it in time"
+            };
+            let at = time::format(login.expires_at.0.min(idle));
+            format!("{intro} ended at {at}, because {reason}. {last_refresh}.")
         }
-        Some(other) => format!("{whose} is not active: {}.", jeton_wire::refusal::message(other)),
+        Some(other) => format!("{intro} is not active: {}.", jeton_wire::refusal::message(other)),
     }
 }
 
 /// Describes the end of a login that exists only in the history.
 fn describe_from_history(events: &[&LoginEvent]) -> String {
-    let whose = format!("A login at {} has ended", events[0].client);
+    let intro = format!("A login at {} has ended", events[0].client);
     let end = events.iter().rev().find_map(|event| match &event.kind {
-        LoginEventKind::Revoked(by) => {
-            Some(format!(" at {}, because {}", time::show(by.at.0), cause(by, events, None).0))
-        }
-        LoginEventKind::SignedIn(until) => {
-            Some(format!(" at {} at the latest", time::show(until.0)))
+        LoginEventKind::Revoked(by) => Some(format!(
+            " at {}, because {}",
+            time::format(by.at.0),
+            describe_cause(by, events, None).0
+        )),
+        LoginEventKind::SignedIn(expires_at) => {
+            Some(format!(" at {} at the latest", time::format(expires_at.0)))
         }
         _ => None,
     });
-    format!("{whose}{}.", end.unwrap_or_default())
+    format!("{intro}{}.", end.unwrap_or_default())
 }
 
 /// Formats an event as a line of text. Skips revocations, which the login's description covers.
-fn line(event: &LoginEvent) -> Option<String> {
-    let what = match &event.kind {
-        LoginEventKind::SignedIn(_) => format!("signed in{}", place(event)),
-        LoginEventKind::Refreshed(pause) => {
-            format!("refreshed after {}{}", duration::show_rounded(pause.0), place(event))
+fn format_event(event: &LoginEvent) -> Option<String> {
+    let description = match &event.kind {
+        LoginEventKind::SignedIn(_) => format!("signed in{}", describe_source(event)),
+        LoginEventKind::Refreshed(elapsed) => {
+            format!(
+                "refreshed after {}{}",
+                duration::format_rounded(elapsed.0),
+                describe_source(event)
+            )
         }
         LoginEventKind::Reused(reuse) => {
-            format!("a spent refresh token was presented again{}", presented(event, reuse))
+            format!("a spent refresh token was presented again{}", describe_reuse(event, reuse))
         }
         LoginEventKind::Revoked(_) => return None,
     };
-    Some(format!("  {}  {what}", time::show(event.at.0)))
+    Some(format!("  {}  {description}", time::format(event.at.0)))
 }
 
-fn place(event: &LoginEvent) -> String {
+fn describe_source(event: &LoginEvent) -> String {
     let ip = event.ip.as_ref().map(|ip| format!(" from {ip}")).unwrap_or_default();
     let device = event.device.as_ref().map(|device| format!(" on {device}")).unwrap_or_default();
     format!("{ip}{device}")
 }
 
 /// Describes the address, client and age of a reused token.
-fn presented(event: &LoginEvent, reuse: &Reuse) -> String {
-    let after =
-        reuse.age.map(|age| format!(", {} after it was exchanged", duration::show_rounded(age.0)));
-    format!("{} (client {}{})", place(event), event.client, after.unwrap_or_default())
+fn describe_reuse(event: &LoginEvent, reuse: &Reuse) -> String {
+    let after = reuse
+        .age
+        .map(|age| format!(", {} after it was exchanged", duration::format_rounded(age.0)));
+    format!("{} (client {}{})", describe_source(event), event.client, after.unwrap_or_default())
 }
 
 /// Returns a description of a revocation's cause, and advice for the operator.
-fn cause(
+fn describe_cause(
     by: &RevokedBy,
     events: &[&LoginEvent],
-    made: Option<&RevocationProgress>,
+    revocation: Option<&RevocationProgress>,
 ) -> (String, String) {
     if by.cause == RevocationCause::Reuse {
         let presented = events.iter().find_map(|event| match &event.kind {
             LoginEventKind::Reused(reuse) if event.position == by.position => {
-                Some(presented(event, reuse))
+                Some(describe_reuse(event, reuse))
             }
             _ => None,
         });
         let presented = presented.unwrap_or_default();
-        let why = format!(
+        let reason = format!(
             "a spent refresh token was presented again{presented}, so it may have been stolen"
         );
         let advice = " If logins from before a theft are still active, end them with jeton revoke. \
                       If the app itself has repeated a refresh, your authorization server should \
                       give new logins more grace.";
-        return (why, advice.to_owned());
+        return (reason, advice.to_owned());
     }
-    let advice = made
-        .filter(|it| !it.matching.is_exact())
+    let advice = revocation
+        .filter(|progress| !progress.matching.is_exact())
         .map(|_| format!(" See, with the same --tenant: jeton revocation show {}", by.position));
-    (causes::revocation(by, made.map(|it| (&it.matching, &it.kept))), advice.unwrap_or_default())
+    (
+        causes::describe_revocation(
+            by,
+            revocation.map(|progress| (&progress.matching, &progress.kept)),
+        ),
+        advice.unwrap_or_default(),
+    )
 }
 
-fn for_programs(event: &LoginEvent) -> Printout {
+fn event_to_json(event: &LoginEvent) -> Printout {
     let printout = Printout::default()
         .json("at_unix_ms", event.at.0)
         .json("client", event.client.as_str())
         .json_if("device", event.device.as_ref().map(|device| device.as_str()))
         .json_if("ip", event.ip.as_deref());
     match &event.kind {
-        LoginEventKind::SignedIn(until) => {
-            printout.json("event", "signed_in").json("until_unix_ms", until.0)
+        LoginEventKind::SignedIn(expires_at) => {
+            printout.json("event", "signed_in").json("until_unix_ms", expires_at.0)
         }
-        LoginEventKind::Refreshed(pause) => {
-            printout.json("event", "refreshed").json("after_ms", pause.0)
+        LoginEventKind::Refreshed(elapsed) => {
+            printout.json("event", "refreshed").json("after_ms", elapsed.0)
         }
         LoginEventKind::Reused(reuse) => printout
             .json("event", "reused")

@@ -8,32 +8,33 @@ use std::time::Duration;
 use clap::Subcommand;
 use jeton_core::ids::{DurationMs, TenantId};
 use jeton_server::offline::{
-    self, Incoming, OfflineError, OperatorKeys, Outgoing, Passphrase, Restore, TenantRecords,
-    Verified,
+    self, BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, Restore,
+    TenantRecords, VerifiedBackup,
 };
 use jeton_server::waiting::Wait;
 use serde_json::Value;
 
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
-use crate::node::returning::{self, CredentialArgs};
+use crate::node::restore_report::{self, CredentialArgs};
 use jeton_cli_base::input::connect;
-use jeton_cli_base::input::flags::{Connection, OfCluster, default_endpoint, default_peer};
+use jeton_cli_base::input::flags::{ClusterScoped, Connection, default_endpoint, default_peer};
 use jeton_cli_base::input::parse::host_port;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, Printout, duration, progress, say};
-use jeton_cli_base::runtime::progress::Bar;
+use jeton_cli_base::output::{Format, Printout, duration, print_stderr, progress};
+use jeton_cli_base::runtime::progress::ProgressBar;
 
 mod passphrase;
 mod source;
 mod tenant;
 
 use passphrase::PassphraseArgs;
-use source::{BackupSource, STANDARD};
+use source::{BackupSource, STDIO_PATH};
 use tenant::Selection;
 
 /// The text that an operator must write to skip the revocation of a tenant.
-const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
+const RISK_ACKNOWLEDGEMENT: &str =
+    "I accept that what was revoked or used after this backup may come alive";
 
 const NOTES: &str = "\
 A backup holds the tenants' keys, subjects, attributes and payloads: keep it secret. With
@@ -49,7 +50,7 @@ what stays valid. To keep the logins of a tenant, accept the risk in exactly the
 \"I accept that what was revoked or used after this backup may come alive\"";
 
 /// Timeout for a node to create a backup and start sending it.
-const BEGIN: Duration = Duration::from_secs(30 * 60);
+const BACKUP_START_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Works with backups.
 #[derive(Debug, Subcommand)]
@@ -141,7 +142,7 @@ pub enum BackupCommand {
 }
 
 /// Returns the table label for a kind of rows, or `None` if the kind appears only in JSON.
-fn label_of(kind: &str) -> Option<&'static str> {
+fn row_kind_label(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "family" => "logins, active or not",
         "session" => "sessions, active or not",
@@ -152,13 +153,13 @@ fn label_of(kind: &str) -> Option<&'static str> {
 }
 
 /// Runs the command.
-pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
+pub async fn run(args: ClusterScoped<BackupCommand>, format: Format) -> anyhow::Result<Exit> {
     let printout = match args.command {
         BackupCommand::Create { to, under, keys } => {
             match create(&args.connection, &to, &under, &keys.read()?).await {
                 // Standard output contains the backup itself.
-                Ok(created) if to == Path::new(STANDARD) => {
-                    say(format.text(&created)?.trim_end());
+                Ok(created) if to == Path::new(STDIO_PATH) => {
+                    print_stderr(format.text(&created)?.trim_end());
                     return Ok(Exit::Ok);
                 }
                 Ok(created) => created.note(format!("The backup is in {}.", to.display())),
@@ -169,8 +170,9 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
         }
         BackupCommand::Verify { file, under, keys } => {
             let source = BackupSource::open(&file, &under)?;
-            let verified =
-                under.read()?.open(&keys.read()?, |it| offline::verify(source.path(), it))?;
+            let verified = under
+                .read()?
+                .open(&keys.read()?, |candidate| offline::verify(source.path(), candidate))?;
             printout("WHOLE", &verified).note("The backup is complete and undamaged.")
         }
         BackupCommand::Restore {
@@ -184,37 +186,37 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             proofs_live,
             credentials,
         } => {
-            let live = jeton_core::ids::millis(proofs_live);
-            let owner = DataOwner::of(&data_dir);
+            let proof_lifetime_ms = jeton_core::ids::millis(proofs_live);
+            let owner = DataOwner::from_dir(&data_dir);
             let restore = Restore {
                 data_dir,
                 peer_addr: peer_address,
                 client_addr: client_address,
-                keep: kept(&keep)?,
+                keep: parse_kept_tenants(&keep)?,
                 ends_credentials: credentials.end_credentials,
-                proofs_live: DurationMs(live),
+                proof_lifetime: DurationMs(proof_lifetime_ms),
                 encryption_keys: keys.read()?,
             };
             let source = BackupSource::open(&file, &under)?;
             let passphrase = under.read()?;
             progress(&format!("reading all of {}", file.display()));
-            let restored = passphrase.open(&restore.encryption_keys, |it| {
-                offline::restore(source.path(), it, &restore)
+            let restored = passphrase.open(&restore.encryption_keys, |candidate| {
+                offline::restore(source.path(), candidate, &restore)
             })?;
             if restore.encryption_keys.current.is_some() && !restored.backup.encrypted {
-                let words = "the backup is not encrypted: anyone could have made or changed it";
-                jeton_cli_base::output::errors::warn(words, format);
+                let message = "the backup is not encrypted: anyone could have made or changed it";
+                jeton_cli_base::output::errors::warn(message, format);
             }
-            owner.give(&restore.data_dir)?;
+            owner.apply_to(&restore.data_dir)?;
             printout("RESTORED", &restored.backup)
-                .fact("new_cluster", restored.cluster.to_string())
+                .field("new_cluster", restored.cluster.to_string())
                 .json("new_node_id", restored.node)
                 .json("restored_at_position", restored.position.to_string())
-                .and(credentials.printout(&restored.backup.survey, restored.at))
-                .and(not_ended(&restored.backup, &restore.keep))
+                .and(credentials.printout(&restored.backup.survey, restored.restored_at))
+                .and(still_valid_printout(&restored.backup, &restore.keep))
                 .notes(
                     (restored.backup.survey.tenants != restore.keep)
-                        .then(|| returning::refused_proofs(restore.proofs_live)),
+                        .then(|| restore_report::refused_proofs_note(restore.proof_lifetime)),
                 )
                 .note("\nStart this node, then add others with jeton cluster add ADDRESS --voter.")
         }
@@ -222,8 +224,9 @@ pub async fn run(args: OfCluster<BackupCommand>, format: Format) -> anyhow::Resu
             let client = connect::client(&args.connection).await?;
             let tenant = client.tenant(&tenant)?;
             let source = BackupSource::open(&file, &under)?;
-            let open =
-                |it: Option<&Passphrase>| TenantRecords::open(source.path(), it, tenant.id());
+            let open = |candidate: Option<&Passphrase>| {
+                TenantRecords::open(source.path(), candidate, tenant.id())
+            };
             let records = under.read()?.open(&keys.read()?, open)?;
             let timeout = args.connection.timeout;
             tenant::restore(records, &client.admin(), &tenant, &selection, timeout).await?
@@ -239,23 +242,23 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
 
 /// The destination of a backup that is being received.
 enum Destination {
-    File(Incoming),
+    File(BackupDownload),
     /// Standard output, before the first chunk has announced the backup's length.
-    NotBegun(Option<Passphrase>),
-    Pipe(Outgoing),
+    PendingPipe(Option<Passphrase>),
+    Pipe(BackupPipe),
 }
 
 impl Destination {
     /// Writes a chunk of a backup of `total` bytes. Returns the number of bytes written so far.
     fn write(&mut self, bytes: &[u8], total: u64) -> Result<u64, OfflineError> {
-        if let Self::NotBegun(passphrase) = self {
+        if let Self::PendingPipe(passphrase) = self {
             let out = Box::new(std::io::stdout());
-            *self = Self::Pipe(Outgoing::begin(out, STANDARD, total, passphrase.as_ref())?);
+            *self = Self::Pipe(BackupPipe::begin(out, STDIO_PATH, total, passphrase.as_ref())?);
         }
         match self {
             Self::File(incoming) => incoming.write(bytes).map(|()| incoming.bytes()),
             Self::Pipe(outgoing) => outgoing.write(bytes).map(|()| outgoing.bytes()),
-            Self::NotBegun(_) => Ok(0),
+            Self::PendingPipe(_) => Ok(0),
         }
     }
 }
@@ -263,27 +266,27 @@ impl Destination {
 async fn create(
     connection: &Connection,
     to: &Path,
-    under: &PassphraseArgs,
+    passphrase_args: &PassphraseArgs,
     keys: &OperatorKeys,
 ) -> anyhow::Result<Printout> {
-    let passphrase = under.read()?.typed();
+    let passphrase = passphrase_args.read()?.typed();
     // Without a passphrase, encryption is left to the node.
     let is_encrypted_here = passphrase.is_some();
-    let mut target = if to == Path::new(STANDARD) {
-        Destination::NotBegun(passphrase)
+    let mut target = if to == Path::new(STDIO_PATH) {
+        Destination::PendingPipe(passphrase)
     } else {
         let _wait = Wait::for_file(to);
-        Destination::File(Incoming::create(to, passphrase)?)
+        Destination::File(BackupDownload::create(to, passphrase)?)
     };
     let admin = connect::client(connection).await?.admin();
     progress("a node makes the backup");
-    let silence = connection.timeout.max(Duration::from_secs(30));
+    let idle_timeout = connection.timeout.max(Duration::from_secs(30));
     let mut stream = if is_encrypted_here {
-        admin.backup(BEGIN, silence).await?
+        admin.backup(BACKUP_START_TIMEOUT, idle_timeout).await?
     } else {
-        admin.encrypted_backup(BEGIN, silence).await?
+        admin.encrypted_backup(BACKUP_START_TIMEOUT, idle_timeout).await?
     };
-    let bar = Bar::new("receiving the backup");
+    let bar = ProgressBar::new("receiving the backup");
     while let Some(bytes) = stream.next().await? {
         let _wait = Wait::for_file(to);
         let written = target.write(&bytes, stream.total())?;
@@ -296,48 +299,51 @@ async fn create(
             incoming.finish(keys)?
         }
         Destination::Pipe(outgoing) => outgoing.finish()?,
-        Destination::NotBegun(_) => {
+        Destination::PendingPipe(_) => {
             anyhow::bail!("the node sent an empty backup: repeat the command")
         }
     };
     Ok(match verified {
         Some(verified) => printout("CREATED", &verified),
         None => Printout::result("CREATED")
-            .fact("bytes", stream.total())
+            .field("bytes", stream.total())
             .json("encrypted", true)
             .row("encrypted", "yes, with the first of the node's encryption_keys")
             .note("Not checked yet, for lack of that key: jeton backup verify --encryption-keys."),
     })
 }
 
-fn kept(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
-    let one = |text: &String| {
-        let Some((tenant, words)) = text.split_once('=') else {
-            return Err(Usage::error(format!("--keep {text}: write TENANT=\"{WORDS}\"")));
+fn parse_kept_tenants(keep: &[String]) -> anyhow::Result<BTreeSet<TenantId>> {
+    let parse_entry = |text: &String| {
+        let Some((tenant, phrase)) = text.split_once('=') else {
+            return Err(Usage::error(format!(
+                "--keep {text}: write TENANT=\"{RISK_ACKNOWLEDGEMENT}\""
+            )));
         };
-        if words != WORDS {
-            let message = format!("--keep {tenant}: the words must be exactly \"{WORDS}\"");
+        if phrase != RISK_ACKNOWLEDGEMENT {
+            let message =
+                format!("--keep {tenant}: the words must be exactly \"{RISK_ACKNOWLEDGEMENT}\"");
             return Err(Usage::error(message));
         }
         TenantId::new(tenant).map_err(|error| Usage::error(format!("--keep {tenant}: {error}")))
     };
-    keep.iter().map(one).collect()
+    keep.iter().map(parse_entry).collect()
 }
 
 /// Lists the records and logins that remain valid after a restore.
-fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
-    let kinds = backup.survey.lasting_kinds();
+fn still_valid_printout(backup: &VerifiedBackup, keep: &BTreeSet<TenantId>) -> Printout {
+    let kinds = backup.survey.restorable_kinds();
     let kinds =
         kinds.map(|(tenant, kind, records)| (tenant.to_string(), kind.to_string(), records));
-    let kept =
+    let tenant_note =
         |tenant| format!("\nAll logins in {tenant} are valid again, also those ended since.");
-    returning::records(
+    restore_report::records_printout(
         "These records have no end and no root. They are valid again, also if they were deleted \
          since:",
         kinds,
     )
     .json("kept_tenants", keep.iter().map(ToString::to_string).collect::<Vec<_>>())
-    .notes(keep.iter().map(kept))
+    .notes(keep.iter().map(tenant_note))
     .note(
         "\nSuspensions, erasures and settings from after the backup are lost, and so are deletions \
          of tenants: repeat them. In each tenant without --keep, all users are logged out, and the \
@@ -347,8 +353,8 @@ fn not_ended(backup: &Verified, keep: &BTreeSet<TenantId>) -> Printout {
 }
 
 /// Formats the result with a summary of the backup's contents.
-fn printout(result: &'static str, verified: &Verified) -> Printout {
-    let Verified { header, survey, bytes, encrypted, key } = verified;
+fn printout(result: &'static str, verified: &VerifiedBackup) -> Printout {
+    let VerifiedBackup { header, survey, bytes, encrypted, key } = verified;
     let encryption = match key {
         Some(key) => format!("yes, with the key {key}"),
         None => if *encrypted { "yes" } else { "no" }.to_owned(),
@@ -360,15 +366,15 @@ fn printout(result: &'static str, verified: &Verified) -> Printout {
         .labelled("position", "at position", header.meta.position.to_string())
         .json("clock_unix_ms", header.meta.clock.0)
         .time("made_at_unix_ms", "made at", header.made_at.0)
-        .fact("bytes", *bytes)
+        .field("bytes", *bytes)
         .json("encrypted", *encrypted)
         .json("key_id", key.map(|key| key.to_string()))
         .row("encrypted", encryption)
-        .fact("rows", survey.rows)
-        .fact("digest", format!("{:032x}", survey.digest))
-        .fact("tenants", tenants)
+        .field("rows", survey.rows)
+        .field("digest", format!("{:032x}", survey.digest))
+        .field("tenants", tenants)
         .json("kinds", kinds().collect::<Value>())
-        .rows(kinds().filter_map(|(kind, rows)| Some((label_of(kind)?, rows.to_string()))))
+        .rows(kinds().filter_map(|(kind, rows)| Some((row_kind_label(kind)?, rows.to_string()))))
         .legend(&[
             ("rows", "counts all that is stored, including settings and indexes"),
             ("digest", "is a checksum of the rows"),
@@ -380,12 +386,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_is_waived_in_the_very_words_only() {
-        let kept_of = |words: &str| kept(&[format!("acme={words}")]);
-        assert_eq!(kept_of(WORDS).unwrap().len(), 1);
-        assert!(kept_of("yes").unwrap_err().to_string().contains(WORDS));
-        assert!(kept_of(&WORDS.to_lowercase()).is_err());
-        assert!(kept(&["acme".to_owned()]).is_err());
-        assert!(RESTORE_NOTES.contains(WORDS), "the help shows them");
+    fn keep_flag_requires_exact_acknowledgement() {
+        let parse = |phrase: &str| parse_kept_tenants(&[format!("acme={phrase}")]);
+        assert_eq!(parse(RISK_ACKNOWLEDGEMENT).unwrap().len(), 1);
+        assert!(parse("yes").unwrap_err().to_string().contains(RISK_ACKNOWLEDGEMENT));
+        assert!(parse(&RISK_ACKNOWLEDGEMENT.to_lowercase()).is_err());
+        assert!(parse_kept_tenants(&["acme".to_owned()]).is_err());
+        assert!(RESTORE_NOTES.contains(RISK_ACKNOWLEDGEMENT), "the help shows them");
     }
 }

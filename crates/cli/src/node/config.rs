@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use jeton_server::config::{ConfigError, Explained, Source};
+use jeton_server::config::{ConfigError, ConfigReport, Source};
 
 use crate::node::server::ServerArgs;
 use jeton_cli_base::output::errors::full_message;
@@ -29,14 +29,14 @@ pub enum ConfigCommand {
     /// Print the documented configuration file with all defaults.
     Default,
     /// Check the configuration that a server would have here, and print its errors.
-    Check(Box<WhichArgs>),
+    Check(Box<ConfigSourceArgs>),
     /// Show every setting that a server would have here, and where it comes from.
-    Explain(Box<WhichArgs>),
+    Explain(Box<ConfigSourceArgs>),
 }
 
 /// The options that a server would be started with.
 #[derive(Debug, Args)]
-pub struct WhichArgs {
+pub struct ConfigSourceArgs {
     /// The configuration file, as for `--config`.
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
@@ -45,8 +45,8 @@ pub struct WhichArgs {
     pub server: ServerArgs,
 }
 
-impl WhichArgs {
-    fn server(&self) -> ServerArgs {
+impl ConfigSourceArgs {
+    fn to_server_args(&self) -> ServerArgs {
         let config = self.file.clone().or_else(|| self.server.config.clone());
         ServerArgs { config, settings: self.server.settings.clone() }
     }
@@ -60,13 +60,15 @@ pub fn run(args: &ConfigArgs, warnings: Vec<String>, format: Format) -> anyhow::
             Ok(Exit::Ok)
         }
         ConfigCommand::Check(server) => {
-            let Explanation { result, exit, rest, .. } = explain(&server.server(), warnings);
-            format.print(&Printout::result(result).and(rest))?;
+            let Explanation { result, exit, diagnostics, .. } =
+                explain(&server.to_server_args(), warnings);
+            format.print(&Printout::result(result).and(diagnostics))?;
             Ok(exit)
         }
         ConfigCommand::Explain(server) => {
-            let Explanation { settings, result, exit, rest } = explain(&server.server(), warnings);
-            format.print(&settings.json("result", result).and(rest))?;
+            let Explanation { settings, result, exit, diagnostics } =
+                explain(&server.to_server_args(), warnings);
+            format.print(&settings.json("result", result).and(diagnostics))?;
             Ok(exit)
         }
     }
@@ -79,36 +81,36 @@ struct Explanation {
     result: &'static str,
     exit: Exit,
     /// Errors that prevent the start of a server, and warnings about probable mistakes.
-    rest: Printout,
+    diagnostics: Printout,
 }
 
 fn explain(server: &ServerArgs, mut warnings: Vec<String>) -> Explanation {
     let explained = match server.layers() {
         Ok(layers) => layers.explain(),
-        Err(error) => Explained::unread(error),
+        Err(error) => ConfigReport::from_error(error),
     };
-    let settings = explained.sources().into_iter().map(setting);
+    let settings = explained.sources().into_iter().map(setting_printout);
     let settings = Printout::listing("settings", ["SETTING", "VALUE", "FROM"], settings);
-    warnings.extend(explained.doubts());
-    let problems: Vec<_> = explained.faults.into_iter().flat_map(problems).collect();
+    warnings.extend(explained.warnings());
+    let problems: Vec<_> = explained.faults.into_iter().flat_map(error_messages).collect();
     let (result, exit) =
         if problems.is_empty() { ("GOOD", Exit::Ok) } else { ("WRONG", Exit::Configuration) };
     // A syntax error quotes the line of the file, and points into it.
-    let wrong = problems.iter().flat_map(|(_, message)| {
+    let error_lines = problems.iter().flat_map(|(_, message)| {
         let margins = std::iter::once("Wrong: ").chain(std::iter::repeat("  "));
         margins.zip(message.lines()).map(|(margin, line)| format!("{margin}{line}"))
     });
-    let rest = Printout::default()
-        .notes(wrong)
+    let diagnostics = Printout::default()
+        .notes(error_lines)
         .notes(warnings.iter().map(|warning| format!("Note: {warning}")));
     let problem = |(key, message)| Printout::default().json("key", key).json("message", message);
     let problems: Json = problems.into_iter().map(problem).collect();
-    let rest = rest.json("problems", problems).json("doubts", warnings);
-    Explanation { settings, result, exit, rest }
+    let diagnostics = diagnostics.json("problems", problems).json("doubts", warnings);
+    Explanation { settings, result, exit, diagnostics }
 }
 
 /// Returns a message for each error, with the setting if it concerns one.
-fn problems(error: ConfigError) -> Vec<(Option<String>, String)> {
+fn error_messages(error: ConfigError) -> Vec<(Option<String>, String)> {
     if let ConfigError::Invalid { faults } = error {
         let faults = faults.into_iter();
         return faults.map(|fault| (Some(fault.key.to_owned()), fault.to_string())).collect();
@@ -124,18 +126,18 @@ fn problems(error: ConfigError) -> Vec<(Option<String>, String)> {
 
 /// Formats a setting as the file would contain it, with its source and the sources that it
 /// overrides.
-fn setting(source: Source) -> Printout {
+fn setting_printout(source: Source) -> Printout {
     let from = source.origin.map_or_else(|| "default".to_owned(), |origin| origin.to_string());
     let overruled: Vec<String> = source.overruled.iter().map(ToString::to_string).collect();
-    let over = if overruled.is_empty() {
+    let override_suffix = if overruled.is_empty() {
         String::new()
     } else {
         format!(", over {}", overruled.join(" and "))
     };
     Printout::default()
         .labelled("key", "setting", source.key)
-        .fact("value", source.value)
-        .row("from", format!("{from}{over}"))
+        .field("value", source.value)
+        .row("from", format!("{from}{override_suffix}"))
         .json("from", from)
         .json("overruled", overruled)
 }

@@ -15,24 +15,24 @@ pub struct DataOwner(Option<(u32, u32)>);
 
 impl DataOwner {
     /// Reads the owner of an existing directory.
-    pub fn of(dir: &Path) -> Self {
+    pub fn from_dir(dir: &Path) -> Self {
         let found = fs::metadata(dir).ok().filter(|_| geteuid().is_root());
-        Self(found.map(|it| (it.uid(), it.gid())))
+        Self(found.map(|metadata| (metadata.uid(), metadata.gid())))
     }
 
     /// Changes the owner of `dir` and its contents recursively.
-    pub fn give(&self, dir: &Path) -> anyhow::Result<()> {
+    pub fn apply_to(&self, dir: &Path) -> anyhow::Result<()> {
         let Some((user, group)) = self.0 else { return Ok(()) };
-        let given = fs::canonicalize(dir).and_then(|dir| give(&dir, user, group));
-        given.with_context(|| format!("can't give {} to the user {user}", dir.display()))
+        let result = fs::canonicalize(dir).and_then(|dir| chown_recursive(&dir, user, group));
+        result.with_context(|| format!("can't give {} to the user {user}", dir.display()))
     }
 }
 
 /// Changes the owner of a directory last, so that only root can modify it during the traversal.
-fn give(path: &Path, user: u32, group: u32) -> io::Result<()> {
+fn chown_recursive(path: &Path, user: u32, group: u32) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
         for entry in fs::read_dir(path)? {
-            give(&entry?.path(), user, group)?;
+            chown_recursive(&entry?.path(), user, group)?;
         }
     }
     lchown(path, Some(user), Some(group))
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_root_creates_belongs_to_the_user_of_the_service() {
+    fn new_directory_gets_owner_of_old_directory() {
         let home = tempfile::tempdir().unwrap();
         let old = home.path().join("old");
         let new = home.path().join("new");
@@ -52,10 +52,10 @@ mod tests {
         // Only root can create a directory for another user.
         let user = if geteuid().is_root() { 7_401 } else { geteuid().as_raw() };
         lchown(&old, Some(user), None).unwrap();
-        DataOwner::of(&old).give(&new).unwrap();
-        for made in ["", "state", "state/1"] {
-            assert_eq!(fs::metadata(new.join(made)).unwrap().uid(), user, "{made}");
+        DataOwner::from_dir(&old).apply_to(&new).unwrap();
+        for subdir in ["", "state", "state/1"] {
+            assert_eq!(fs::metadata(new.join(subdir)).unwrap().uid(), user, "{subdir}");
         }
-        DataOwner::of(&home.path().join("missing")).give(&new).unwrap();
+        DataOwner::from_dir(&home.path().join("missing")).apply_to(&new).unwrap();
     }
 }

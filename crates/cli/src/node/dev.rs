@@ -25,7 +25,7 @@ use crate::node::server::serve;
 use jeton_cli_base::input::flags::default_endpoint;
 use jeton_cli_base::input::parse::setting;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, or_dash, say};
+use jeton_cli_base::output::{Format, or_dash, print_stderr};
 use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 /// The default tenant of all commands.
@@ -76,7 +76,7 @@ pub struct DevArgs {
 /// Runs the command.
 pub async fn run(args: DevArgs, format: Format) -> anyhow::Result<Exit> {
     // Install the signal handlers before creating anything that needs cleanup.
-    let stop = UnixSignals::ending_but_hang_up()?;
+    let stop = UnixSignals::termination_except_sighup()?;
     for (key, _) in &args.settings {
         let flag = match key.replace('-', "_").as_str() {
             "client_listen" => "--listen",
@@ -131,37 +131,42 @@ async fn run_cluster(setup: DevSetup, mut stop: UnixSignals) -> anyhow::Result<E
             "--data-dir needs --nodes 1: a cluster that lasts uses jeton server",
         ));
     }
-    let first =
+    let first_address =
         listen.parse().map_err(|_| Usage::error("--listen needs an IP address and a port"))?;
     // Check that the port is free, or a node that already uses it would be mistaken for ours.
-    let free = tokio::net::TcpListener::bind(first).await.map(drop);
-    free.map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
-    let flags = flags.into_iter().chain(args.settings).map(|(key, it)| (key.replace('_', "-"), it));
+    let bind_result = tokio::net::TcpListener::bind(first_address).await.map(drop);
+    bind_result
+        .map_err(|error| Usage::error(format!("{listen}: {error}: choose another --listen")))?;
+    let flags =
+        flags.into_iter().chain(args.settings).map(|(key, value)| (key.replace('_', "-"), value));
     let flags = flags.collect::<BTreeMap<_, _>>().into_iter();
     let mut cluster = Cluster::start(ClusterSpec {
         flags: flags.map(|(key, value)| format!("--{key}={value}").into()).collect(),
         tls: args.tls,
-        first_client_address: Some(first),
+        first_client_address: Some(first_address),
         ..ClusterSpec::small(std::env::current_exe()?, args.nodes.into())
     })?;
     let serve = async {
         cluster.wait_ready(NODE_READY_TIMEOUT).await?;
-        prepare(&listen, cluster.authorities(), args.example_data).await?;
+        prepare_tenant(&listen, cluster.authorities(), args.example_data).await?;
         if args.control {
             return control::run_commands(&mut cluster, &secret).await;
         }
-        say(&format!(
+        print_stderr(&format!(
             "{} nodes serve. Kill one, and see jeton status. It stays down, since only jeton dev \
              --control restarts nodes. Ctrl-C stops all.",
             args.nodes
         ));
-        for (nth, address) in cluster.endpoints().into_iter().enumerate() {
-            let id = cluster.status(nth).await?.node_id;
-            let pid = cluster.process(nth).pid();
-            say(&format!("  node {id}  {address}  process {}", or_dash(pid)));
+        for (index, address) in cluster.endpoints().into_iter().enumerate() {
+            let id = cluster.status(index).await?.node_id;
+            let pid = cluster.process(index).pid();
+            print_stderr(&format!("  node {id}  {address}  process {}", or_dash(pid)));
         }
-        say(&format!("Their data and logs are in {} until then.", cluster.dir().display()));
-        greet(&cluster.endpoints(), &secret, cluster.authorities());
+        print_stderr(&format!(
+            "Their data and logs are in {} until then.",
+            cluster.dir().display()
+        ));
+        print_getting_started(&cluster.endpoints(), &secret, cluster.authorities());
         if format == Format::Json {
             format.print(&control::describe_cluster(&mut cluster, &secret))?;
         }
@@ -182,34 +187,36 @@ async fn run_node(setup: DevSetup, stop: UnixSignals) -> anyhow::Result<Exit> {
         None => Scratch::new().map(|scratch| (scratch.path().join("data"), Some(scratch)))?,
     };
     let data_dir = data_dir.display().to_string();
-    let own = [
+    let node_flags = [
         ("data-dir", data_dir.clone()),
         ("client-listen", listen.clone()),
         ("peer-listen", jeton_harness::ports::free_address()?.to_string()),
         ("bootstrap-expect", "1".to_owned()),
     ];
-    let flags = flags.into_iter().chain(own.map(|(key, value)| (key.to_owned(), value)));
-    let secured = if args.tls { Some(TlsSetup::new()?) } else { None };
-    let secure = secured.iter().flat_map(|secured| secured.flags.iter().cloned());
-    let flags = flags.chain(secure).chain(args.settings).collect();
+    let flags = flags.into_iter().chain(node_flags.map(|(key, value)| (key.to_owned(), value)));
+    let tls_setup = if args.tls { Some(TlsSetup::new()?) } else { None };
+    let tls_flags = tls_setup.iter().flat_map(|tls_setup| tls_setup.flags.iter().cloned());
+    let flags = flags.chain(tls_flags).chain(args.settings).collect();
     let config = Layers { flags, ..Layers::default() }.load().map_err(StartError::from)?;
     let logging = jeton_server::logging::init(&config.log_filter, config.log_format)
         .map_err(StartError::from)?;
-    let authorities = secured.as_ref().map(|secured| secured.authorities.clone());
+    let authorities = tls_setup.as_ref().map(|tls_setup| tls_setup.authorities.clone());
     let greeting = tokio::spawn(async move {
         let authorities = authorities.as_deref();
-        if let Err(error) = prepare(&listen, authorities, args.example_data).await {
-            return say(&format!("the tenant {TENANT:?} could not be prepared: {error:#}"));
+        if let Err(error) = prepare_tenant(&listen, authorities, args.example_data).await {
+            return print_stderr(&format!(
+                "the tenant {TENANT:?} could not be prepared: {error:#}"
+            ));
         }
-        let kept = if args.data_dir.is_none() { "gone when it stops" } else { "kept" };
-        say(&format!(
-            "One node serves at {listen}; its data is in {data_dir}, {kept}. Ctrl-C stops it."
+        let retention = if args.data_dir.is_none() { "gone when it stops" } else { "kept" };
+        print_stderr(&format!(
+            "One node serves at {listen}; its data is in {data_dir}, {retention}. Ctrl-C stops it."
         ));
-        greet(std::slice::from_ref(&listen), &secret, authorities);
+        print_getting_started(std::slice::from_ref(&listen), &secret, authorities);
         if format == Format::Json {
             let node = control::describe_node(&listen, Some(std::process::id()), None);
             if let Err(error) = format.print(&control::describe(vec![node], &secret, authorities)) {
-                say(&format!("the node's address could not be printed: {error:#}"));
+                print_stderr(&format!("the node's address could not be printed: {error:#}"));
             }
         }
     });
@@ -236,9 +243,9 @@ impl TlsSetup {
     fn new() -> anyhow::Result<Self> {
         let scratch = Scratch::new()?;
         let pki = Pki::new(scratch.path())?;
-        let words = pki.node("localhost", scratch.path())?;
-        let text = |word: &OsString| word.to_string_lossy().into_owned();
-        let pairs = words
+        let args = pki.issue_for_node("localhost", scratch.path())?;
+        let text = |arg: &OsString| arg.to_string_lossy().into_owned();
+        let pairs = args
             .chunks(2)
             .map(|pair| (text(&pair[0]).trim_start_matches('-').to_owned(), text(&pair[1])));
         let flags = pairs.collect();
@@ -247,7 +254,7 @@ impl TlsSetup {
 }
 
 /// Waits until the node serves, and creates the tenant if it doesn't exist.
-async fn prepare(
+async fn prepare_tenant(
     endpoint: &str,
     authorities: Option<&Path>,
     with_examples: bool,
@@ -306,7 +313,7 @@ fn gateway_clients(secret: &str) -> String {
     )
 }
 
-fn greet(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
+fn print_getting_started(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
     let endpoint = &endpoints[0];
     let needs_profile = endpoints.len() > 1 || authorities.is_some();
     let mut endpoint_flag = if *endpoint == default_endpoint() && !needs_profile {
@@ -334,7 +341,7 @@ fn greet(endpoints: &[String], secret: &str, authorities: Option<&Path>) {
         profile = format!("  jeton profile set dev{endpoint_flag}\n");
         endpoint_flag = " --profile dev".to_owned();
     }
-    say(&format!(
+    print_stderr(&format!(
         "\nTry it in another shell:\n{profile}\
          \x20 jeton status{endpoint_flag}\n\
          \x20 jeton token create{endpoint_flag} --subject alice --client web\n\

@@ -32,8 +32,8 @@ impl DiskKeys {
         let keys = block_in_place(|| Handle::current().block_on(read))
             .map_err(|error| Usage::error(error.to_string()))?;
         if self.encryption_required && keys.current.is_none() {
-            let words = "--encryption-required needs a key at the beginning of --encryption-keys";
-            return Err(Usage::error(words.to_owned()));
+            let message = "--encryption-required needs a key at the beginning of --encryption-keys";
+            return Err(Usage::error(message.to_owned()));
         }
         Ok(OperatorKeys { required: self.encryption_required, ..keys })
     }

@@ -9,13 +9,13 @@ use jeton_core::ids::TenantId;
 use jeton_core::inspect;
 use jeton_harness::scratch::Scratch;
 use jeton_server::offline::inspect::{
-    CommandSeen, CommandSummary, EntryContent, EntrySeen, Inspection, LogSeen, RowsSeen, StateSeen,
+    CommandInfo, CommandSummary, EntryContent, EntryInfo, Inspection, LogInfo, RowStats, StateInfo,
 };
 use serde_json::{Value, json};
 
 use crate::node::disk_keys::DiskKeys;
 use jeton_cli_base::output::exit::{Exit, Usage};
-use jeton_cli_base::output::{Format, Printout, escape, or_dash, say};
+use jeton_cli_base::output::{Format, Printout, escape, or_dash, print_stderr};
 
 const NOTES: &str = "\
 The command opens copies of log and state, which need as much room again (see --scratch). It prints
@@ -67,16 +67,16 @@ pub struct InspectArgs {
 /// Runs the command.
 pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     if let Some(kind) = &args.rows
-        && inspect::range_of(kind).is_none()
+        && inspect::kind_range(kind).is_none()
     {
         let kinds = inspect::kinds().collect::<Vec<_>>().join(", ");
         return Err(Usage::error(format!("--rows {kind}: no such kind; there are {kinds}")));
     }
-    let within = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
-    let no_room = || format!("can't create a directory in {}", within.display());
-    let scratch = Scratch::within(&within).with_context(no_room)?;
+    let scratch_parent = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
+    let error_context = || format!("can't create a directory in {}", scratch_parent.display());
+    let scratch = Scratch::new_in(&scratch_parent).with_context(error_context)?;
     let copies = scratch.path().join("copies");
-    std::fs::create_dir(&copies).with_context(no_room)?;
+    std::fs::create_dir(&copies).with_context(error_context)?;
     let mut inspection = Inspection::open(&args.dir, &copies, &args.keys.read()?)?;
     let replayed = if args.replay { Some(inspection.replay()?) } else { None };
     if let Some(kind) = &args.rows {
@@ -84,12 +84,12 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
     } else if args.log {
         print_log(args, &inspection, format)?;
     } else {
-        let (printout, exit) = survey(&inspection, replayed)?;
+        let (printout, exit) = summarize(&inspection, replayed)?;
         format.print(&printout)?;
         return Ok(exit);
     }
     for problem in inspection.problems() {
-        say(problem);
+        print_stderr(problem);
     }
     Ok(if inspection.problems().is_empty() { Exit::Ok } else { Exit::Refused })
 }
@@ -97,28 +97,28 @@ pub fn run(args: &InspectArgs, format: Format) -> anyhow::Result<Exit> {
 /// Writes lines to standard output until the limit is reached or the pipe is closed.
 struct LineWriter {
     out: io::BufWriter<io::StdoutLock<'static>>,
-    left: u64,
-    failed: Option<io::Error>,
+    remaining: u64,
+    error: Option<io::Error>,
 }
 
 impl LineWriter {
     fn new(limit: Option<u64>) -> Self {
         let out = io::BufWriter::new(io::stdout().lock());
-        Self { out, left: limit.unwrap_or(u64::MAX), failed: None }
+        Self { out, remaining: limit.unwrap_or(u64::MAX), error: None }
     }
 
     /// Prints a line, and returns whether the caller should continue.
     fn print(&mut self, line: &str) -> bool {
-        if self.left == 0 {
+        if self.remaining == 0 {
             return false;
         }
-        self.left -= 1;
-        self.failed = writeln!(self.out, "{}", escape::json(line)).err();
-        self.left > 0 && self.failed.is_none()
+        self.remaining -= 1;
+        self.error = writeln!(self.out, "{}", escape::json(line)).err();
+        self.remaining > 0 && self.error.is_none()
     }
 
     fn finish(mut self) -> anyhow::Result<()> {
-        match self.failed.take().map_or_else(|| self.out.flush(), Err) {
+        match self.error.take().map_or_else(|| self.out.flush(), Err) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             _ => Ok(()),
         }
@@ -137,27 +137,27 @@ fn print_rows(args: &InspectArgs, inspection: &Inspection, kind: &str) -> anyhow
 }
 
 fn print_log(args: &InspectArgs, inspection: &Inspection, format: Format) -> anyhow::Result<()> {
-    let behind = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
+    let end_index = args.to.map_or(u64::MAX, |to| to.saturating_add(1));
     let mut lines = LineWriter::new(args.limit);
     if args.commands {
-        inspection.commands(args.from, behind, |command| {
+        inspection.commands(args.from, end_index, |command| {
             lines.print(&match format {
-                Format::Table => command_in_words(&command),
-                Format::Json => command_in_json(&command),
+                Format::Table => command_to_text(&command),
+                Format::Json => command_to_json(&command),
             })
         })?;
         return lines.finish();
     }
-    inspection.entries(args.from, behind, |entry| {
+    inspection.entries(args.from, end_index, |entry| {
         lines.print(&match format {
-            Format::Table => entry_in_words(&entry),
-            Format::Json => entry_in_json(&entry),
+            Format::Table => entry_to_text(&entry),
+            Format::Json => entry_to_json(&entry),
         })
     })?;
     lines.finish()
 }
 
-fn command_in_words(command: &CommandSeen) -> String {
+fn command_to_text(command: &CommandInfo) -> String {
     let CommandSummary { id, operation, tenant, bytes, .. } = &command.summary;
     let tenant = tenant.as_ref().map_or("-", TenantId::as_str);
     let skipped = if command.is_skipped { "  skipped" } else { "" };
@@ -165,7 +165,7 @@ fn command_in_words(command: &CommandSeen) -> String {
     format!("{id}  {bytes:>8} bytes  tenant {tenant}  {operation}{skipped}{revoked}")
 }
 
-fn command_in_json(command: &CommandSeen) -> String {
+fn command_to_json(command: &CommandInfo) -> String {
     let CommandSummary { id, operation, tenant, bytes, may_revoke } = &command.summary;
     let revoked = command.revoked.as_deref().and_then(|json| json.parse::<Value>().ok());
     let line = json!({
@@ -183,8 +183,8 @@ fn command_in_json(command: &CommandSeen) -> String {
 }
 
 /// Formats an entry on one line: there are too many for a table with aligned columns.
-fn entry_in_words(entry: &EntrySeen) -> String {
-    let EntrySeen { index, term, leader, bytes, content } = entry;
+fn entry_to_text(entry: &EntryInfo) -> String {
+    let EntryInfo { index, term, leader, bytes, content } = entry;
     let content = match content {
         EntryContent::Blank => "a leader's first".to_owned(),
         EntryContent::Membership { voters, learners } => {
@@ -194,14 +194,14 @@ fn entry_in_words(entry: &EntrySeen) -> String {
             let counted = operations.iter().map(|(name, count)| format!("{count} {name}"));
             counted.collect::<Vec<_>>().join(", ")
         }
-        EntryContent::Damaged(why) => format!("can't be read: {why}"),
+        EntryContent::Damaged(reason) => format!("can't be read: {reason}"),
         _ => "something else".to_owned(),
     };
     format!("{index:>10}  term {term}  node {leader}  {bytes:>8} bytes  {content}")
 }
 
-fn entry_in_json(entry: &EntrySeen) -> String {
-    let EntrySeen { index, term, leader, bytes, content } = entry;
+fn entry_to_json(entry: &EntryInfo) -> String {
+    let EntryInfo { index, term, leader, bytes, content } = entry;
     let mut line = json!({ "index": index, "term": term, "leader_id": leader, "bytes": bytes });
     let (name, value) = match content {
         EntryContent::Blank => ("blank", json!(true)),
@@ -212,7 +212,7 @@ fn entry_in_json(entry: &EntrySeen) -> String {
             line["stamp_unix_ms"] = json!(stamp.0);
             ("commands", json!(operations))
         }
-        EntryContent::Damaged(why) => ("damaged", json!(why)),
+        EntryContent::Damaged(reason) => ("damaged", json!(reason)),
         _ => ("other", json!(true)),
     };
     line[name] = value;
@@ -220,10 +220,10 @@ fn entry_in_json(entry: &EntrySeen) -> String {
 }
 
 /// Summarizes a data directory, and returns the exit code for its integrity.
-fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
+fn summarize(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Printout, Exit)> {
     let stamp = inspection.stamp();
     let state = inspection.state()?;
-    let RowsSeen { kinds, all, tenants, digest, damaged } = inspection.count()?;
+    let RowStats { kinds, all, tenants, digest, damaged } = inspection.count()?;
     let mut problems = inspection.problems().to_vec();
     if let Some((rows, first)) = damaged {
         problems.push(format!("{rows} rows are damaged; the first: {first}"));
@@ -235,8 +235,9 @@ fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Pri
         if problems.is_empty() { ("WHOLE", Exit::Ok) } else { ("DAMAGED", Exit::Refused) };
     let node = stamp.map(|stamp| stamp.node);
     // Whether the directory's node has ever taken part in consensus.
-    let begun = stamp.is_some_and(|stamp| stamp.incarnation.is_some());
-    let not_begun = if begun { "" } else { ", which has not taken part in consensus yet" };
+    let has_participated = stamp.is_some_and(|stamp| stamp.incarnation.is_some());
+    let participation_note =
+        if has_participated { "" } else { ", which has not taken part in consensus yet" };
     let tenants: Vec<&str> = tenants.iter().map(TenantId::as_str).collect();
     let kind_rows = kinds.iter().map(|(kind, tally)| {
         (format!("rows of {kind}"), format!("{}, {} bytes", tally.rows, tally.bytes))
@@ -245,14 +246,14 @@ fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Pri
         kinds.json(kind, Printout::default().json("rows", tally.rows).json("bytes", tally.bytes))
     });
     let printout = Printout::result(result)
-        .fact("cluster", stamp.map(|stamp| stamp.cluster.to_string()))
+        .field("cluster", stamp.map(|stamp| stamp.cluster.to_string()))
         .json("node_id", node)
-        .row("node", format!("{}{not_begun}", or_dash(node)))
-        .fact("format", inspection.format())
-        .json("begun", begun)
+        .row("node", format!("{}{participation_note}", or_dash(node)))
+        .field("format", inspection.format())
+        .json("begun", has_participated)
         .part("log", inspection.log()?.map(log_printout))
         .part("state", state.map(|state| state_printout(state, replayed)))
-        .fact("tenants", tenants)
+        .field("tenants", tenants)
         .json("rows", all.rows)
         .row("rows", format!("{}, {} bytes", all.rows, all.bytes))
         .json("row_bytes", all.bytes)
@@ -265,9 +266,9 @@ fn survey(inspection: &Inspection, replayed: Option<u64>) -> anyhow::Result<(Pri
     Ok((printout, exit))
 }
 
-fn log_printout(log: LogSeen) -> Printout {
-    let LogSeen { segments, first, last, purged, committed, vote } = log;
-    let in_words = vote.as_ref().map(|vote| {
+fn log_printout(log: LogInfo) -> Printout {
+    let LogInfo { segments, first, last, purged, committed, vote } = log;
+    let description = vote.as_ref().map(|vote| {
         let led = if vote.committed { ", who led" } else { "" };
         format!("term {} for node {}{led}", vote.term, vote.node)
     });
@@ -283,24 +284,24 @@ fn log_printout(log: LogSeen) -> Printout {
         .json("last", last)
         .row("log entries", format!("{} to {}, {segments} files", or_dash(first), or_dash(last)))
         .json("purged", purged)
-        .fact("committed", committed)
+        .field("committed", committed)
         .row("purged up to", or_dash(purged))
         .part("vote", vote)
-        .row("vote", or_dash(in_words))
+        .row("vote", or_dash(description))
 }
 
 /// Formats the state. `replayed` is the number of log entries that were applied to the copy.
-fn state_printout(state: StateSeen, replayed: Option<u64>) -> Printout {
-    let StateSeen { meta, applied, base, members, voters } = state;
+fn state_printout(state: StateInfo, replayed: Option<u64>) -> Printout {
+    let StateInfo { meta, applied, base, members, voters } = state;
     let from_log = replayed.map(|entries| format!(", {entries} of them from the log"));
     let members = members.into_iter().map(|(node, member)| {
         let voter = voters.contains(&node);
         let peers = member.peer_addr;
         let clients = member.client_addr;
         let role = if voter { "voter" } else { "learner" };
-        let in_words = format!("{role}, peers {peers}, clients {clients}");
+        let description = format!("{role}, peers {peers}, clients {clients}");
         Printout::default()
-            .rows([(format!("member {node}"), in_words)])
+            .rows([(format!("member {node}"), description)])
             .json("node_id", node)
             .json("voter", voter)
             .json("peer_address", peers)
@@ -311,10 +312,10 @@ fn state_printout(state: StateSeen, replayed: Option<u64>) -> Printout {
         .json_if("replayed", replayed)
         .row("applied up to", format!("{}{}", or_dash(applied), from_log.unwrap_or_default()))
         .labelled("base", "base file at", base)
-        .fact("position", meta.position.to_string())
+        .field("position", meta.position.to_string())
         .time("clock_unix_ms", "clock", meta.clock.0)
         .json("lease_time_ms", meta.lease_clock.0)
         .row("lease time", format!("{} ms", meta.lease_clock.0))
-        .fact("digest", meta.digest().to_string())
+        .field("digest", meta.digest().to_string())
         .parts("members", members)
 }

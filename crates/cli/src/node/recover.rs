@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::Args;
-use jeton_core::backup::PROOFS_LIVE;
-use jeton_server::offline::{self, Recovered, Restore};
+use jeton_core::backup::DEFAULT_PROOF_LIFETIME;
+use jeton_server::offline::{self, RecoveryReport, Restore};
 
 use crate::node::data_owner::DataOwner;
 use crate::node::disk_keys::DiskKeys;
-use crate::node::returning::{CredentialArgs, refused_proofs};
+use crate::node::restore_report::{CredentialArgs, refused_proofs_note};
 use jeton_cli_base::input::flags::{default_endpoint, default_peer};
 use jeton_cli_base::input::parse::host_port;
 use jeton_cli_base::output::exit::Exit;
@@ -57,54 +57,54 @@ pub struct RecoverArgs {
 
 /// Runs the command.
 pub fn run(args: &RecoverArgs, format: Format) -> anyhow::Result<Exit> {
-    let beside = args.data_dir.parent().filter(|parent| *parent != Path::new(""));
-    let beside = beside.unwrap_or(Path::new("."));
-    let scratch = tempfile::Builder::new().prefix("jeton-recover-").tempdir_in(beside);
+    let parent_dir = args.data_dir.parent().filter(|parent| *parent != Path::new(""));
+    let parent_dir = parent_dir.unwrap_or(Path::new("."));
+    let scratch = tempfile::Builder::new().prefix("jeton-recover-").tempdir_in(parent_dir);
     let scratch =
-        scratch.with_context(|| format!("can't create a directory in {}", beside.display()))?;
+        scratch.with_context(|| format!("can't create a directory in {}", parent_dir.display()))?;
     let restore = Restore {
         data_dir: args.data_dir.clone(),
         peer_addr: args.peer_address.clone(),
         client_addr: args.client_address.clone(),
         keep: BTreeSet::new(),
         ends_credentials: args.credentials.end_credentials,
-        proofs_live: PROOFS_LIVE,
+        proof_lifetime: DEFAULT_PROOF_LIFETIME,
         encryption_keys: args.keys.read()?,
     };
     progress(&format!("reading all of {}", args.dir.display()));
     let recovered = offline::recover(&args.dir, scratch.path(), &restore, args.cut)?;
-    if let Some(warning) = &recovered.unprotected {
+    if let Some(warning) = &recovered.plaintext_warning {
         jeton_cli_base::output::errors::warn(warning, format);
     }
-    DataOwner::of(&args.dir).give(&args.data_dir)?;
+    DataOwner::from_dir(&args.dir).apply_to(&args.data_dir)?;
     format.print(&printout(&recovered, args))?;
     Ok(Exit::Ok)
 }
 
 /// Formats the recovered cluster, with warnings about writes that may be lost.
-fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
+fn printout(recovered: &RecoveryReport, args: &RecoverArgs) -> Printout {
     let cut = args.cut;
-    let backup = &recovered.made.backup;
+    let backup = &recovered.restored.backup;
     let last = recovered.last_index;
     let age_ms = backup.header.made_at.since(recovered.clock).0;
     let tenants: Vec<String> = backup.survey.tenants.iter().map(ToString::to_string).collect();
     Printout::result("RECOVERED")
-        .fact("lost_cluster", recovered.cluster.to_string())
+        .field("lost_cluster", recovered.cluster.to_string())
         .labelled("of_node", "of its node", recovered.node)
         .row("its last entry", format!("{last}, {} s ago", age_ms / 1_000))
-        .fact("new_cluster", recovered.made.cluster.to_string())
-        .json("new_node_id", recovered.made.node)
+        .field("new_cluster", recovered.restored.cluster.to_string())
+        .json("new_node_id", recovered.restored.node)
         .json("last_index", last)
         .json("last_position", recovered.position.to_string())
         .json("last_entry_unix_ms", recovered.clock.0)
         .json("last_entry_age_ms", age_ms)
-        .json("restored_at_position", recovered.made.position.to_string())
+        .json("restored_at_position", recovered.restored.position.to_string())
         .json("cut", cut)
         .row("rows", backup.survey.rows.to_string())
-        .fact("tenants", tenants)
+        .field("tenants", tenants)
         .json("rows", backup.survey.rows)
         .json("repaired", recovered.repaired.clone())
-        .notes(recovered.repaired.iter().map(|what| format!("Repaired: {what}")))
+        .notes(recovered.repaired.iter().map(|repair| format!("Repaired: {repair}")))
         .note(format!(
             "\nLost: all logins, changes and revocations that only the other nodes had \
              acknowledged after entry {last}."
@@ -115,8 +115,8 @@ fn printout(recovered: &Recovered, args: &RecoverArgs) -> Printout {
             "What they revoked is valid again: repeat the revocations that your own logs show, \
                  or begin again with --cut."
         })
-        .notes(cut.then(|| refused_proofs(PROOFS_LIVE)))
-        .and(args.credentials.printout(&backup.survey, recovered.made.at))
+        .notes(cut.then(|| refused_proofs_note(DEFAULT_PROOF_LIFETIME)))
+        .and(args.credentials.printout(&backup.survey, recovered.restored.restored_at))
         .note(
             "\nStart this node, then add others with empty directories: jeton cluster add ADDRESS \
              --voter.",

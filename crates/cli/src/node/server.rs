@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use clap::Args;
 use jeton_harness::process::ENDS_WITH_STDIN;
 use jeton_server::config::{ConfigError, KEYS, Layers};
-use jeton_server::logging::Reload;
-use jeton_server::waiting::aside;
-use jeton_server::{App, Config, StartError, TAKEN_ANEW};
+use jeton_server::logging::FilterHandle;
+use jeton_server::waiting::run_detached;
+use jeton_server::{App, Config, RELOADABLE_SETTINGS, StartError};
 use tokio::net::unix::pipe;
 use tracing::{error, info, warn};
 
@@ -57,9 +57,10 @@ pub async fn run(args: ServerArgs, warnings: Vec<String>) -> anyhow::Result<Exit
     for warning in warnings {
         warn!("{warning}");
     }
-    let reloading = Arc::new(ConfigReloader { args, logging, running: config.clone() });
-    let own = Arc::clone(&reloading);
-    serve(config, UnixSignals::stopping()?, &reloading.logging, move || own.reload()).await
+    let reloader = Arc::new(ConfigReloader { args, logging, running: config.clone() });
+    let shared_reloader = Arc::clone(&reloader);
+    serve(config, UnixSignals::shutdown()?, &reloader.logging, move || shared_reloader.reload())
+        .await
 }
 
 impl ServerArgs {
@@ -78,7 +79,7 @@ impl ServerArgs {
 /// Reloads the configuration of a running node.
 struct ConfigReloader {
     args: ServerArgs,
-    logging: Reload,
+    logging: FilterHandle,
     running: Config,
 }
 
@@ -86,17 +87,17 @@ impl ConfigReloader {
     /// Reloads and returns the configuration. Applies the log filter, and logs the changes that
     /// need a restart. Returns `None` and changes nothing if the configuration is invalid.
     fn reload(&self) -> Option<Config> {
-        let read = self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
-        let filtered = read.and_then(|config| {
-            self.logging.filter(&config.log_filter)?;
+        let loaded = self.args.layers().and_then(|layers| layers.load()).map_err(StartError::from);
+        let filtered = loaded.and_then(|config| {
+            self.logging.set_filter(&config.log_filter)?;
             Ok(config)
         });
         match filtered {
             Ok(config) => {
                 info!(log_filter = %config.log_filter, "the configuration was reloaded");
                 for key in KEYS.iter().map(|key| key.name) {
-                    let taken = key == "log_filter" || TAKEN_ANEW.contains(&key);
-                    if !taken && config.shown(key) != self.running.shown(key) {
+                    let is_reloadable = key == "log_filter" || RELOADABLE_SETTINGS.contains(&key);
+                    if !is_reloadable && config.shown(key) != self.running.shown(key) {
                         warn!("{key} has changed: it takes effect at the next start");
                     }
                 }
@@ -119,25 +120,25 @@ impl ConfigReloader {
 pub async fn serve(
     config: Config,
     mut stop: UnixSignals,
-    logging: &Reload,
+    logging: &FilterHandle,
     reload: impl Fn() -> Option<Config> + Send + Sync + 'static,
 ) -> anyhow::Result<Exit> {
-    let mut hang_up = UnixSignals::reloading()?;
-    tokio::spawn(end_with_stdin());
-    let manager = Arc::new(ServiceManager::of_environment());
-    let rereading = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
-    let shared = (Arc::clone(&manager), Arc::clone(&rereading), Arc::new(reload));
-    let reloading = async {
+    let mut hang_up = UnixSignals::reload()?;
+    tokio::spawn(exit_on_stdin_close());
+    let manager = Arc::new(ServiceManager::from_env());
+    let apply_config = Arc::new(OnceLock::<Box<dyn Fn(Option<&Config>) + Send + Sync>>::new());
+    let shared = (Arc::clone(&manager), Arc::clone(&apply_config), Arc::new(reload));
+    let reload_loop = async {
         loop {
             hang_up.next().await;
-            let (manager, rereading, reload) = shared.clone();
+            let (manager, apply_config, reload) = shared.clone();
             // Reload on another thread, so that a blocked file read can't stall requests or
             // shutdown.
-            let reloaded = aside("reloading", move || {
-                manager.reloading(|| {
+            let reloaded = run_detached("reloading", move || {
+                manager.notify_reload(|| {
                     let config = reload();
-                    if let Some(reread) = rereading.get() {
-                        reread(config.as_ref());
+                    if let Some(apply) = apply_config.get() {
+                        apply(config.as_ref());
                     }
                 });
             });
@@ -153,29 +154,29 @@ pub async fn serve(
             app = App::build(config) => app?,
         };
         // This is the only writer, so `set` can't fail.
-        let _ = rereading.set(Box::new(app.rereading()));
-        let why_not = app.why_not();
+        let _ = apply_config.set(Box::new(app.reloader()));
+        let not_ready_reason = app.not_ready_reason();
         let stopped = async {
             tokio::select! {
                 biased;
                 _ = stop.next() => {}
-                never = manager.follow(why_not) => match never {},
+                never = manager.report_readiness(not_ready_reason) => match never {},
             }
-            manager.stopping();
-            logging.stopping();
+            manager.notify_stopping();
+            logging.silence_for_shutdown();
         };
         app.run(stopped).await?;
         anyhow::Ok(Exit::Ok)
     };
     tokio::select! {
         served = serving => served,
-        () = reloading => Ok(Exit::Ok),
+        () = reload_loop => Ok(Exit::Ok),
     }
 }
 
 /// Exits when standard input closes, so that a benchmark or demo node never outlives its parent.
 /// Only the parent holds the pipe's write end.
-async fn end_with_stdin() {
+async fn exit_on_stdin_close() {
     if std::env::var_os(ENDS_WITH_STDIN).is_none() {
         return;
     }

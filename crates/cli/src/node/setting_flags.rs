@@ -19,12 +19,12 @@ impl Args for SettingFlags {
             let help = key.doc.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
             let flag = key.name.replace('_', "-");
             // Only lists may be repeated.
-            let list = Config::default().shown(key.name).is_some_and(|v| v.starts_with('['));
+            let is_list = Config::default().shown(key.name).is_some_and(|v| v.starts_with('['));
             let mut arg = Arg::new(key.name)
                 .long(flag)
                 .help(help)
                 .value_name("VALUE")
-                .action(if list { ArgAction::Append } else { ArgAction::Set });
+                .action(if is_list { ArgAction::Append } else { ArgAction::Set });
             if let Some((_, alias)) = ALIASES.iter().find(|(name, _)| *name == key.name) {
                 arg = arg.visible_alias(*alias);
             }

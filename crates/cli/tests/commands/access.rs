@@ -1,60 +1,64 @@
 //! Tests the commands for access tokens and identities.
 
-use super::{cluster, code, errors, jeton, json};
+use super::{cluster, code, jeton, json, stderr_text};
 
 #[tokio::test]
-async fn an_access_token_is_revoked_and_checked_on_the_command_line() {
+async fn revoked_access_token_fails_check() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
     let check = "check --tenant acme --jti t1 --client web --max-age 1m";
-    let (active, exit) = json("check --tenant acme --jti t1 --client web", &at).await;
+    let (active, exit) = json("check --tenant acme --jti t1 --client web", &endpoints).await;
     assert_eq!((active["result"].as_str(), exit), (Some("ACTIVE"), 0));
     assert!(active["position"].is_string(), "positions are strings: {active}");
 
     let (expired, exit) =
-        json("revoke --tenant acme --jti t1 --client web --expires-at 1", &at).await;
+        json("revoke --tenant acme --jti t1 --client web --expires-at 1", &endpoints).await;
     assert_eq!((expired["result"].as_str(), exit), (Some("UNKNOWN"), 0));
-    let (revoked, exit) = json("revoke --tenant acme --jti t1 --client web", &at).await;
+    let (revoked, exit) = json("revoke --tenant acme --jti t1 --client web", &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
-    let (denied, exit) = json("check --tenant acme --jti t1 --client web", &at).await;
+    let (denied, exit) = json("check --tenant acme --jti t1 --client web", &endpoints).await;
     assert_eq!((denied["result"].as_str(), exit), (Some("DENIED"), 1));
     assert_eq!((&denied["basis"], &denied["cause"]), (&"JTI".into(), &"ACCESS_TOKEN".into()));
     assert_eq!(denied["revoked_position"], revoked["position"]);
-    let (soon, exit) = json(check, &at).await;
-    assert!(soon["result"] == "DENIED" && exit == 1, "its own node holds it: {soon}");
+    let (bounded_read, exit) = json(check, &endpoints).await;
+    assert!(
+        bounded_read["result"] == "DENIED" && exit == 1,
+        "its own node holds it: {bounded_read}"
+    );
 
-    let nobody = jeton("check --tenant nobody --jti t1 --client web", &at).await;
-    assert_eq!(code(&nobody), 1, "{}", errors(&nobody));
+    let unknown_tenant = jeton("check --tenant nobody --jti t1 --client web", &endpoints).await;
+    assert_eq!(code(&unknown_tenant), 1, "{}", stderr_text(&unknown_tenant));
 }
 
 #[tokio::test]
-async fn an_identity_for_monitoring_needs_no_role() {
+async fn identity_can_be_created_without_role() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    let (made, exit) = json("access grant monitor --certificate monitor.example", &at).await;
-    assert_eq!((made["name"].as_str(), exit), (Some("monitor"), 0));
-    assert_eq!(made["certificates"], serde_json::json!(["monitor.example"]));
-    assert_eq!(made["roles"], serde_json::json!([]));
-    let (made, _) = json("access grant monitor auditor", &at).await;
-    assert_eq!(made["roles"], serde_json::json!(["auditor"]));
-    let roleless = jeton("access grant monitor --tenant acme", &at).await;
-    assert_eq!(code(&roleless), 2, "a tenant belongs to a role: {}", errors(&roleless));
+    let endpoints = cluster.endpoints().join(",");
+    let (identity, exit) =
+        json("access grant monitor --certificate monitor.example", &endpoints).await;
+    assert_eq!((identity["name"].as_str(), exit), (Some("monitor"), 0));
+    assert_eq!(identity["certificates"], serde_json::json!(["monitor.example"]));
+    assert_eq!(identity["roles"], serde_json::json!([]));
+    let (identity, _) = json("access grant monitor auditor", &endpoints).await;
+    assert_eq!(identity["roles"], serde_json::json!(["auditor"]));
+    let roleless = jeton("access grant monitor --tenant acme", &endpoints).await;
+    assert_eq!(code(&roleless), 2, "a tenant belongs to a role: {}", stderr_text(&roleless));
 }
 
 #[tokio::test]
-async fn the_removal_of_an_identity_names_its_streams() {
+async fn removing_identity_lists_its_streams() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    for words in [
+    let endpoints = cluster.endpoints().join(",");
+    for args in [
         "tenant create acme",
         "issuer set https://id.example --tenant acme --algorithm ES256",
         "access grant mail",
         "stream set mails --tenant acme --poll --owner mail",
     ] {
-        assert_eq!(json(words, &at).await.1, 0, "{words}");
+        assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
-    let (removed, _) = json("access remove mail", &at).await;
-    let named = serde_json::json!([{ "tenant": "acme", "stream": "mails", "disabled": false }]);
-    assert_eq!(removed["streams"], named, "{removed}");
+    let (removed, _) = json("access remove mail", &endpoints).await;
+    let expected = serde_json::json!([{ "tenant": "acme", "stream": "mails", "disabled": false }]);
+    assert_eq!(removed["streams"], expected, "{removed}");
 }

@@ -5,96 +5,115 @@ use std::time::Duration;
 use jeton_client::{Consistency, digest};
 use serde_json::Value;
 
-use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
+use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
-const DEADLINE: Duration = Duration::from_secs(10);
-const LOG_IN: &str = "token create --tenant acme --subject alice --client web";
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const LOGIN_COMMAND: &str = "token create --tenant acme --subject alice --client web";
 
-async fn run(words: &str, at: &str) -> Value {
-    let (result, exit) = json(words, at).await;
-    assert_eq!(exit, 0, "{words}: {result}");
+async fn run(args: &str, endpoints: &str) -> Value {
+    let (result, exit) = json(args, endpoints).await;
+    assert_eq!(exit, 0, "{args}: {result}");
     result
 }
 
-async fn has_record(name: &str, at: &str) -> bool {
-    let output = jeton(&format!("record --tenant acme get {name} -o json"), at).await;
-    assert!(code(&output) == 0 || errors(&output).contains("NOT_FOUND"), "{}", errors(&output));
+async fn has_record(name: &str, endpoints: &str) -> bool {
+    let output = jeton(&format!("record --tenant acme get {name} -o json"), endpoints).await;
+    assert!(
+        code(&output) == 0 || stderr_text(&output).contains("NOT_FOUND"),
+        "{}",
+        stderr_text(&output)
+    );
     code(&output) == 0
 }
 
-async fn can_refresh(login: &Value, at: &str) -> bool {
+async fn can_refresh(login: &Value, endpoints: &str) -> bool {
     let rotate = "token rotate --tenant acme --client web - -o json";
     let token = login["token"].as_str().expect("a token");
-    parsed(&jeton_with(rotate, at, token).await)["result"] == "ROTATED"
+    parse_json_output(&jeton_with_stdin(rotate, endpoints, token).await)["result"] == "ROTATED"
 }
 
 #[tokio::test]
-async fn a_logout_of_all_users_keeps_the_records_that_are_no_logins() {
+async fn all_users_logout_keeps_non_login_records() {
     let cluster = cluster(1).await;
-    let at = &cluster.endpoints().join(",");
-    run("tenant create acme", at).await;
-    let listed = run("record --tenant acme kind set lockout --logins false", at).await;
+    let endpoints = &cluster.endpoints().join(",");
+    run("tenant create acme", endpoints).await;
+    let listed = run("record --tenant acme kind set lockout --logins false", endpoints).await;
     assert_eq!(listed["kinds"][0]["logins"], false, "{listed}");
-    run("record --tenant acme put lockout alice --lifetime 1h", at).await;
-    run("record --tenant acme put oidc:Client shop", at).await;
+    run("record --tenant acme put lockout alice --lifetime 1h", endpoints).await;
+    run("record --tenant acme put oidc:Client shop", endpoints).await;
     let save = "record --tenant acme put web/session cookie --lifetime 1h --index browser";
-    run(save, at).await;
-    let login = run(LOG_IN, at).await;
+    run(save, endpoints).await;
+    let login = run(LOGIN_COMMAND, endpoints).await;
     for flags in ["--all-users --dry-run", "--all-users"] {
-        let matched = &run(&format!("revoke --tenant acme {flags}"), at).await["matched"];
+        let matched = &run(&format!("revoke --tenant acme {flags}"), endpoints).await["matched"];
         assert!(matched["families"] == 1 && matched["records"] == 1, "{flags}: {matched}");
     }
-    assert!(!can_refresh(&login, at).await && !has_record("web/session cookie", at).await);
+    assert!(
+        !can_refresh(&login, endpoints).await && !has_record("web/session cookie", endpoints).await
+    );
 
     // Suspended records can be queried explicitly, and `resume --log-out` ends them.
-    run(save, at).await;
-    run("suspend --tenant acme --tenant-wide", at).await;
+    run(save, endpoints).await;
+    run("suspend --tenant acme --tenant-wide", endpoints).await;
     let tenant = cluster.client(0).unwrap().tenant("acme").unwrap();
     let kind = "web/session";
     let index = digest("browser");
-    let hidden = tenant.find_records(kind, index, None, 9, DEADLINE).await.unwrap();
+    let hidden = tenant.find_records(kind, index, None, 9, CALL_TIMEOUT).await.unwrap();
     assert!(hidden.value.records.is_empty());
-    let found = tenant.find_records_including_suspended(kind, index, None, 9, DEADLINE).await;
+    let found = tenant.find_records_including_suspended(kind, index, None, 9, CALL_TIMEOUT).await;
     let key = found.unwrap().value.records[0].key;
-    let fresh = Consistency::Linearizable;
-    assert!(tenant.get_record(kind, key, fresh, DEADLINE).await.is_err());
-    tenant.get_record_including_suspended(kind, key, fresh, DEADLINE).await.unwrap();
-    run("resume --tenant acme --tenant-wide --log-out", at).await;
-    assert!(!has_record("web/session cookie", at).await);
-    assert!(has_record("oidc:Client shop", at).await && has_record("lockout alice", at).await);
+    let consistency = Consistency::Linearizable;
+    assert!(tenant.get_record(kind, key, consistency, CALL_TIMEOUT).await.is_err());
+    tenant.get_record_including_suspended(kind, key, consistency, CALL_TIMEOUT).await.unwrap();
+    run("resume --tenant acme --tenant-wide --log-out", endpoints).await;
+    assert!(!has_record("web/session cookie", endpoints).await);
+    assert!(
+        has_record("oidc:Client shop", endpoints).await
+            && has_record("lockout alice", endpoints).await
+    );
 }
 
 #[tokio::test]
-async fn lasting_records_return_on_request_after_their_tenant_was_revoked_or_deleted() {
+async fn revoked_flag_restores_records_of_revoked_or_deleted_tenant() {
     let cluster = cluster(1).await;
-    let at = &cluster.endpoints().join(",");
-    run("tenant create acme", at).await;
-    run("record --tenant acme put client shop", at).await;
-    run("record --tenant acme put consent alice", at).await;
-    let login = run(LOG_IN, at).await;
+    let endpoints = &cluster.endpoints().join(",");
+    run("tenant create acme", endpoints).await;
+    run("record --tenant acme put client shop", endpoints).await;
+    run("record --tenant acme put consent alice", endpoints).await;
+    let login = run(LOGIN_COMMAND, endpoints).await;
     let backup = cluster.dir().join("backup").display().to_string();
-    run(&format!("backup create --to {backup}"), at).await;
+    run(&format!("backup create --to {backup}"), endpoints).await;
     let restore = format!("backup restore-tenant {backup} acme");
-    assert_eq!(code(&jeton(&format!("{restore} --revoked"), at).await), 2, "it needs a kind");
-    let only_the_client_returns = async || {
-        assert_eq!(run(&format!("{restore} --kind client"), at).await["restored"], 0);
-        assert_eq!(run(&format!("{restore} --kind client --revoked"), at).await["restored"], 1);
-        assert!(has_record("client shop", at).await && !has_record("consent alice", at).await);
-        assert!(!can_refresh(&login, at).await);
+    assert_eq!(
+        code(&jeton(&format!("{restore} --revoked"), endpoints).await),
+        2,
+        "it needs a kind"
+    );
+    let assert_only_client_restored = async || {
+        assert_eq!(run(&format!("{restore} --kind client"), endpoints).await["restored"], 0);
+        assert_eq!(
+            run(&format!("{restore} --kind client --revoked"), endpoints).await["restored"],
+            1
+        );
+        assert!(
+            has_record("client shop", endpoints).await
+                && !has_record("consent alice", endpoints).await
+        );
+        assert!(!can_refresh(&login, endpoints).await);
     };
-    run("record --tenant acme kind set consent --logins true", at).await;
-    run("record --tenant acme delete consent alice", at).await;
-    assert_eq!(run(&restore, at).await["restored"], 0, "the kind now holds logins");
-    assert_eq!(code(&jeton(&format!("{restore} --kind consent --revoked"), at).await), 2);
+    run("record --tenant acme kind set consent --logins true", endpoints).await;
+    run("record --tenant acme delete consent alice", endpoints).await;
+    assert_eq!(run(&restore, endpoints).await["restored"], 0, "the kind now holds logins");
+    assert_eq!(code(&jeton(&format!("{restore} --kind consent --revoked"), endpoints).await), 2);
 
-    run("revoke --tenant acme --tenant-wide", at).await;
-    only_the_client_returns().await;
+    run("revoke --tenant acme --tenant-wide", endpoints).await;
+    assert_only_client_restored().await;
 
-    run("tenant delete acme", at).await;
-    let advice = errors(&jeton(&restore, at).await);
+    run("tenant delete acme", endpoints).await;
+    let advice = stderr_text(&jeton(&restore, endpoints).await);
     assert!(advice.contains("--reuse-name"), "{advice}");
-    let created = run("tenant create acme --reuse-name", at).await;
+    let created = run("tenant create acme --reuse-name", endpoints).await;
     assert_eq!(created["kid"], 2, "nodes still cache the first key: {created}");
-    only_the_client_returns().await;
-    assert!(can_refresh(&run(LOG_IN, at).await, at).await);
+    assert_only_client_restored().await;
+    assert!(can_refresh(&run(LOGIN_COMMAND, endpoints).await, endpoints).await);
 }

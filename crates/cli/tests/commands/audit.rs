@@ -8,23 +8,23 @@ use std::time::Duration;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 
-use super::{PATIENCE, code, errors, jeton, json};
+use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
 /// A fault's name, and the first and last affected line.
 type Fault = (String, Option<u64>, Option<u64>);
 
-fn faults(verdict: &Value) -> Vec<Fault> {
-    let fault = |it: &Value| {
-        let name = it["fault"].as_str().expect("a name").to_owned();
-        (name, it["first"].as_u64(), it["last"].as_u64())
+fn faults(report: &Value) -> Vec<Fault> {
+    let fault = |entry: &Value| {
+        let name = entry["fault"].as_str().expect("a name").to_owned();
+        (name, entry["first"].as_u64(), entry["last"].as_u64())
     };
-    verdict["faults"].as_array().expect("a list").iter().map(fault).collect()
+    report["faults"].as_array().expect("a list").iter().map(fault).collect()
 }
 
 /// Applies `change` to a copy of the log, and returns the faults that `audit verify` reports.
-async fn after(
+async fn verify_tampered(
     lines: &[&str],
-    at: &str,
+    endpoints: &str,
     dir: &Path,
     change: impl Fn(&mut Vec<String>),
 ) -> Vec<Fault> {
@@ -32,27 +32,27 @@ async fn after(
     change(&mut lines);
     let file = dir.join("changed.jsonl");
     std::fs::write(&file, lines.join("\n") + "\n").expect("written");
-    let (verdict, exit) = json(&format!("audit verify {}", file.display()), at).await;
-    assert_eq!(exit, i32::from(verdict["result"] != "INTACT"), "{verdict}");
-    faults(&verdict)
+    let (report, exit) = json(&format!("audit verify {}", file.display()), endpoints).await;
+    assert_eq!(exit, i32::from(report["result"] != "INTACT"), "{report}");
+    faults(&report)
 }
 
 /// Nodes report their logs to the cluster only once a second.
 #[tokio::test]
-async fn a_log_that_has_just_begun_is_whole() {
+async fn new_audit_log_verifies_as_intact() {
     let spec = ClusterSpec { audited: true, ..ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 1) };
     let mut cluster = Cluster::start(spec).expect("a node starts");
-    cluster.wait_ready(PATIENCE).await.expect("it gets ready");
-    let (verdict, exit) = json("audit verify", &cluster.endpoints()[0]).await;
-    assert_eq!((&verdict["result"], exit), (&"INTACT".into(), 0), "{verdict}");
-    assert_ne!(verdict["lines"], 0, "{verdict}");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("it gets ready");
+    let (report, exit) = json("audit verify", &cluster.endpoints()[0]).await;
+    assert_eq!((&report["result"], exit), (&"INTACT".into(), 0), "{report}");
+    assert_ne!(report["lines"], 0, "{report}");
 }
 
 #[tokio::test]
-async fn a_changed_audit_log_is_detected_also_when_its_node_is_gone() {
+async fn tampering_is_detected_after_node_is_killed() {
     let spec = ClusterSpec { audited: true, ..ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3) };
     let mut cluster = Cluster::start(spec).expect("nodes start");
-    cluster.wait_ready(PATIENCE).await.expect("nodes get ready");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
     let endpoints = cluster.endpoints();
     for name in ["one", "two", "three", "four"] {
         json(&format!("tenant create {name}"), &endpoints[1]).await;
@@ -60,24 +60,24 @@ async fn a_changed_audit_log_is_detected_also_when_its_node_is_gone() {
     let others = [endpoints[0].clone(), endpoints[2].clone()].join(",");
     let found = jeton("audit search --action CreateTenant --tenant two", &others).await;
     let text = String::from_utf8(found.stdout.clone()).expect("UTF-8");
-    assert_eq!((text.lines().count(), code(&found)), (1, 0), "{text}{}", errors(&found));
+    assert_eq!((text.lines().count(), code(&found)), (1, 0), "{text}{}", stderr_text(&found));
     assert!(text.contains("success") && text.contains("127.0.0.1"), "{text}");
-    let (verdict, _) = json("audit verify", &others).await;
-    assert_eq!(verdict["result"], "INTACT", "all logs are whole: {verdict}");
+    let (report, _) = json("audit verify", &others).await;
+    assert_eq!(report["result"], "INTACT", "all logs are whole: {report}");
 
     // The nodes report the last lines within about a second.
     let file = cluster.audit_log(1);
-    let known = async {
+    let all_reported = async {
         loop {
             let lines = std::fs::read_to_string(&file).expect("a log").lines().count();
-            let (verdict, _) = json(&format!("audit verify {}", file.display()), &others).await;
-            if verdict["logs"][0]["known_lines"] == lines {
+            let (report, _) = json(&format!("audit verify {}", file.display()), &others).await;
+            if report["logs"][0]["known_lines"] == lines {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, known).await.expect("the cluster knows of all lines");
+    tokio::time::timeout(TEST_TIMEOUT, all_reported).await.expect("the cluster knows of all lines");
 
     // Copy the log and kill its node.
     let log = std::fs::read_to_string(cluster.audit_log(1)).expect("a log");
@@ -86,17 +86,20 @@ async fn a_changed_audit_log_is_detected_also_when_its_node_is_gone() {
     let last = lines.len() as u64;
     assert!(last >= 5, "{log}");
     let dir = cluster.dir().to_owned();
-    let one = |name: &str, line: u64| vec![(name.to_owned(), Some(line), Some(line))];
-    assert_eq!(after(&lines, &others, &dir, |_| ()).await, []);
+    let single_fault = |name: &str, line: u64| vec![(name.to_owned(), Some(line), Some(line))];
+    assert_eq!(verify_tampered(&lines, &others, &dir, |_| ()).await, []);
     let renamed = |lines: &mut Vec<String>| lines[2] = lines[2].replace("Create", "Get");
-    assert_eq!(after(&lines, &others, &dir, renamed).await, one("CHANGED", 3));
+    assert_eq!(verify_tampered(&lines, &others, &dir, renamed).await, single_fault("CHANGED", 3));
     let removed = |lines: &mut Vec<String>| drop(lines.remove(2));
-    assert_eq!(after(&lines, &others, &dir, removed).await, one("MISSING", 3));
+    assert_eq!(verify_tampered(&lines, &others, &dir, removed).await, single_fault("MISSING", 3));
     let forged = |lines: &mut Vec<String>| lines.insert(2, lines[2].replace("Create", "Get"));
-    let inserted = after(&lines, &others, &dir, forged).await;
+    let inserted = verify_tampered(&lines, &others, &dir, forged).await;
     assert_eq!(inserted, [("INSERTED".to_owned(), None, None)]);
-    let cut = |lines: &mut Vec<String>| drop(lines.pop());
-    assert_eq!(after(&lines, &others, &dir, cut).await, one("CUT_OFF", last));
+    let truncated = |lines: &mut Vec<String>| drop(lines.pop());
+    assert_eq!(
+        verify_tampered(&lines, &others, &dir, truncated).await,
+        single_fault("CUT_OFF", last)
+    );
 
     // Simulate a replacement node that finds the killed node's log in its directory.
     let found = cluster.audit_log(0).with_extension("jsonl.000001");

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::typed::file;
-use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
+use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 /// Returns the numbers of restored, replaced, already existing and ended records.
 fn counts(report: &Value) -> [u64; 4] {
@@ -12,15 +12,15 @@ fn counts(report: &Value) -> [u64; 4] {
 }
 
 #[tokio::test]
-async fn deleted_records_return_and_nothing_that_ended_since() {
+async fn restore_tenant_restores_deleted_but_not_revoked_records() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    let run = async |words: &str| {
-        let (result, exit) = json(words, &at).await;
-        assert_eq!(exit, 0, "{words}: {result}");
+    let endpoints = cluster.endpoints().join(",");
+    let run = async |args: &str| {
+        let (result, exit) = json(args, &endpoints).await;
+        assert_eq!(exit, 0, "{args}: {result}");
         result
     };
-    for words in [
+    for args in [
         "tenant create acme",
         "tenant create other",
         "record --tenant acme put client web --value first --index alpha",
@@ -33,18 +33,19 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
         "record --tenant acme put login cookie --value x --subject alice --lifetime 1d",
         "record --tenant other put client web --value first",
     ] {
-        run(words).await;
+        run(args).await;
     }
     let create = "token create --tenant acme --subject alice --client web";
     let token = run(create).await["token"].as_str().unwrap().to_owned();
     let passphrase = file(cluster.dir(), "passphrase", b"correct horse");
     let backup = cluster.dir().join("backup").display().to_string();
-    let under = format!("--passphrase-file {passphrase}");
-    let created = jeton(&format!("backup create --to {backup} {under}"), &at).await;
+    let passphrase_flag = format!("--passphrase-file {passphrase}");
+    let created =
+        jeton(&format!("backup create --to {backup} {passphrase_flag}"), &endpoints).await;
     // Standard error must be empty, or cron would send mail even with the report discarded.
-    assert_eq!((code(&created), errors(&created)), (0, String::new()));
+    assert_eq!((code(&created), stderr_text(&created)), (0, String::new()));
 
-    for words in [
+    for args in [
         "revoke --tenant acme --subject alice",
         "record --tenant acme delete client web",
         "record --tenant acme delete client late",
@@ -54,28 +55,33 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
         "record --tenant acme delete login cookie",
         "record --tenant other delete client web",
     ] {
-        run(words).await;
+        run(args).await;
     }
     let restore = format!("backup restore-tenant {backup} acme");
-    assert_eq!(code(&jeton(&restore, &at).await), 2, "it is encrypted");
-    let restore = format!("{restore} {under}");
+    assert_eq!(code(&jeton(&restore, &endpoints).await), 2, "it is encrypted");
+    let restore = format!("{restore} {passphrase_flag}");
     // Simulate an earlier restore that was interrupted after one record.
     run("record --tenant acme put client late --value first").await;
-    let look = run(&format!("{restore} --dry-run --kind client")).await;
-    assert_eq!(counts(&look), [1, 0, 2, 0], "{look}");
-    assert_eq!(look["lasting_records"][0]["kind"], "client", "{look}");
-    let misspelt = jeton(&format!("{restore} --kind clients"), &at).await;
-    assert_eq!(code(&misspelt), 2, "{}", errors(&misspelt));
+    let dry_run = run(&format!("{restore} --dry-run --kind client")).await;
+    assert_eq!(counts(&dry_run), [1, 0, 2, 0], "{dry_run}");
+    assert_eq!(dry_run["lasting_records"][0]["kind"], "client", "{dry_run}");
+    let misspelt = jeton(&format!("{restore} --kind clients"), &endpoints).await;
+    assert_eq!(code(&misspelt), 2, "{}", stderr_text(&misspelt));
     assert_eq!(counts(&run(&restore).await), [1, 0, 2, 1]);
     assert_eq!(counts(&run(&restore).await), [0, 0, 3, 1], "again");
 
     let value = async |tenant: &str, record: &str| {
-        let found = jeton(&format!("record --tenant {tenant} get {record} -o json"), &at).await;
+        let found =
+            jeton(&format!("record --tenant {tenant} get {record} -o json"), &endpoints).await;
         if code(&found) == 1 {
-            assert!(errors(&found).contains("there is no such record"), "{}", errors(&found));
+            assert!(
+                stderr_text(&found).contains("there is no such record"),
+                "{}",
+                stderr_text(&found)
+            );
             return None;
         }
-        parsed(&found)["value"].as_str().map(str::to_owned)
+        parse_json_output(&found)["value"].as_str().map(str::to_owned)
     };
     assert_eq!(value("acme", "client web").await.as_deref(), Some("first"));
     assert_eq!(value("acme", "client app").await.as_deref(), Some("second"));
@@ -86,10 +92,10 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     {
         assert_eq!(value(tenant, record).await, None, "{tenant}: {record}");
     }
-    let consumed = json("record --tenant acme consume pass a", &at).await.0;
+    let consumed = json("record --tenant acme consume pass a", &endpoints).await.0;
     assert_ne!(consumed["result"], "FIRST", "{consumed}");
     let rotate = "token rotate --tenant acme --client web - -o json";
-    let refused = parsed(&jeton_with(rotate, &at, &token).await);
+    let refused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, &token).await);
     assert_eq!(refused["reason"], "REVOKED", "{refused}");
 
     run("record --tenant acme put client app --value third --subject carol --lifetime 1d").await;
@@ -102,29 +108,35 @@ async fn deleted_records_return_and_nothing_that_ended_since() {
     assert_eq!(counts(&run(&restore).await), [0, 0, 0, 4]);
     assert_eq!(value("acme", "client web").await, None);
 
-    let unknown = jeton(&format!("backup restore-tenant {backup} nobody {under}"), &at).await;
-    assert_eq!(code(&unknown), 1, "{}", errors(&unknown));
-    assert!(errors(&unknown).contains("no tenant nobody"), "{}", errors(&unknown));
+    let unknown =
+        jeton(&format!("backup restore-tenant {backup} nobody {passphrase_flag}"), &endpoints)
+            .await;
+    assert_eq!(code(&unknown), 1, "{}", stderr_text(&unknown));
+    assert!(stderr_text(&unknown).contains("no tenant nobody"), "{}", stderr_text(&unknown));
 }
 
 #[tokio::test]
-async fn a_tenant_does_not_move_to_a_cluster_that_can_t_compare_its_revocations() {
+async fn restore_tenant_rejects_backup_of_another_cluster() {
     let old = cluster(1).await;
     let new = cluster(1).await;
-    let at = old.endpoints().join(",");
-    for words in ["tenant create acme", "record --tenant acme put client web --value x"] {
-        assert_eq!(json(words, &at).await.1, 0, "{words}");
+    let endpoints = old.endpoints().join(",");
+    for args in ["tenant create acme", "record --tenant acme put client web --value x"] {
+        assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
     // Advance this cluster's position far beyond that of the new cluster.
     for _ in 0..20 {
-        json("record --tenant acme put client web --value x", &at).await;
+        json("record --tenant acme put client web --value x", &endpoints).await;
     }
-    json("record --tenant acme put client app --value x", &at).await;
+    json("record --tenant acme put client app --value x", &endpoints).await;
     let backup = old.dir().join("backup").display().to_string();
-    json(&format!("backup create --to {backup}"), &at).await;
-    let at = new.endpoints().join(",");
-    json("tenant create acme", &at).await;
-    let refused = jeton(&format!("backup restore-tenant {backup} acme"), &at).await;
-    assert_eq!(code(&refused), 2, "{}", errors(&refused));
-    assert!(errors(&refused).contains("a backup of this cluster"), "{}", errors(&refused));
+    json(&format!("backup create --to {backup}"), &endpoints).await;
+    let endpoints = new.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
+    let refused = jeton(&format!("backup restore-tenant {backup} acme"), &endpoints).await;
+    assert_eq!(code(&refused), 2, "{}", stderr_text(&refused));
+    assert!(
+        stderr_text(&refused).contains("a backup of this cluster"),
+        "{}",
+        stderr_text(&refused)
+    );
 }

@@ -2,19 +2,19 @@
 
 use std::path::Path;
 
-use super::stopping::nodes_in;
-use super::{cluster, code, errors, jeton, json, parsed};
+use super::stopping::count_nodes_in;
+use super::{cluster, code, jeton, json, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn the_benchmark_checks_its_own_results() {
-    let words = "bench rotate --in-flight 16 --families 200 --seconds 1 --warmup 0 -o json";
-    let output = jeton(words, "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+async fn rotate_benchmark_verifies_its_results() {
+    let args = "bench rotate --in-flight 16 --families 200 --seconds 1 --warmup 0 -o json";
+    let output = jeton(args, "").await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{report}");
     assert!(report["log_syncs"].as_u64().unwrap() > 0, "{report}");
     assert!(report["p50_us"].as_u64() <= report["p999_us"].as_u64(), "{report}");
-    assert!(errors(&output).contains("at the generation that was acknowledged"));
+    assert!(stderr_text(&output).contains("at the generation that was acknowledged"));
     assert_eq!(report["checkpoints"].as_array().map(Vec::len), Some(3), "{report}");
     for memory in ["memory_empty_bytes", "memory_filled_bytes", "memory_end_bytes"] {
         let nodes = report[memory].as_array().unwrap();
@@ -23,8 +23,8 @@ async fn the_benchmark_checks_its_own_results() {
 }
 
 #[tokio::test]
-async fn each_operation_has_a_benchmark_that_checks_its_answers() {
-    for (what, stock) in [
+async fn each_operation_benchmark_reports_throughput() {
+    for (benchmark, size_field) in [
         ("validate --families 100", "families"),
         ("read --families 100 --unary", "families"),
         ("consume", "records"),
@@ -32,79 +32,83 @@ async fn each_operation_has_a_benchmark_that_checks_its_answers() {
         // Run long enough for each caller to perform every operation in the mix.
         ("mixed --families 100 --seconds 2", "families"),
     ] {
-        let words = format!("bench {what} --in-flight 4 --nodes 1 --warmup 0 -o json");
-        let seconds = if what.contains("--seconds") { "" } else { " --seconds 1" };
-        let output = jeton(&format!("{words}{seconds}"), "").await;
-        assert_eq!(code(&output), 0, "{what}: {}", errors(&output));
-        let report = parsed(&output);
-        assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{what}: {report}");
-        assert!(report[stock].as_u64().unwrap() >= 100, "{what}: {report}");
+        let args = format!("bench {benchmark} --in-flight 4 --nodes 1 --warmup 0 -o json");
+        let seconds = if benchmark.contains("--seconds") { "" } else { " --seconds 1" };
+        let output = jeton(&format!("{args}{seconds}"), "").await;
+        assert_eq!(code(&output), 0, "{benchmark}: {}", stderr_text(&output));
+        let report = parse_json_output(&output);
+        assert!(report["ops_per_s"].as_f64().unwrap() > 0.0, "{benchmark}: {report}");
+        assert!(report[size_field].as_u64().unwrap() >= 100, "{benchmark}: {report}");
     }
 }
 
 #[tokio::test]
-async fn a_running_cluster_is_measured_and_left_without_logins() {
+async fn cluster_benchmark_leaves_no_logins_behind() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    let words = "bench cluster --rate 40,80 --in-flight 4 --families 20 --seconds 1";
+    let endpoints = cluster.endpoints().join(",");
+    let args = "bench cluster --rate 40,80 --in-flight 4 --families 20 --seconds 1";
     // The second run finds the tenant of the first one.
     for _ in 0..2 {
-        let (report, exit) = json(words, &at).await;
+        let (report, exit) = json(args, &endpoints).await;
         assert_eq!((exit, report["steps"].as_array().map(Vec::len)), (0, Some(2)), "{report}");
         let step = &report["steps"][1];
         assert!(step["log_syncs"].as_u64() > Some(0), "{report}");
         assert!(step["server_cpu_s_per_1k"].as_f64() > Some(0.0), "{report}");
     }
-    let (left, _) = json("token count --tenant jeton-bench --subject user-1", &at).await;
-    assert_eq!(left["families"], 0, "{left}");
+    let (remaining, _) =
+        json("token count --tenant jeton-bench --subject user-1", &endpoints).await;
+    assert_eq!(remaining["families"], 0, "{remaining}");
 }
 
 #[tokio::test]
-async fn steps_of_one_run_show_what_latency_a_throughput_costs() {
+async fn rate_steps_produce_latency_plot() {
     let dir = tempfile::tempdir().unwrap();
     let plot = dir.path().join("curve.svg");
-    let words = format!(
+    let args = format!(
         "bench mixed --nodes 1 --in-flight 8 --rate 50,100 --families 50 --seconds 1 --warmup 0 \
          --plot {} -o json",
         plot.display()
     );
-    let output = jeton(&words, "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+    let output = jeton(&args, "").await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     let steps = report["steps"].as_array().unwrap();
     for (step, rate) in steps.iter().zip([50.0, 100.0]) {
         assert_eq!(step["rate"].as_f64(), Some(rate));
-        let reached = step["ops_per_s"].as_f64().unwrap();
-        assert!(reached > 0.0 && reached <= rate * 1.2, "never more than is asked for: {step}");
+        let throughput = step["ops_per_s"].as_f64().unwrap();
+        assert!(
+            throughput > 0.0 && throughput <= rate * 1.2,
+            "never more than is asked for: {step}"
+        );
     }
     assert_eq!(steps.len(), 2);
-    let drawn = std::fs::read_to_string(&plot).unwrap();
-    let drawn = roxmltree::Document::parse(&drawn).expect("well-formed XML");
-    let points = drawn.descendants().filter(|node| node.has_tag_name("circle")).count();
+    let svg = std::fs::read_to_string(&plot).unwrap();
+    let svg = roxmltree::Document::parse(&svg).expect("well-formed XML");
+    let points = svg.descendants().filter(|node| node.has_tag_name("circle")).count();
     assert_eq!(points, 6, "two steps, three latencies each");
 }
 
 #[tokio::test]
-async fn loads_that_can_t_be_run_are_refused_before_a_node_starts() {
-    for (words, why) in [
+async fn invalid_load_is_rejected_before_nodes_start() {
+    for (args, expected) in [
         ("rotate --families 10", "at least --in-flight"),
         ("lock --locks 10", "--locks must be at least --in-flight"),
         ("read --in-flight 1,2 --rate 100", "give one --in-flight"),
         ("consume --plot /", "is a directory"),
     ] {
-        let output = jeton(&format!("bench {words}"), "").await;
-        assert_eq!(code(&output), 2, "{words}: {}", errors(&output));
-        assert!(errors(&output).contains(why), "{words}: {}", errors(&output));
-        assert!(!errors(&output).contains("nodes start"), "{words}");
+        let output = jeton(&format!("bench {args}"), "").await;
+        assert_eq!(code(&output), 2, "{args}: {}", stderr_text(&output));
+        assert!(stderr_text(&output).contains(expected), "{args}: {}", stderr_text(&output));
+        assert!(!stderr_text(&output).contains("nodes start"), "{args}");
     }
 }
 
 #[tokio::test]
-async fn creations_are_measured_where_they_begin_and_where_they_end() {
-    let words = "bench create --in-flight 16 --families 500 -o json";
-    let output = jeton(words, "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+async fn create_benchmark_reports_initial_and_final_throughput() {
+    let args = "bench create --in-flight 16 --families 500 -o json";
+    let output = jeton(args, "").await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     assert_eq!(report["families"], 500);
     for speed in ["ops_per_s", "first_tenth_per_s", "last_tenth_per_s"] {
         assert!(report[speed].as_f64().unwrap() > 0.0, "{speed}: {report}");
@@ -113,17 +117,17 @@ async fn creations_are_measured_where_they_begin_and_where_they_end() {
 }
 
 #[tokio::test]
-async fn sizes_are_compared_in_one_run_and_drawn() {
+async fn sizes_benchmark_reports_and_plots_each_size() {
     let dir = tempfile::tempdir().unwrap();
     let plot = dir.path().join("sizes.svg");
-    let words = format!(
+    let args = format!(
         "bench sizes --families 100,400 --in-flight 8 --turns 1 --seconds 1 --warmup 0 \
          --plot {} -o json",
         plot.display()
     );
-    let output = jeton(&words, "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+    let output = jeton(&args, "").await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     let sizes = report["sizes"].as_array().unwrap();
     assert_eq!(sizes.len(), 2, "{report}");
     let figures = [
@@ -147,79 +151,83 @@ async fn sizes_are_compared_in_one_run_and_drawn() {
         assert_eq!(size["memory_end_bytes"].as_array().map(Vec::len), Some(3), "{size}");
     }
 
-    let drawn = std::fs::read_to_string(&plot).unwrap();
-    let drawn = roxmltree::Document::parse(&drawn).expect("well-formed XML");
-    assert_eq!(drawn.root_element().tag_name().name(), "svg");
-    let texts: Vec<_> = drawn.descendants().filter_map(|node| node.text()).collect();
+    let svg = std::fs::read_to_string(&plot).unwrap();
+    let svg = roxmltree::Document::parse(&svg).expect("well-formed XML");
+    assert_eq!(svg.root_element().tag_name().name(), "svg");
+    let texts: Vec<_> = svg.descendants().filter_map(|node| node.text()).collect();
     for label in ["100", "400", "rotations", "memory"] {
         assert!(texts.contains(&label), "{label}: {texts:?}");
     }
 
-    let said = errors(&output);
-    let data = said.lines().filter_map(|line| Some(Path::new(line.split_once("data in ")?.1)));
+    let stderr = stderr_text(&output);
+    let data = stderr.lines().filter_map(|line| Some(Path::new(line.split_once("data in ")?.1)));
     let data: Vec<&Path> = data.collect();
-    assert_eq!(data.len(), 2, "{said}");
+    assert_eq!(data.len(), 2, "{stderr}");
     for dir in data {
         assert!(!dir.exists(), "{} is left", dir.display());
-        assert_eq!(nodes_in(dir), 0, "nodes in {} go on", dir.display());
+        assert_eq!(count_nodes_in(dir), 0, "nodes in {} go on", dir.display());
     }
 }
 
 #[tokio::test]
-async fn sizes_that_can_t_be_compared_are_refused_before_a_node_starts() {
-    for (words, why) in [
+async fn invalid_sizes_are_rejected_before_nodes_start() {
+    for (args, expected) in [
         ("--families 500,500", "names a size twice"),
         ("--families 500,100 --in-flight 200", "at least --in-flight"),
         ("--families 500 --plot /", "is a directory"),
     ] {
-        let output = jeton(&format!("bench sizes {words}"), "").await;
-        assert_eq!(code(&output), 2, "{words}: {}", errors(&output));
-        assert!(errors(&output).contains(why), "{words}: {}", errors(&output));
-        assert!(!errors(&output).contains("nodes start"), "{words}");
+        let output = jeton(&format!("bench sizes {args}"), "").await;
+        assert_eq!(code(&output), 2, "{args}: {}", stderr_text(&output));
+        assert!(stderr_text(&output).contains(expected), "{args}: {}", stderr_text(&output));
+        assert!(!stderr_text(&output).contains("nodes start"), "{args}");
     }
 }
 
 #[tokio::test]
-async fn the_benchmark_of_a_flood_compares_waits_with_and_without_it() {
-    let words = "bench flood --nodes 1 --rate 50 --in-flight 200 --connections 2 --turns 1 \
+async fn flood_benchmark_measures_with_and_without_flood() {
+    let args = "bench flood --nodes 1 --rate 50 --in-flight 200 --connections 2 --turns 1 \
                  --seconds 1 --set limits=[{identity=\"127.0.0.2\",in_flight=50}] -o json";
-    let output = jeton(words, "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+    let output = jeton(args, "").await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     assert!(report["flood_answered_per_s"].as_f64() > Some(0.0), "{report}");
     assert!(report["flood_refused_per_s"].as_f64() > Some(0.0), "{report}");
-    for when in ["alone", "beside_flood"] {
-        assert!(report[when]["rotations"].as_u64() > Some(10), "{when}: {report}");
+    for phase in ["alone", "beside_flood"] {
+        assert!(report[phase]["rotations"].as_u64() > Some(10), "{phase}: {report}");
     }
 }
 
 #[tokio::test]
-async fn the_benchmark_of_regions_has_a_figure_for_each_call_in_each_region() {
+async fn regions_benchmark_reports_latency_per_call_and_region() {
     let output = jeton("bench regions --round-trips 40,20,30 --seconds 1 -o json", "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     assert_eq!(report["leader_region"], 3, "{report}");
     let calls = report["calls"].as_array().unwrap();
     assert_eq!(calls.len(), 13 * 3, "{report}");
     // No call is faster than the nearest other region.
     assert!(calls.iter().all(|call| call["p50_us"].as_u64() > Some(18_000)), "{report}");
-    for wrong in ["--nodes 2", "--leader 4", "--round-trips 65 --outages 1"] {
-        assert_eq!(code(&jeton(&format!("bench regions {wrong}"), "").await), 2, "{wrong}");
+    for invalid in ["--nodes 2", "--leader 4", "--round-trips 65 --outages 1"] {
+        assert_eq!(code(&jeton(&format!("bench regions {invalid}"), "").await), 2, "{invalid}");
     }
 }
 
 #[tokio::test]
-async fn the_benchmark_of_a_revocation_judges_every_answer() {
-    let words = "bench revoke --in-flight 8 --families 1000 --seconds 1 --warmup 0 -o json";
-    let output = jeton(words, "").await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
-    let report = parsed(&output);
+async fn revoke_benchmark_verifies_every_response() {
+    let args = "bench revoke --in-flight 8 --families 1000 --seconds 1 --warmup 0 -o json";
+    let output = jeton(args, "").await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    let report = parse_json_output(&output);
     assert_eq!((report["families"].as_u64(), report["revoked"].as_u64()), (Some(1_000), Some(500)));
     assert_eq!((&report["wrongly_saved"], &report["wrongly_killed"]), (&0.into(), &0.into()));
-    for when in ["before", "during", "after"] {
-        assert!(report[when]["rotations_per_s"].as_f64().unwrap() > 0.0, "{when}: {report}");
+    for phase in ["before", "during", "after"] {
+        assert!(report[phase]["rotations_per_s"].as_f64().unwrap() > 0.0, "{phase}: {report}");
     }
     assert!(report["refused"].as_u64() >= Some(500), "each is asked once more: {report}");
     assert!(report["moved_in"].as_u64() > Some(0), "{report}");
-    assert!(errors(&output).contains("swept: 500 families marked"), "{}", errors(&output));
+    assert!(
+        stderr_text(&output).contains("swept: 500 families marked"),
+        "{}",
+        stderr_text(&output)
+    );
 }

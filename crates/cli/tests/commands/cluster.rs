@@ -2,86 +2,87 @@
 
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 
-use super::{PATIENCE, cluster, code, jeton, json};
+use super::{TEST_TIMEOUT, cluster, code, jeton, json};
 
 #[tokio::test]
-async fn three_nodes_form_one_cluster_and_hand_leadership_over() {
+async fn three_nodes_bootstrap_and_transfer_leadership() {
     let cluster = cluster(3).await;
-    let at = cluster.endpoints().join(",");
-    let (status, exit) = json("cluster status", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    let (status, exit) = json("cluster status", &endpoints).await;
     assert_eq!(exit, 0);
     let members = status["members"].as_array().unwrap();
     assert_eq!(members.len(), 3);
     assert!(members.iter().all(|member| member["role"] != "learner"), "{status}");
-    let before = cluster.leader(PATIENCE).await.unwrap();
+    let before = cluster.leader(TEST_TIMEOUT).await.unwrap();
     let leader = cluster.status(before).await.unwrap().node_id;
-    let other = members.iter().filter_map(|m| m["node_id"].as_u64()).find(|id| *id != leader);
-    let words = format!("cluster transfer-leader {} --timeout 30s", other.unwrap());
+    let other =
+        members.iter().filter_map(|member| member["node_id"].as_u64()).find(|id| *id != leader);
+    let args = format!("cluster transfer-leader {} --timeout 30s", other.unwrap());
     let follower = &cluster.endpoints()[(before + 1) % 3];
-    let (moved, exit) = json(&words, follower).await;
+    let (moved, exit) = json(&args, follower).await;
     assert_eq!((moved["leader_id"].as_u64(), exit), (other, 0), "any node will do");
-    let table = jeton("cluster status", &at).await;
+    let table = jeton("cluster status", &endpoints).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();
     assert_eq!(code(&table), 0);
     assert!(text.starts_with("NODE") && text.contains("leader"), "{text}");
 }
 
 #[tokio::test]
-async fn a_stopped_node_comes_back_with_its_data() {
+async fn restarted_node_keeps_its_data() {
     let mut cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
-    cluster.stop(0, PATIENCE).await.expect("SIGTERM ends it with code 0");
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
+    cluster.stop(0, TEST_TIMEOUT).await.expect("SIGTERM ends it with code 0");
     cluster.restart(0).unwrap();
-    cluster.wait_ready(PATIENCE).await.unwrap();
-    let (tenant, exit) = json("tenant get acme", &at).await;
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    let (tenant, exit) = json("tenant get acme", &endpoints).await;
     assert_eq!((tenant["tenant"].as_str(), exit), (Some("acme"), 0));
 }
 
 #[tokio::test]
-async fn a_directory_in_use_is_refused_with_words() {
+async fn server_rejects_directory_or_port_in_use() {
     let cluster = cluster(1).await;
     let free = || jeton_harness::ports::free_address().unwrap();
-    let words = format!(
+    let args = format!(
         "server --data-dir {} --listen {} --peer-listen {}",
         cluster.data_dir(0).display(),
         free(),
         free()
     );
-    let output = jeton(&words, "").await;
-    assert_eq!(code(&output), 75, "{}", super::errors(&output));
-    assert!(super::errors(&output).contains("in use"), "{}", super::errors(&output));
-    let taken = &cluster.endpoints()[0];
+    let output = jeton(&args, "").await;
+    assert_eq!(code(&output), 75, "{}", super::stderr_text(&output));
+    assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
+    let used_address = &cluster.endpoints()[0];
     let dir = tempfile::tempdir().unwrap();
-    let words = format!(
-        "server --data-dir {} --listen {taken} --peer-listen {}",
+    let args = format!(
+        "server --data-dir {} --listen {used_address} --peer-listen {}",
         dir.path().display(),
         free()
     );
-    let output = jeton(&words, "").await;
-    assert_eq!(code(&output), 75, "{}", super::errors(&output));
-    assert!(super::errors(&output).contains("in use"), "{}", super::errors(&output));
+    let output = jeton(&args, "").await;
+    assert_eq!(code(&output), 75, "{}", super::stderr_text(&output));
+    assert!(super::stderr_text(&output).contains("in use"), "{}", super::stderr_text(&output));
 }
 
 #[tokio::test]
-async fn a_check_says_in_one_line_what_is_wrong_and_a_status_shows_it_on_every_node() {
+async fn check_and_status_report_failed_nodes() {
     let mut cluster = cluster(3).await;
-    let at = cluster.endpoints();
-    let all = at.join(",");
-    let (fine, exit) = checked(&all, "OK").await;
-    assert_eq!((exit, fine["problems"].as_array().unwrap().len()), (0, 0), "{fine}");
+    let endpoints = cluster.endpoints();
+    let all = endpoints.join(",");
+    let (healthy, exit) = wait_for_result(&all, "OK").await;
+    assert_eq!((exit, healthy["problems"].as_array().unwrap().len()), (0, 0), "{healthy}");
 
     let release = release().await;
-    let leader = cluster.leader(PATIENCE).await.unwrap();
-    let dead = (leader + 1) % 3;
+    let leader = cluster.leader(TEST_TIMEOUT).await.unwrap();
+    let victim = (leader + 1) % 3;
     let follower = (leader + 2) % 3;
-    let id = cluster.status(dead).await.unwrap().node_id;
-    cluster.kill(dead).await.unwrap();
+    let id = cluster.status(victim).await.unwrap().node_id;
+    cluster.kill(victim).await.unwrap();
     // The leader has reported the failure, so querying all nodes or only a follower gives the same
     // result.
-    for asked in [&all, &at[follower]] {
+    for target in [&all, &endpoints[follower]] {
         // Until the leader detects the failure, the check reports only a missing response.
-        let (warned, exit) = reported(asked, |report| {
+        let (warned, exit) = wait_for_report(target, |report| {
             let problem = &report["problems"][0];
             (problem["kind"].as_str(), problem["node_id"].as_u64())
                 == (Some("member_silent"), Some(id))
@@ -90,69 +91,72 @@ async fn a_check_says_in_one_line_what_is_wrong_and_a_status_shows_it_on_every_n
         assert_eq!((exit, warned["result"].as_str()), (1, Some("WARNING")), "{warned}");
         assert!(warned["summary"].as_str().unwrap().contains("jeton cluster remove"), "{warned}");
     }
-    for asked in [leader, follower] {
-        let (status, exit) = json("cluster status", &at[asked]).await;
+    for target in [leader, follower] {
+        let (status, exit) = json("cluster status", &endpoints[target]).await;
         let members = status["members"].as_array().unwrap();
-        let gone = members.iter().find(|member| member["node_id"] == id).unwrap();
-        assert_eq!((gone["reachable"].as_bool(), exit), (Some(false), 0), "{status}");
-        assert!(gone["silent_ms"].as_u64() >= Some(3_000), "{status}");
+        let killed_member = members.iter().find(|member| member["node_id"] == id).unwrap();
+        assert_eq!((killed_member["reachable"].as_bool(), exit), (Some(false), 0), "{status}");
+        assert!(killed_member["silent_ms"].as_u64() >= Some(3_000), "{status}");
         assert!(members.iter().all(|member| member["lag_entries"].is_u64()), "{status}");
-        let mut there = members.iter().filter(|member| member["reachable"] == true);
-        assert!(there.all(|it| it["up_ms"].is_u64() && it["version"] == release), "{status}");
-        let table = jeton("cluster status", &at[asked]).await;
+        let mut reachable = members.iter().filter(|member| member["reachable"] == true);
+        assert!(
+            reachable.all(|member| member["up_ms"].is_u64() && member["version"] == release),
+            "{status}"
+        );
+        let table = jeton("cluster status", &endpoints[target]).await;
         let text = String::from_utf8(table.stdout).unwrap();
         assert!(text.contains("unreachable for"), "{text}");
     }
 
     cluster.kill(leader).await.unwrap();
     let (down, exit) =
-        reported(&all, |report| report["problems"][0]["kind"] == "no_majority").await;
+        wait_for_report(&all, |report| report["problems"][0]["kind"] == "no_majority").await;
     assert_eq!((exit, down["result"].as_str()), (2, Some("CRITICAL")), "{down}");
     let summary = down["summary"].as_str().unwrap();
     assert!(!summary.contains("jeton cluster remove"), "that needs a majority: {summary}");
-    let (alone, exit) = json("cluster status", &at[follower]).await;
-    assert_eq!((alone["ready"].as_bool(), exit), (Some(false), 0), "it answered");
+    let (isolated, exit) = json("cluster status", &endpoints[follower]).await;
+    assert_eq!((isolated["ready"].as_bool(), exit), (Some(false), 0), "it answered");
     cluster.kill(follower).await.unwrap();
-    let nobody = jeton("cluster check --timeout 1s", &all).await;
-    let line = String::from_utf8(nobody.stdout.clone()).unwrap();
-    assert_eq!((code(&nobody), line.lines().count()), (2, 1), "{line}");
+    let all_down = jeton("cluster check --timeout 1s", &all).await;
+    let line = String::from_utf8(all_down.stdout.clone()).unwrap();
+    assert_eq!((code(&all_down), line.lines().count()), (2, 1), "{line}");
     assert!(line.starts_with("CRITICAL: ") && line.contains("does not answer"), "{line}");
     assert_eq!(code(&jeton("cluster check --tiemout 1s", &all).await), 3, "nothing was checked");
 }
 
 /// Returns the version that `jeton --version` prints.
 async fn release() -> String {
-    let said = String::from_utf8(jeton("--version", "").await.stdout).expect("a text");
-    said.strip_prefix("jeton ").expect("its name").trim_end().to_owned()
+    let stdout = String::from_utf8(jeton("--version", "").await.stdout).expect("a text");
+    stdout.strip_prefix("jeton ").expect("its name").trim_end().to_owned()
 }
 
 /// Polls `cluster check` until it returns `result`.
-async fn checked(endpoints: &str, result: &str) -> (serde_json::Value, i32) {
-    reported(endpoints, |report| report["result"] == result).await
+async fn wait_for_result(endpoints: &str, result: &str) -> (serde_json::Value, i32) {
+    wait_for_report(endpoints, |report| report["result"] == result).await
 }
 
 /// Polls `cluster check` until its report satisfies `condition`.
-async fn reported(
+async fn wait_for_report(
     endpoints: &str,
-    holds: impl Fn(&serde_json::Value) -> bool,
+    condition: impl Fn(&serde_json::Value) -> bool,
 ) -> (serde_json::Value, i32) {
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     loop {
         let (report, exit) = json("cluster check", endpoints).await;
-        if holds(&report) {
+        if condition(&report) {
             return (report, exit);
         }
-        assert!(tokio::time::Instant::now() < until, "{report}");
+        assert!(tokio::time::Instant::now() < deadline, "{report}");
     }
 }
 
 /// Strings that must not appear in a bundle: parts of a key and of a secret's hash, and a user
 /// name.
-const PLANTED: [&str; 3] = ["cGxhbnRlZCBrZXkgb2YgdGhpcnR5", "5ec4e75ec4e7", "alice-planted"];
+const CANARIES: [&str; 3] = ["cGxhbnRlZCBrZXkgb2YgdGhpcnR5", "5ec4e75ec4e7", "alice-planted"];
 
 #[tokio::test]
-async fn a_bundle_has_what_maintainers_need_of_all_nodes_and_no_secret() {
-    let [key, hash, user] = PLANTED;
+async fn bundle_contains_diagnostics_but_no_secrets() {
+    let [key, hash, user] = CANARIES;
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 3);
     let hash = format!("{hash:e<64}");
     let client =
@@ -166,37 +170,37 @@ async fn a_bundle_has_what_maintainers_need_of_all_nodes_and_no_secret() {
     .map(Into::into)
     .to_vec();
     let mut cluster = Cluster::start(spec).expect("nodes start");
-    cluster.wait_ready(PATIENCE).await.expect("nodes get ready");
-    let at = cluster.endpoints();
-    json("tenant create acme", &at[0]).await;
-    let words = format!("token create --tenant acme --subject {user} --client web");
-    let token = json(&words, &at[0]).await.0["token"].as_str().expect("a token").to_owned();
-    let revoked = json(&format!("revoke --tenant acme --subject {user}"), &at[0]).await;
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
+    let endpoints = cluster.endpoints();
+    json("tenant create acme", &endpoints[0]).await;
+    let args = format!("token create --tenant acme --subject {user} --client web");
+    let token = json(&args, &endpoints[0]).await.0["token"].as_str().expect("a token").to_owned();
+    let revoked = json(&format!("revoke --tenant acme --subject {user}"), &endpoints[0]).await;
     assert_eq!(revoked.1, 0, "{}", revoked.0);
-    let leader = cluster.leader(PATIENCE).await.expect("a leader");
-    let dead = (leader + 1) % 3;
-    cluster.kill(dead).await.expect("killed");
+    let leader = cluster.leader(TEST_TIMEOUT).await.expect("a leader");
+    let victim = (leader + 1) % 3;
+    cluster.kill(victim).await.expect("killed");
 
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("bundle");
-    let words = format!("cluster bundle --to {} --timeout 5s", dir.display());
+    let args = format!("cluster bundle --to {} --timeout 5s", dir.display());
     // One endpoint leads to all nodes.
-    let (made, exit) = json(&words, &at[leader]).await;
-    assert_eq!((exit, made["nodes"].as_array().map(Vec::len)), (0, Some(2)), "{made}");
-    assert_eq!(made["unreachable"], serde_json::json!([at[dead]]), "{made}");
+    let (bundle, exit) = json(&args, &endpoints[leader]).await;
+    assert_eq!((exit, bundle["nodes"].as_array().map(Vec::len)), (0, Some(2)), "{bundle}");
+    assert_eq!(bundle["unreachable"], serde_json::json!([endpoints[victim]]), "{bundle}");
 
     let release = format!("jeton_build_info{{version=\"{}\"}} 1", release().await);
     let mut files = std::collections::BTreeMap::new();
     for folder in std::fs::read_dir(&dir).expect("a bundle") {
         let path = folder.expect("an entry").path();
-        let inside: Vec<_> = if path.is_dir() {
-            std::fs::read_dir(&path).expect("a folder").map(|it| it.unwrap().path()).collect()
+        let paths: Vec<_> = if path.is_dir() {
+            std::fs::read_dir(&path).expect("a folder").map(|entry| entry.unwrap().path()).collect()
         } else {
             vec![path]
         };
-        for file in inside {
+        for file in paths {
             let text = std::fs::read_to_string(&file).expect("text");
-            for secret in PLANTED.iter().copied().chain([&*token]) {
+            for secret in CANARIES.iter().copied().chain([&*token]) {
                 assert!(!text.contains(secret), "{secret} is in {}", file.display());
             }
             let name = file.file_name().expect("a name").to_string_lossy().into_owned();
@@ -214,9 +218,13 @@ async fn a_bundle_has_what_maintainers_need_of_all_nodes_and_no_secret() {
         ("log.txt", ""),
     ] {
         assert_eq!(count(name), 2, "{name}");
-        assert!(files[name].iter().all(|it| it.contains(text)), "{name}: {:?}", files[name]);
+        assert!(
+            files[name].iter().all(|content| content.contains(text)),
+            "{name}: {:?}",
+            files[name]
+        );
     }
     assert!(files["settings.toml"][0].contains("command:…"), "{}", files["settings.toml"][0]);
-    let again = jeton(&words, &at[leader]).await;
+    let again = jeton(&args, &endpoints[leader]).await;
     assert_ne!(code(&again), 0, "it replaces nothing");
 }

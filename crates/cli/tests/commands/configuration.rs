@@ -6,23 +6,23 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::signals::says;
+use super::signals::wait_for_line;
 use super::typed::{command, file};
-use super::{code, errors, jeton, parsed};
+use super::{code, jeton, parse_json_output, stderr_text};
 
-async fn config(words: &[&str], variables: &[(&str, &str)]) -> (Value, i32) {
-    let words = [&["config"], words, &["-o", "json"]].concat();
-    let output = command(&words, variables).output().await.expect("jeton runs");
-    (parsed(&output), code(&output))
+async fn run_config(args: &[&str], variables: &[(&str, &str)]) -> (Value, i32) {
+    let args = [&["config"], args, &["-o", "json"]].concat();
+    let output = command(&args, variables).output().await.expect("jeton runs");
+    (parse_json_output(&output), code(&output))
 }
 
 #[tokio::test]
-async fn each_setting_is_explained_with_where_it_comes_from() {
+async fn explain_shows_source_of_each_setting() {
     let dir = tempfile::tempdir().unwrap();
     let path = file(dir.path(), "jeton.toml", b"\xef\xbb\xbfdrain_ms = 1\r\nheartbeat_ms = 20\r\n");
     let variables = [("JETON_DRAIN_MS", "2"), ("JETON_LOG_LEVEL", "debug")];
-    let words = ["explain", &path, "--data-dir", "/srv/jeton"];
-    let (explained, exit) = config(&words, &variables).await;
+    let args = ["explain", &path, "--data-dir", "/srv/jeton"];
+    let (explained, exit) = run_config(&args, &variables).await;
     assert_eq!((exit, &explained["result"]), (0, &json!("GOOD")), "{explained}");
     let setting = |key: &str| {
         let all = explained["settings"].as_array().unwrap();
@@ -37,24 +37,24 @@ async fn each_setting_is_explained_with_where_it_comes_from() {
 }
 
 #[tokio::test]
-async fn all_that_is_wrong_is_reported_with_the_code_of_a_server() {
+async fn check_reports_all_errors_with_server_exit_code() {
     let dir = tempfile::tempdir().unwrap();
     let text = b"data_dri = \"/srv\"\ndrain_ms = \"soon\"\nlog_format = \"xml\"\n";
     let path = file(dir.path(), "jeton.toml", text);
-    let (checked, exit) = config(&["check", "--config", &path], &[]).await;
+    let (checked, exit) = run_config(&["check", "--config", &path], &[]).await;
     assert_eq!((exit, &checked["result"]), (78, &json!("WRONG")));
     let keys: Vec<&Value> =
-        checked["problems"].as_array().unwrap().iter().map(|it| &it["key"]).collect();
+        checked["problems"].as_array().unwrap().iter().map(|problem| &problem["key"]).collect();
     assert_eq!(keys, ["data_dri", "drain_ms", "log_format"], "{checked}");
     let (bounds, exit) =
-        config(&["check", "--log-filter", "warning", "--drain-ms", "9999999"], &[]).await;
+        run_config(&["check", "--log-filter", "warning", "--drain-ms", "9999999"], &[]).await;
     assert_eq!((exit, bounds["problems"].as_array().map(Vec::len)), (78, Some(2)), "{bounds}");
-    let (_, exit) = config(&["check", "/nonexistent/jeton.toml"], &[]).await;
+    let (_, exit) = run_config(&["check", "/nonexistent/jeton.toml"], &[]).await;
     assert_eq!(exit, 78);
 }
 
 #[tokio::test]
-async fn a_syntax_error_keeps_its_lines() {
+async fn syntax_error_is_printed_on_multiple_lines() {
     let dir = tempfile::tempdir().unwrap();
     let path = file(dir.path(), "jeton.toml", b"drain_ms = = 1\n");
     let checked = command(&["config", "check", &path], &[]).output().await.unwrap();
@@ -63,52 +63,53 @@ async fn a_syntax_error_keeps_its_lines() {
 }
 
 #[tokio::test]
-async fn a_server_says_what_an_env_file_left_in_a_value() {
+async fn server_rejects_quotes_or_carriage_return_in_variable() {
     let dir = tempfile::tempdir().unwrap();
     let volume = dir.path().join("volume");
     for value in [format!("\"{}\"", volume.display()), format!("{}\r", volume.display())] {
         let variables = [("JETON_DATA_DIR", value.as_str())];
         let refused =
             command(&["server"], &variables).current_dir(dir.path()).output().await.unwrap();
-        assert_eq!(code(&refused), 78, "{}", errors(&refused));
-        assert!(errors(&refused).contains("JETON_DATA_DIR"), "{}", errors(&refused));
+        assert_eq!(code(&refused), 78, "{}", stderr_text(&refused));
+        assert!(stderr_text(&refused).contains("JETON_DATA_DIR"), "{}", stderr_text(&refused));
         assert_eq!(dir.path().read_dir().unwrap().count(), 0, "nothing was made");
     }
 }
 
 #[tokio::test]
-async fn a_node_for_development_takes_settings() {
-    let wrong = command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
-    assert!(errors(&wrong).contains("redis_subject"), "{}", errors(&wrong));
-    let wrong = command(&["dev", "--set", "redis_subjects=prefix=s:"], &[]).output().await.unwrap();
-    assert!(errors(&wrong).contains("names no field"), "{}", errors(&wrong));
+async fn dev_node_applies_set_flags() {
+    let rejected = command(&["dev", "--set", "redis_subject=userId"], &[]).output().await.unwrap();
+    assert!(stderr_text(&rejected).contains("redis_subject"), "{}", stderr_text(&rejected));
+    let rejected =
+        command(&["dev", "--set", "redis_subjects=prefix=s:"], &[]).output().await.unwrap();
+    assert!(stderr_text(&rejected).contains("names no field"), "{}", stderr_text(&rejected));
     let listen = jeton_harness::ports::free_address().unwrap().to_string();
-    let words = ["dev", "--listen", &listen, "--set", "redis_subjects=userId"];
-    let mut dev = command(&words, &[]).stderr(Stdio::piped()).spawn().unwrap();
+    let args = ["dev", "--listen", &listen, "--set", "redis_subjects=userId"];
+    let mut dev = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
-    says(&mut lines, "One node serves").await;
+    wait_for_line(&mut lines, "One node serves").await;
     // Revoking a user deletes their web session.
     let mut redis = BufReader::new(TcpStream::connect(&listen).await.unwrap());
-    let mut ask = async |command: &str| {
+    let mut send = async |command: &str| {
         redis.write_all(command.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        redis.read_line(&mut answer).await.unwrap();
-        answer
+        let mut reply = String::new();
+        redis.read_line(&mut reply).await.unwrap();
+        reply
     };
     let set = "*3\r\n$3\r\nSET\r\n$1\r\ns\r\n$18\r\n{\"userId\":\"alice\"}\r\n";
-    assert_eq!(ask(set).await, "+OK\r\n");
+    assert_eq!(send(set).await, "+OK\r\n");
     for (line, expected) in [
         ("subject of-key s --tenant default", "alice"),
         ("subject of-key s --tenant default --db 1", "ABSENT"),
         ("revoke --subject alice", "0 records and 1 Redis key"),
     ] {
         let output = jeton(line, &listen).await;
-        assert_eq!(code(&output), 0, "{}", errors(&output));
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(said.contains(expected), "{line}: {said}");
+        assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(stdout.contains(expected), "{line}: {stdout}");
     }
-    assert_eq!(ask("*2\r\n$3\r\nGET\r\n$1\r\ns\r\n").await, "$-1\r\n");
+    assert_eq!(send("*2\r\n$3\r\nGET\r\n$1\r\ns\r\n").await, "$-1\r\n");
     // The operator's Redis URL may already point to Jeton.
     let import = jeton(&format!("import redis redis://{listen} --once"), &listen).await;
-    assert!(errors(&import).contains("is Jeton, not Redis"), "{}", errors(&import));
+    assert!(stderr_text(&import).contains("is Jeton, not Redis"), "{}", stderr_text(&import));
 }

@@ -1,16 +1,21 @@
 //! Runs the demo at a small scale.
 
-use super::{code, errors, jeton, parsed};
+use super::{code, jeton, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn the_demo_proves_its_ledger_over_a_killed_leader() {
-    let words = "demo --seconds 10 --users 60 --families 400 --callers 16 --seed 7 -o json";
-    let output = jeton(words, "").await;
-    let report = parsed(&output);
-    assert_eq!((report["ok"].as_bool(), code(&output)), (Some(true), 0), "{}", errors(&output));
+async fn demo_loses_no_writes_when_leader_is_killed() {
+    let args = "demo --seconds 10 --users 60 --families 400 --callers 16 --seed 7 -o json";
+    let output = jeton(args, "").await;
+    let report = parse_json_output(&output);
+    assert_eq!(
+        (report["ok"].as_bool(), code(&output)),
+        (Some(true), 0),
+        "{}",
+        stderr_text(&output)
+    );
     assert!(report["leader_kills"].as_u64() >= Some(1));
     assert!(report["reused"].as_u64() >= Some(1));
     assert_eq!(report["lost"], 0);
-    let advice = errors(&output).matches("cargo run --release -- demo").count();
+    let advice = stderr_text(&output).matches("cargo run --release -- demo").count();
     assert_eq!(advice, usize::from(cfg!(debug_assertions)), "an unoptimized build says so, once");
 }

@@ -8,9 +8,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
-use super::stopping::nodes_in;
+use super::stopping::count_nodes_in;
 use super::typed::command;
-use super::{PATIENCE, code, errors, jeton};
+use super::{TEST_TIMEOUT, code, jeton, stderr_text};
 
 struct DevProcess {
     child: Child,
@@ -35,23 +35,24 @@ impl DevProcess {
     }
 
     async fn receive(&mut self) -> Value {
-        let line = timeout(PATIENCE, self.output.next_line()).await.expect("a response in time");
+        let line =
+            timeout(TEST_TIMEOUT, self.output.next_line()).await.expect("a response in time");
         serde_json::from_str(&line.expect("UTF-8").expect("a line")).expect("JSON")
     }
 
     /// Closes standard input, checks that nothing is left, and returns the exit code and errors.
     async fn finish(self) -> (i32, String) {
-        let output = timeout(PATIENCE, self.child.wait_with_output()).await;
+        let output = timeout(TEST_TIMEOUT, self.child.wait_with_output()).await;
         let output = output.expect("jeton exits in time").expect("an exit status");
-        assert_eq!(nodes_in(self.dir.path()), 0);
+        assert_eq!(count_nodes_in(self.dir.path()), 0);
         assert_eq!(std::fs::read_dir(self.dir.path()).expect("the directory").count(), 0);
-        (code(&output), errors(&output))
+        (code(&output), stderr_text(&output))
     }
 }
 
 async fn assert_serves_default_tenant(node: &Value) {
     let output = jeton("tenant get default", node["address"].as_str().expect("an address")).await;
-    assert_eq!(code(&output), 0, "{}", errors(&output));
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
 }
 
 #[tokio::test]
@@ -72,7 +73,7 @@ async fn killed_leader_restarts_at_the_same_address() {
 
     dev.send(&format!("kill {}", leader.as_str().unwrap())).await;
     assert!(dev.receive().await["nodes"][index]["pid"].is_null());
-    assert_eq!(nodes_in(dev.dir.path()), 2);
+    assert_eq!(count_nodes_in(dev.dir.path()), 2);
 
     dev.send("restart").await;
     let restarted = dev.receive().await["nodes"][index].clone();

@@ -8,23 +8,23 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::{Value, json as value};
 use tokio::time::Instant;
 
-use super::{PATIENCE, code, errors, jeton, json};
+use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
 /// Strings that must not appear in any file of an encrypted node.
-const PLANTED: [&str; 3] = ["alice-4711", "payload-hunter2", "session-of-bob"];
+const CANARIES: [&str; 3] = ["alice-4711", "payload-hunter2", "session-of-bob"];
 
-struct Nodes {
+struct EncryptedCluster {
     cluster: Cluster,
-    at: String,
+    endpoints: String,
     /// The directory that holds the shared configuration file and the keys.
     home: tempfile::TempDir,
 }
 
-impl Nodes {
+impl EncryptedCluster {
     async fn start(nodes: usize, keys: &[&str]) -> Self {
         let home = tempfile::tempdir().unwrap();
         for name in ["first", "second"] {
-            put(&home.path().join(name), &format!("{}\n", name.repeat(9)));
+            write_file(&home.path().join(name), &format!("{}\n", name.repeat(9)));
         }
         let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes);
         let config = home.path().join("jeton.toml");
@@ -35,9 +35,9 @@ impl Nodes {
         }
         configure(home.path(), keys);
         let mut cluster = Cluster::start(spec).expect("nodes start");
-        cluster.wait_ready(PATIENCE).await.expect("nodes get ready");
-        let at = cluster.endpoints().join(",");
-        Self { cluster, at, home }
+        cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
+        let endpoints = cluster.endpoints().join(",");
+        Self { cluster, endpoints, home }
     }
 
     /// Performs a rolling restart with `keys`, of which the first is the current key.
@@ -46,18 +46,18 @@ impl Nodes {
         for node in 0..self.cluster.len() {
             self.cluster.kill(node).await.unwrap();
             if self.cluster.len() > 1 {
-                plant(&self.at).await;
+                write_canaries(&self.endpoints).await;
             }
             self.cluster.restart(node).unwrap();
-            self.cluster.wait_ready(PATIENCE).await.unwrap();
+            self.cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
         }
     }
 
     /// Waits until the status shows that the change is complete, and returns the members.
-    async fn complete(&self, encrypted: bool) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+    async fn wait_for_key_change(&self, encrypted: bool) -> Value {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let (status, _) = json("cluster status", &self.at).await;
+            let (status, _) = json("cluster status", &self.endpoints).await;
             let members = status["members"].as_array().unwrap();
             let is_done = |member: &Value| {
                 member["encrypted"] == encrypted && member["files_to_replace"] == 0
@@ -70,12 +70,12 @@ impl Nodes {
     }
 
     /// Returns the files of all nodes that contain a canary.
-    fn leaks(&self) -> Vec<PathBuf> {
-        (0..self.cluster.len()).flat_map(|node| leaks(&self.cluster.data_dir(node))).collect()
+    fn find_leaks(&self) -> Vec<PathBuf> {
+        (0..self.cluster.len()).flat_map(|node| find_leaks(&self.cluster.data_dir(node))).collect()
     }
 }
 
-fn put(path: &Path, text: &str) {
+fn write_file(path: &Path, text: &str) {
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).open(path).unwrap();
     std::io::Write::write_all(&mut file, text.as_bytes()).unwrap();
@@ -87,112 +87,117 @@ fn configure(home: &Path, keys: &[&str]) {
         key => value!(format!("file:{}", home.join(key).display())),
     };
     let keys: Vec<Value> = keys.iter().map(entry).collect();
-    put(&home.join("jeton.toml"), &format!("encryption_keys = {}\n", Value::from(keys)));
+    write_file(&home.join("jeton.toml"), &format!("encryption_keys = {}\n", Value::from(keys)));
 }
 
-fn leaks(dir: &Path) -> Vec<PathBuf> {
+fn find_leaks(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found.extend(leaks(&path));
+            found.extend(find_leaks(&path));
             continue;
         }
         let mut content = Vec::new();
         // The node may have removed it meanwhile.
         let Ok(mut file) = std::fs::OpenOptions::new().read(true).open(&path) else { continue };
         std::io::Read::read_to_end(&mut file, &mut content).unwrap();
-        let holds = |text: &&str| memchr::memmem::find(&content, text.as_bytes()).is_some();
-        if PLANTED.iter().any(holds) {
+        let contains = |text: &&str| memchr::memmem::find(&content, text.as_bytes()).is_some();
+        if CANARIES.iter().any(contains) {
             found.push(path);
         }
     }
     found
 }
 
-async fn plant(at: &str) {
-    let [subject, payload, session] = PLANTED;
-    for words in [
+async fn write_canaries(endpoints: &str) {
+    let [subject, payload, session] = CANARIES;
+    for args in [
         format!("token create --tenant acme --subject {subject} --client web"),
         format!("record put code c --tenant acme --value {payload} --lifetime 1h"),
-        format!("session create --tenant acme {session}-{} --subject bob", uuid()),
+        format!("session create --tenant acme {session}-{} --subject bob", next_id()),
     ] {
-        let output = jeton(&words, at).await;
-        assert_eq!(code(&output), 0, "{words}: {}", errors(&output));
+        let output = jeton(&args, endpoints).await;
+        assert_eq!(code(&output), 0, "{args}: {}", stderr_text(&output));
     }
 }
 
 /// Returns a different number on each call.
-fn uuid() -> u64 {
+fn next_id() -> u64 {
     static CALLS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     CALLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
 }
 
 #[tokio::test]
-async fn a_running_cluster_is_encrypted_gets_another_key_and_is_written_in_clear_again() {
-    let mut nodes = Nodes::start(3, &[]).await;
-    json("tenant create acme", &nodes.at).await;
-    plant(&nodes.at).await;
-    assert!(nodes.leaks().len() >= 3, "the search finds what is there");
+async fn encryption_is_enabled_rotated_and_disabled_without_downtime() {
+    let mut nodes = EncryptedCluster::start(3, &[]).await;
+    json("tenant create acme", &nodes.endpoints).await;
+    write_canaries(&nodes.endpoints).await;
+    assert!(nodes.find_leaks().len() >= 3, "the search finds what is there");
     for keys in [&["first"][..], &["second", "first"]] {
         nodes.change_keys(keys).await;
-        nodes.complete(true).await;
-        assert!(nodes.leaks().is_empty(), "{keys:?}: {:?}", nodes.leaks());
-        plant(&nodes.at).await;
-        assert!(nodes.leaks().is_empty(), "{keys:?}: {:?}", nodes.leaks());
+        nodes.wait_for_key_change(true).await;
+        assert!(nodes.find_leaks().is_empty(), "{keys:?}: {:?}", nodes.find_leaks());
+        write_canaries(&nodes.endpoints).await;
+        assert!(nodes.find_leaks().is_empty(), "{keys:?}: {:?}", nodes.find_leaks());
     }
     nodes.change_keys(&["off", "second"]).await;
-    nodes.complete(false).await;
+    nodes.wait_for_key_change(false).await;
     // From now on, no key is needed.
     nodes.change_keys(&[]).await;
-    plant(&nodes.at).await;
-    assert!(nodes.leaks().len() >= 3);
-    let (record, _) = json("record --tenant acme get code c", &nodes.at).await;
-    assert_eq!(record["value"], PLANTED[1], "{record}");
+    write_canaries(&nodes.endpoints).await;
+    assert!(nodes.find_leaks().len() >= 3);
+    let (record, _) = json("record --tenant acme get code c", &nodes.endpoints).await;
+    assert_eq!(record["value"], CANARIES[1], "{record}");
 }
 
 #[tokio::test]
-async fn commands_without_a_node_take_its_keys() {
-    let mut nodes = Nodes::start(1, &["first"]).await;
-    json("tenant create acme", &nodes.at).await;
-    plant(&nodes.at).await;
+async fn offline_commands_require_encryption_keys() {
+    let mut nodes = EncryptedCluster::start(1, &["first"]).await;
+    json("tenant create acme", &nodes.endpoints).await;
+    write_canaries(&nodes.endpoints).await;
     let home = nodes.home.path().display().to_string();
     let keys = format!("--encryption-keys file:{home}/second,file:{home}/first");
     let backup = format!("{home}/backup");
-    let created = jeton(&format!("backup create --to {backup}"), &nodes.at).await;
-    assert_eq!(code(&created), 0, "{}", errors(&created));
+    let created = jeton(&format!("backup create --to {backup}"), &nodes.endpoints).await;
+    assert_eq!(code(&created), 0, "{}", stderr_text(&created));
     let plain = format!("{home}/plain");
-    let under = format!("--passphrase-file {home}/second");
-    let created = jeton(&format!("backup create --to {plain} {under}"), &nodes.at).await;
-    assert_eq!(code(&created), 0, "its own passphrase: {}", errors(&created));
+    let passphrase_flag = format!("--passphrase-file {home}/second");
+    let created =
+        jeton(&format!("backup create --to {plain} {passphrase_flag}"), &nodes.endpoints).await;
+    assert_eq!(code(&created), 0, "its own passphrase: {}", stderr_text(&created));
     // Only its node can read the audit log.
-    let searched = jeton("audit search --action CreateTenant -o json", &nodes.at).await;
-    assert!(String::from_utf8_lossy(&searched.stdout).contains("acme"), "{}", errors(&searched));
-    assert_eq!(json("audit verify", &nodes.at).await.0["result"], "INTACT");
+    let searched = jeton("audit search --action CreateTenant -o json", &nodes.endpoints).await;
+    assert!(
+        String::from_utf8_lossy(&searched.stdout).contains("acme"),
+        "{}",
+        stderr_text(&searched)
+    );
+    assert_eq!(json("audit verify", &nodes.endpoints).await.0["result"], "INTACT");
     let audit_log = nodes.cluster.audit_log(0);
     let text = std::fs::OpenOptions::new().read(true).open(&audit_log).map(std::io::read_to_string);
     let text = text.unwrap().unwrap();
     assert!(text.lines().count() > 1 && !text.contains("acme"), "{text}");
     let file = jeton(&format!("audit search {}", audit_log.display()), "").await;
-    assert_eq!(code(&file), 2, "{}", errors(&file));
+    assert_eq!(code(&file), 2, "{}", stderr_text(&file));
     nodes.cluster.kill(0).await.unwrap();
-    assert!(leaks(nodes.home.path()).is_empty(), "{:?}", leaks(nodes.home.path()));
+    assert!(find_leaks(nodes.home.path()).is_empty(), "{:?}", find_leaks(nodes.home.path()));
 
     let dir = nodes.cluster.data_dir(0).display().to_string();
-    let made = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
-    for words in [
+    let target_flags = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
+    for args in [
         format!("inspect {dir}"),
-        format!("recover {dir} {made}"),
+        format!("recover {dir} {target_flags}"),
         format!("backup verify {backup}"),
-        format!("backup restore {backup} {made}"),
+        format!("backup restore {backup} {target_flags}"),
     ] {
-        let without = jeton(&words, "").await;
-        assert_eq!(code(&without), 2, "{words}: {}", errors(&without));
-        assert!(errors(&without).contains("encryption"), "{words}: {}", errors(&without));
-        let (answer, exit) = json(&format!("{words} {keys}"), "").await;
-        assert_eq!(exit, 0, "{words}: {answer}");
-        if words.contains(&made) {
-            assert!(leaks(nodes.home.path()).is_empty(), "{words}");
+        let without = jeton(&args, "").await;
+        assert_eq!(code(&without), 2, "{args}: {}", stderr_text(&without));
+        assert!(stderr_text(&without).contains("encryption"), "{args}: {}", stderr_text(&without));
+        let (report, exit) = json(&format!("{args} {keys}"), "").await;
+        assert_eq!(exit, 0, "{args}: {report}");
+        if args.contains(&target_flags) {
+            assert!(find_leaks(nodes.home.path()).is_empty(), "{args}");
             let (found, _) = json(&format!("inspect {home}/made {keys}"), "").await;
             assert_eq!((&found["result"], &found["format"]), (&"WHOLE".into(), &3.into()));
             std::fs::remove_dir_all(format!("{home}/made")).unwrap();
@@ -200,21 +205,22 @@ async fn commands_without_a_node_take_its_keys() {
     }
 
     // A node without its key exits with advice, and leaves its files unchanged.
-    for (keys, words) in [(&[][..], "no key was given"), (&["second"], "no key in encryption_keys")]
+    for (keys, expected) in
+        [(&[][..], "no key was given"), (&["second"], "no key in encryption_keys")]
     {
         configure(nodes.home.path(), keys);
         let config = format!("{home}/jeton.toml");
         let server =
             format!("server --config {config} --data-dir {dir} --client-listen 127.0.0.1:0");
         let refused = jeton(&format!("{server} --peer-listen 127.0.0.1:0"), "").await;
-        assert_eq!(code(&refused), 78, "{}", errors(&refused));
-        assert!(errors(&refused).contains(words), "{}", errors(&refused));
+        assert_eq!(code(&refused), 78, "{}", stderr_text(&refused));
+        assert!(stderr_text(&refused).contains(expected), "{}", stderr_text(&refused));
     }
     configure(nodes.home.path(), &["first"]);
     nodes.cluster.restart(0).unwrap();
-    nodes.cluster.wait_ready(PATIENCE).await.unwrap();
-    let (record, _) = json("record --tenant acme get code c", &nodes.at).await;
-    assert_eq!(record["value"], PLANTED[1], "{record}");
+    nodes.cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    let (record, _) = json("record --tenant acme get code c", &nodes.endpoints).await;
+    assert_eq!(record["value"], CANARIES[1], "{record}");
 }
 
 async fn copy(from: &Path, to: &Path) {
@@ -222,48 +228,48 @@ async fn copy(from: &Path, to: &Path) {
     assert!(copied.unwrap().success());
 }
 
-async fn log_in(at: &str, device: &str) {
-    let words = format!("token create --tenant acme --subject ann --client web --device {device}");
-    assert_eq!(json(&words, at).await.1, 0);
+async fn log_in(endpoints: &str, device: &str) {
+    let args = format!("token create --tenant acme --subject ann --client web --device {device}");
+    assert_eq!(json(&args, endpoints).await.1, 0);
 }
 
 /// Returns the number of events in the login history of the user `ann`.
-async fn events(at: &str) -> usize {
-    let shown = jeton("subject export ann --tenant acme", at).await;
-    assert_eq!(code(&shown), 0, "{}", errors(&shown));
-    String::from_utf8_lossy(&shown.stdout).matches("\"kind\":\"login_event\"").count()
+async fn count_login_events(endpoints: &str) -> usize {
+    let output = jeton("subject export ann --tenant acme", endpoints).await;
+    assert_eq!(code(&output), 0, "{}", stderr_text(&output));
+    String::from_utf8_lossy(&output.stdout).matches("\"kind\":\"login_event\"").count()
 }
 
-impl Nodes {
+impl EncryptedCluster {
     async fn stop(&mut self) {
-        self.cluster.stop(0, PATIENCE).await.unwrap();
+        self.cluster.stop(0, TEST_TIMEOUT).await.unwrap();
     }
 
     async fn restart(&mut self, keys: &[&str]) {
         configure(self.home.path(), keys);
         self.cluster.restart(0).unwrap();
-        self.cluster.wait_ready(PATIENCE).await.unwrap();
+        self.cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn the_history_survives_each_change_of_keys_and_no_earlier_key_opens_it() {
-    let mut nodes = Nodes::start(1, &[]).await;
-    let at = nodes.at.clone();
+async fn key_change_preserves_history_and_invalidates_old_key() {
+    let mut nodes = EncryptedCluster::start(1, &[]).await;
+    let endpoints = nodes.endpoints.clone();
     let data = nodes.cluster.data_dir(0);
     let earlier = nodes.home.path().join("earlier");
     let current = nodes.home.path().join("current");
-    json("tenant create acme", &at).await;
-    log_in(&at, "phone").await;
-    let mut before = &[][..];
+    json("tenant create acme", &endpoints).await;
+    log_in(&endpoints, "phone").await;
+    let mut previous_keys = &[][..];
     for (keys, logins) in [(&["first"][..], 2), (&["second", "first"], 3), (&["off", "second"], 4)]
     {
         nodes.stop().await;
         copy(&data, &earlier).await;
         nodes.restart(keys).await;
-        nodes.complete(keys[0] != "off").await;
-        log_in(&at, "laptop").await;
-        assert_eq!(events(&at).await, logins, "{keys:?}");
+        nodes.wait_for_key_change(keys[0] != "off").await;
+        log_in(&endpoints, "laptop").await;
+        assert_eq!(count_login_events(&endpoints).await, logins, "{keys:?}");
         nodes.stop().await;
         // Combine the earlier directory and its keys with the current history files.
         copy(&data, &current).await;
@@ -272,70 +278,80 @@ async fn the_history_survives_each_change_of_keys_and_no_earlier_key_opens_it() 
         std::fs::remove_dir_all(data.join("logins")).unwrap();
         copy(&current.join("logins"), &data.join("logins")).await;
         copy(&earlier.join("logins/KEY"), &data.join("logins/KEY")).await;
-        nodes.restart(before).await;
-        assert_eq!(events(&at).await, 0, "{keys:?}");
+        nodes.restart(previous_keys).await;
+        assert_eq!(count_login_events(&endpoints).await, 0, "{keys:?}");
         nodes.stop().await;
         std::fs::remove_dir_all(&data).unwrap();
         copy(&current, &data).await;
         [&earlier, &current].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
-        before = &keys[..1];
-        nodes.restart(before).await;
+        previous_keys = &keys[..1];
+        nodes.restart(previous_keys).await;
     }
-    json("subject erase ann --tenant acme", &at).await;
-    assert_eq!(events(&at).await, 0, "events under all keys are erased");
+    json("subject erase ann --tenant acme", &endpoints).await;
+    assert_eq!(count_login_events(&endpoints).await, 0, "events under all keys are erased");
 }
 
 #[tokio::test]
-async fn files_in_clear_are_refused_by_the_node_and_by_commands() {
-    let mut nodes = Nodes::start(1, &[]).await;
-    let at = nodes.at.clone();
+async fn plaintext_files_are_rejected_by_server_and_offline_commands() {
+    let mut nodes = EncryptedCluster::start(1, &[]).await;
+    let endpoints = nodes.endpoints.clone();
     let data = nodes.cluster.data_dir(0);
     let home = nodes.home.path().display().to_string();
-    let twin = nodes.home.path().join("twin");
-    json("tenant create acme", &at).await;
-    log_in(&at, "phone").await;
-    assert_eq!(code(&jeton(&format!("backup create --to {home}/backup"), &at).await), 0);
+    let plaintext_copy = nodes.home.path().join("twin");
+    json("tenant create acme", &endpoints).await;
+    log_in(&endpoints, "phone").await;
+    assert_eq!(code(&jeton(&format!("backup create --to {home}/backup"), &endpoints).await), 0);
     nodes.stop().await;
-    copy(&data, &twin).await;
+    copy(&data, &plaintext_copy).await;
     nodes.restart(&["first"]).await;
-    nodes.complete(true).await;
+    nodes.wait_for_key_change(true).await;
     nodes.stop().await;
     let replace = async |part: &str| {
         std::fs::remove_dir_all(data.join(part)).unwrap();
-        copy(&twin.join(part), &data.join(part)).await;
+        copy(&plaintext_copy.join(part), &data.join(part)).await;
     };
     replace("logins").await;
     nodes.restart(&["first"]).await;
-    assert_eq!(events(&at).await, 0, "a history with a key in clear is not used");
+    assert_eq!(
+        count_login_events(&endpoints).await,
+        0,
+        "a history with a key in clear is not used"
+    );
     nodes.stop().await;
     replace("log").await;
     replace("state").await;
 
     let key = format!("--encryption-keys file:{home}/first");
-    let made = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
+    let target_flags = format!("--data-dir {home}/made --client-address 127.0.0.1:1");
     let listen = "--client-listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
-    let refuses = async |words: String, why: &str| {
-        let output = jeton(&format!("{words} {key}"), "").await;
-        assert!(code(&output) != 0 && errors(&output).contains(why), "{words}: {output:?}");
+    let assert_refused = async |args: String, expected: &str| {
+        let output = jeton(&format!("{args} {key}"), "").await;
+        assert!(
+            code(&output) != 0 && stderr_text(&output).contains(expected),
+            "{args}: {output:?}"
+        );
     };
     let data = data.display();
-    let twin = twin.display();
-    for words in [format!("inspect {data}"), format!("recover {data} {made}")] {
-        refuses(words, "although all files").await;
+    let plaintext_copy = plaintext_copy.display();
+    for args in [format!("inspect {data}"), format!("recover {data} {target_flags}")] {
+        assert_refused(args, "although all files").await;
     }
-    refuses(format!("server --data-dir {data} {listen}"), "although all files").await;
+    assert_refused(format!("server --data-dir {data} {listen}"), "although all files").await;
     let required = "encryption_required is set";
-    refuses(format!("server --data-dir {twin} {listen} --encryption-required=true"), required)
-        .await;
-    for words in [
-        format!("inspect {twin}"),
-        format!("recover {twin} {made}"),
-        format!("backup restore {home}/backup {made}"),
+    assert_refused(
+        format!("server --data-dir {plaintext_copy} {listen} --encryption-required=true"),
+        required,
+    )
+    .await;
+    for args in [
+        format!("inspect {plaintext_copy}"),
+        format!("recover {plaintext_copy} {target_flags}"),
+        format!("backup restore {home}/backup {target_flags}"),
     ] {
-        refuses(format!("{words} --encryption-required"), required).await;
-        let output = jeton(&format!("{words} {key}"), "").await;
-        let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), errors(&output));
-        assert!(code(&output) == 0 && text.contains("is not encrypted"), "{words}: {text}");
+        assert_refused(format!("{args} --encryption-required"), required).await;
+        let output = jeton(&format!("{args} {key}"), "").await;
+        let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), stderr_text(&output));
+        assert!(code(&output) == 0 && text.contains("is not encrypted"), "{args}: {text}");
         // Only `recover` and `backup restore` create the directory.
         let _ = std::fs::remove_dir_all(format!("{home}/made"));
     }

@@ -5,61 +5,65 @@ use std::collections::BTreeSet;
 use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::time::Instant;
 
-use super::{PATIENCE, code, errors, jeton, json};
+use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
 /// Starts nodes with automatic bootstrap disabled, and waits until all report `WAITING`.
-async fn waiting(nodes: usize) -> Cluster {
+async fn start_waiting_nodes(nodes: usize) -> Cluster {
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes);
     spec.bootstrap_expect = Some(0);
     spec.flags = vec!["--log-filter".into(), "warn".into()];
     let cluster = Cluster::start(spec).expect("nodes start");
-    for at in cluster.endpoints() {
-        until_state(&at, "WAITING").await;
+    for endpoint in cluster.endpoints() {
+        wait_for_state(&endpoint, "WAITING").await;
     }
     cluster
 }
 
-async fn until_state(at: &str, state: &str) {
-    let until = Instant::now() + PATIENCE;
+async fn wait_for_state(endpoint: &str, state: &str) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let output = jeton("cluster status -o json", at).await;
+        let output = jeton("cluster status -o json", endpoint).await;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if text.contains(&format!("\"state\":\"{state}\"")) {
             return;
         }
-        assert!(Instant::now() < until, "{at} is not {state}: {text} {}", errors(&output));
+        assert!(
+            Instant::now() < deadline,
+            "{endpoint} is not {state}: {text} {}",
+            stderr_text(&output)
+        );
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test]
-async fn one_of_three_is_ordered_and_all_serve() {
-    let mut cluster = waiting(3).await;
-    let at = cluster.endpoints();
-    let table = jeton("cluster status", &at[2]).await;
+async fn init_on_one_node_forms_three_node_cluster() {
+    let mut cluster = start_waiting_nodes(3).await;
+    let endpoints = cluster.endpoints();
+    let table = jeton("cluster status", &endpoints[2]).await;
     let text = String::from_utf8(table.stdout.clone()).unwrap();
     assert_eq!(code(&table), 0);
     assert!(text.contains("WAITING") && text.contains("jeton cluster init"), "{text}");
     // Monitoring must not report the waiting nodes as a healthy cluster.
-    let (checked, exit) = json("cluster check", &at.join(",")).await;
+    let (checked, exit) = json("cluster check", &endpoints.join(",")).await;
     assert_eq!((checked["result"].as_str(), exit), (Some("CRITICAL"), 2), "{checked}");
-    let (health, exit) = json("health", &at[0]).await;
+    let (health, exit) = json("health", &endpoints[0]).await;
     assert_eq!((health["serves"].as_bool(), exit), (Some(false), 1), "{health}");
-    assert!(health["why_not"].as_str().is_some_and(|why| !why.is_empty()), "{health}");
+    assert!(health["why_not"].as_str().is_some_and(|reason| !reason.is_empty()), "{health}");
     // Requests to a waiting node fail with the reason.
-    let refused = jeton("tenant list --timeout 1s", &at[0]).await;
-    assert_eq!(code(&refused), 3, "{}", errors(&refused));
-    assert!(errors(&refused).contains("not started"), "{}", errors(&refused));
+    let refused = jeton("tenant list --timeout 1s", &endpoints[0]).await;
+    assert_eq!(code(&refused), 3, "{}", stderr_text(&refused));
+    assert!(stderr_text(&refused).contains("not started"), "{}", stderr_text(&refused));
 
     let members: Vec<_> = (0..3).map(|node| cluster.peer_address(node)).collect();
-    let words = format!("cluster init --timeout 60s --members {}", members.join(","));
-    let (made, exit) = json(&words, &at[1]).await;
-    assert_eq!((made["result"].as_str(), exit), (Some("CREATED"), 0), "{made}");
-    cluster.wait_ready(PATIENCE).await.unwrap();
-    for endpoint in &at {
+    let args = format!("cluster init --timeout 60s --members {}", members.join(","));
+    let (created, exit) = json(&args, &endpoints[1]).await;
+    assert_eq!((created["result"].as_str(), exit), (Some("CREATED"), 0), "{created}");
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    for endpoint in &endpoints {
         let (again, exit) = json("cluster init", endpoint).await;
         assert_eq!((again["result"].as_str(), exit), (Some("EXISTS"), 0), "{again}");
-        assert_eq!(again["cluster"], made["cluster"]);
+        assert_eq!(again["cluster"], created["cluster"]);
         let (status, _) = json("cluster status", endpoint).await;
         assert_eq!(
             (status["state"].as_str(), status["ready"].as_bool()),
@@ -72,70 +76,71 @@ async fn one_of_three_is_ordered_and_all_serve() {
     // A client prefers a ready node to a waiting one, whichever it tries first.
     let idle = cluster.grow().unwrap();
     let idle = cluster.endpoints().remove(idle);
-    until_state(&idle, "WAITING").await;
+    wait_for_state(&idle, "WAITING").await;
     // A cluster already exists, so the advice must be to add the node, not to initialize it.
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let (checked, _) = json("cluster check", &idle).await;
         let summary = checked["summary"].as_str().unwrap();
         if summary.contains("jeton cluster add") && !summary.contains("jeton cluster init") {
             break;
         }
-        assert!(Instant::now() < until, "{summary}");
+        assert!(Instant::now() < deadline, "{summary}");
     }
     for _ in 0..4 {
-        let listed = jeton("tenant list --timeout 10s", &format!("{idle},{}", at[0])).await;
-        assert_eq!(code(&listed), 0, "{}", errors(&listed));
+        let listed = jeton("tenant list --timeout 10s", &format!("{idle},{}", endpoints[0])).await;
+        assert_eq!(code(&listed), 0, "{}", stderr_text(&listed));
     }
     // Several endpoints are rejected, since a retry at another node could form a second cluster.
-    let several = jeton("cluster init", &at.join(",")).await;
-    assert_eq!(code(&several), 2, "{}", errors(&several));
-    assert!(errors(&several).contains("one endpoint"), "{}", errors(&several));
+    let several = jeton("cluster init", &endpoints.join(",")).await;
+    assert_eq!(code(&several), 2, "{}", stderr_text(&several));
+    assert!(stderr_text(&several).contains("one endpoint"), "{}", stderr_text(&several));
     // A node restarts with unchanged flags.
-    cluster.stop(1, PATIENCE).await.unwrap();
+    cluster.stop(1, TEST_TIMEOUT).await.unwrap();
     cluster.restart(1).unwrap();
-    cluster.wait_node_ready(1, Instant::now() + PATIENCE).await.unwrap();
-    let (status, _) = json("cluster status", &at[1]).await;
-    assert_eq!(status["cluster"], made["cluster"]);
+    cluster.wait_node_ready(1, Instant::now() + TEST_TIMEOUT).await.unwrap();
+    let (status, _) = json("cluster status", &endpoints[1]).await;
+    assert_eq!(status["cluster"], created["cluster"]);
 }
 
 #[tokio::test]
-async fn a_member_that_is_not_there_is_named_and_the_order_is_taken_back() {
-    let mut cluster = waiting(1).await;
-    let at = cluster.endpoints();
-    let own = cluster.peer_address(0);
+async fn init_with_unreachable_member_fails_and_can_be_retried() {
+    let mut cluster = start_waiting_nodes(1).await;
+    let endpoints = cluster.endpoints();
+    let peer_address = cluster.peer_address(0);
     let missing = jeton_harness::ports::free_address().unwrap();
-    let words = format!("cluster init --timeout 5s --members {own},{missing}");
-    let output = jeton(&words, &at[0]).await;
+    let args = format!("cluster init --timeout 5s --members {peer_address},{missing}");
+    let output = jeton(&args, &endpoints[0]).await;
     assert_ne!(code(&output), 0);
-    let said = errors(&output);
-    assert!(said.contains(&format!("no answer from {missing}")), "{said}");
-    let (made, exit) = json("cluster init --timeout 60s", &at[0]).await;
-    assert_eq!((made["result"].as_str(), exit), (Some("CREATED"), 0), "{made}");
-    cluster.wait_ready(PATIENCE).await.unwrap();
+    let stderr = stderr_text(&output);
+    assert!(stderr.contains(&format!("no answer from {missing}")), "{stderr}");
+    let (created, exit) = json("cluster init --timeout 60s", &endpoints[0]).await;
+    assert_eq!((created["result"].as_str(), exit), (Some("CREATED"), 0), "{created}");
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     // Learners add no fault tolerance: these three members still depend on a single voter.
     for _ in 0..2 {
         let learner = cluster.grow().unwrap();
-        until_state(&cluster.endpoints()[learner], "WAITING").await;
+        wait_for_state(&cluster.endpoints()[learner], "WAITING").await;
         let add = format!("cluster add {} --timeout 60s", cluster.peer_address(learner));
-        let added = jeton(&add, &at[0]).await;
-        assert_eq!(code(&added), 0, "{}", errors(&added));
+        let added = jeton(&add, &endpoints[0]).await;
+        assert_eq!(code(&added), 0, "{}", stderr_text(&added));
     }
-    let (checked, _) = json("cluster check", &at[0]).await;
-    let kinds = checked["problems"].as_array().unwrap().iter().map(|it| it["kind"].as_str());
+    let (checked, _) = json("cluster check", &endpoints[0]).await;
+    let kinds =
+        checked["problems"].as_array().unwrap().iter().map(|problem| problem["kind"].as_str());
     assert!(kinds.into_iter().any(|kind| kind == Some("few_voters")), "{checked}");
 }
 
 #[tokio::test]
-async fn two_orders_at_once_never_make_two_clusters() {
-    let mut cluster = waiting(3).await;
-    let at = cluster.endpoints();
+async fn concurrent_inits_form_at_most_one_cluster() {
+    let mut cluster = start_waiting_nodes(3).await;
+    let endpoints = cluster.endpoints();
     let members: Vec<_> = (0..3).map(|node| cluster.peer_address(node)).collect();
-    let words = format!("cluster init --timeout 5s --members {}", members.join(","));
-    let (one, two) = tokio::join!(jeton(&words, &at[0]), jeton(&words, &at[2]));
-    let made = [&one, &two].map(|output| code(output) == 0);
+    let args = format!("cluster init --timeout 5s --members {}", members.join(","));
+    let (first, second) = tokio::join!(jeton(&args, &endpoints[0]), jeton(&args, &endpoints[2]));
+    let created = [&first, &second].map(|output| code(output) == 0);
     let mut formed = BTreeSet::new();
-    for endpoint in &at {
+    for endpoint in &endpoints {
         let (status, exit) = json("cluster status", endpoint).await;
         assert_eq!(exit, 0, "it must stay and say why");
         if status["members"].as_array().is_some_and(|members| !members.is_empty()) {
@@ -143,17 +148,21 @@ async fn two_orders_at_once_never_make_two_clusters() {
         }
     }
     assert!(formed.len() <= 1, "{formed:?}");
-    if made.contains(&true) {
-        cluster.wait_ready(PATIENCE).await.unwrap();
+    if created.contains(&true) {
+        cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
     } else {
-        for output in [&one, &two] {
-            assert!(errors(output).contains("empty"), "it says what to do: {}", errors(output));
+        for output in [&first, &second] {
+            assert!(
+                stderr_text(output).contains("empty"),
+                "it says what to do: {}",
+                stderr_text(output)
+            );
         }
     }
 }
 
 #[tokio::test]
-async fn a_node_that_waits_stops_at_a_signal() {
-    let mut cluster = waiting(1).await;
-    cluster.stop(0, PATIENCE).await.expect("SIGTERM ends it with code 0");
+async fn waiting_node_exits_on_sigterm() {
+    let mut cluster = start_waiting_nodes(1).await;
+    cluster.stop(0, TEST_TIMEOUT).await.expect("SIGTERM ends it with code 0");
 }

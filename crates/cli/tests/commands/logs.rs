@@ -9,23 +9,23 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::typed::command;
-use super::{PATIENCE, jeton, jeton_with, json, parsed};
+use super::{TEST_TIMEOUT, jeton, jeton_with_stdin, json, parse_json_output};
 
 async fn cluster(nodes: usize) -> Cluster {
     let mut cluster = Cluster::start(ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes))
         .expect("nodes start");
-    cluster.wait_ready(PATIENCE).await.expect("nodes get ready");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
     cluster
 }
 
 #[tokio::test]
-async fn a_waiting_node_says_in_one_line_for_whom() {
+async fn waiting_node_logs_missing_members() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().display().to_string();
     let addresses = [(); 3].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer, other] = &addresses;
     let join = format!("{peer},{other}");
-    let words = [
+    let args = [
         "server",
         "--data-dir",
         &data,
@@ -38,7 +38,7 @@ async fn a_waiting_node_says_in_one_line_for_whom() {
         "--join",
         &join,
     ];
-    let mut node = command(&words, &[]).stderr(Stdio::piped()).spawn().unwrap();
+    let mut node = command(&args, &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(node.stderr.take().unwrap()).lines();
     let logged = async {
         while let Some(line) = lines.next_line().await.expect("text") {
@@ -48,42 +48,42 @@ async fn a_waiting_node_says_in_one_line_for_whom() {
         }
         panic!("it ended without a word");
     };
-    tokio::time::timeout(PATIENCE, logged).await.expect("it says so in time");
+    tokio::time::timeout(TEST_TIMEOUT, logged).await.expect("it says so in time");
 }
 
 #[tokio::test]
-async fn a_security_event_is_logged_once_also_over_a_kill() {
+async fn security_event_is_not_logged_again_after_restart() {
     let mut cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    jeton("tenant create default --rotations-per-s 0", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    jeton("tenant create default --rotations-per-s 0", &endpoints).await;
     let create = "token create --subject alice --client web --grace 0s";
-    let (first, _) = json(create, &at).await;
+    let (first, _) = json(create, &endpoints).await;
     let rotate = "token rotate --client web - -o json";
     let stolen = first["token"].as_str().unwrap();
-    jeton_with(rotate, &at, stolen).await;
-    let caught = parsed(&jeton_with(rotate, &at, stolen).await);
-    assert_eq!(caught["reason"], "REUSED");
+    jeton_with_stdin(rotate, &endpoints, stolen).await;
+    let reused = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
+    assert_eq!(reused["reason"], "REUSED");
     cluster.kill(0).await.unwrap();
     cluster.restart(0).unwrap();
-    cluster.wait_ready(PATIENCE).await.unwrap();
-    let (next, _) = json(create, &at).await;
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    let (next, _) = json(create, &endpoints).await;
     let logged = |cluster: &mut Cluster, event: &str| {
         let log = cluster.process(0).log_tail(usize::MAX);
         log.lines().filter(|line| line.contains(event)).count()
     };
     assert_eq!(logged(&mut cluster, "event=\"reuse\""), 1);
     assert_eq!(logged(&mut cluster, "event=\"family_revoked\""), 1);
-    assert_eq!(counted(&at, "reuse"), 0, "a restart resets the counter");
+    assert_eq!(event_count(&endpoints, "reuse"), 0, "a restart resets the counter");
     // Events after the restart are logged.
     let token = next["token"].as_str().unwrap();
-    jeton_with(rotate, &at, token).await;
-    jeton_with(rotate, &at, token).await;
+    jeton_with_stdin(rotate, &endpoints, token).await;
+    jeton_with_stdin(rotate, &endpoints, token).await;
     assert_eq!(logged(&mut cluster, "event=\"reuse\""), 2);
-    assert_eq!(counted(&at, "reuse"), 1);
+    assert_eq!(event_count(&endpoints, "reuse"), 1);
 }
 
 /// Returns the node's `jeton_events_total` counter for `event`.
-fn counted(endpoint: &str, event: &str) -> u64 {
+fn event_count(endpoint: &str, event: &str) -> u64 {
     let node = TcpStream::connect(endpoint.trim_start_matches("http://"));
     let mut node = node.expect("it serves");
     let request = b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
@@ -97,7 +97,7 @@ fn counted(endpoint: &str, event: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn an_ordinary_stop_of_all_nodes_is_no_error() {
+async fn graceful_shutdown_logs_no_errors() {
     let mut cluster = cluster(3).await;
     let pids: Vec<u32> = (0..3).filter_map(|node| cluster.process(node).pid()).collect();
     for pid in pids {
@@ -105,12 +105,12 @@ async fn an_ordinary_stop_of_all_nodes_is_no_error() {
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     }
     for node in 0..3 {
-        cluster.process(node).ended(Duration::from_secs(60)).await.unwrap();
+        cluster.process(node).wait_for_exit(Duration::from_secs(60)).await.unwrap();
         let log = cluster.process(node).log_tail(usize::MAX);
         assert!(log.contains("stopped"), "{log}");
         let errors: Vec<_> = log.lines().filter(|line| line.contains("ERROR")).collect();
         assert!(errors.is_empty(), "{errors:#?}");
-        let behind = log.split("stopping: new requests").nth(1).unwrap_or_default();
-        assert!(!behind.contains("openraft"), "{behind}");
+        let shutdown_log = log.split("stopping: new requests").nth(1).unwrap_or_default();
+        assert!(!shutdown_log.contains("openraft"), "{shutdown_log}");
     }
 }

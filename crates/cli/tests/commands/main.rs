@@ -13,11 +13,11 @@ mod encryption;
 mod imports;
 mod init;
 mod inspect;
-mod kept;
 mod locks;
 mod logs;
 mod oauth_clients;
 mod offline;
+mod old_data;
 mod outgoing;
 mod records;
 mod revocations;
@@ -41,19 +41,19 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// Timeout for every wait in these tests. It is generous, to allow for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a cluster of this build, and waits until it is ready.
 async fn cluster(nodes: usize) -> Cluster {
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), nodes);
     spec.flags = vec!["--log-filter".into(), "warn".into()];
     let mut cluster = Cluster::start(spec).expect("nodes start");
-    cluster.wait_ready(PATIENCE).await.expect("nodes get ready");
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("nodes get ready");
     cluster
 }
 
 /// Runs `jeton` with whitespace-separated `args`, and writes `input` to its standard input.
-async fn jeton_with(words: &str, endpoints: &str, input: &str) -> Output {
+async fn jeton_with_stdin(args: &str, endpoints: &str, input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jeton"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("JETON_") {
@@ -64,7 +64,7 @@ async fn jeton_with(words: &str, endpoints: &str, input: &str) -> Output {
         command.env("JETON_ENDPOINTS", endpoints);
     }
     let mut child = command
-        .args(words.split_whitespace())
+        .args(args.split_whitespace())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -75,23 +75,23 @@ async fn jeton_with(words: &str, endpoints: &str, input: &str) -> Output {
     // A command that ignores its input may exit before the write completes.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
-    let output = tokio::time::timeout(PATIENCE * 3, child.wait_with_output());
+    let output = tokio::time::timeout(TEST_TIMEOUT * 3, child.wait_with_output());
     output.await.expect("jeton ends").expect("jeton was waited for")
 }
 
-async fn jeton(words: &str, endpoints: &str) -> Output {
-    jeton_with(words, endpoints, "").await
+async fn jeton(args: &str, endpoints: &str) -> Output {
+    jeton_with_stdin(args, endpoints, "").await
 }
 
 /// Runs `jeton` with `-o json`, and returns the parsed output and the exit code.
-async fn json(words: &str, endpoints: &str) -> (Value, i32) {
-    let output = jeton(&format!("{words} -o json"), endpoints).await;
-    (parsed(&output), code(&output))
+async fn json(args: &str, endpoints: &str) -> (Value, i32) {
+    let output = jeton(&format!("{args} -o json"), endpoints).await;
+    (parse_json_output(&output), code(&output))
 }
 
-fn parsed(output: &Output) -> Value {
+fn parse_json_output(output: &Output) -> Value {
     let text = String::from_utf8(output.stdout.clone()).expect("UTF-8");
-    assert_eq!(text.lines().count(), 1, "one line, but: {text:?} {}", errors(output));
+    assert_eq!(text.lines().count(), 1, "one line, but: {text:?} {}", stderr_text(output));
     serde_json::from_str(&text).expect("JSON")
 }
 
@@ -99,6 +99,6 @@ fn code(output: &Output) -> i32 {
     output.status.code().expect("an exit code")
 }
 
-fn errors(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

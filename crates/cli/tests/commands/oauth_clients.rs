@@ -1,41 +1,60 @@
 //! Tests `jeton oauth-client`.
 
-use super::{cluster, code, errors, jeton, json};
+use super::{cluster, code, jeton, json, stderr_text};
 
 #[tokio::test]
-async fn clients_are_made_and_their_secrets_replaced_with_an_overlap() {
+async fn client_secrets_rotate_with_overlap() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
-    let unknown = jeton("oauth-client secret add web --tenant acme", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
+    let unknown = jeton("oauth-client secret add web --tenant acme", &endpoints).await;
     assert_eq!(code(&unknown), 2);
-    assert!(errors(&unknown).contains("`jeton oauth-client set web"), "{}", errors(&unknown));
-    let idle = jeton("oauth-client set web --tenant acme --revoke none", &at).await;
-    assert!(errors(&idle).contains("may do nothing"), "{}", errors(&idle));
+    assert!(
+        stderr_text(&unknown).contains("`jeton oauth-client set web"),
+        "{}",
+        stderr_text(&unknown)
+    );
+    let no_permissions =
+        jeton("oauth-client set web --tenant acme --revoke none", &endpoints).await;
+    assert!(
+        stderr_text(&no_permissions).contains("may do nothing"),
+        "{}",
+        stderr_text(&no_permissions)
+    );
 
-    let (made, _) = json("oauth-client set web --tenant acme", &at).await;
-    assert_eq!((&made["revoke"], &made["introspect"]), (&"own".into(), &"none".into()), "{made}");
-    let (first, _) = json("oauth-client secret add web --tenant acme", &at).await;
+    let (created, _) = json("oauth-client set web --tenant acme", &endpoints).await;
+    assert_eq!(
+        (&created["revoke"], &created["introspect"]),
+        (&"own".into(), &"none".into()),
+        "{created}"
+    );
+    let (first, _) = json("oauth-client secret add web --tenant acme", &endpoints).await;
     let secret = first["secret"].as_str().expect("it is shown once");
     assert!(secret.starts_with("jsec_") && secret.len() > 40, "{first}");
-    let words = "oauth-client secret add web --tenant acme --others-end-in 1d";
-    assert_eq!(json(words, &at).await.0["number"], 2);
+    let args = "oauth-client secret add web --tenant acme --others-end-in 1d";
+    assert_eq!(json(args, &endpoints).await.0["number"], 2);
     let hash = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
-    let words = format!("oauth-client secret add web --tenant acme --sha256 {hash}");
-    assert_eq!(json(&words, &at).await.0["secret"], serde_json::Value::Null);
+    let args = format!("oauth-client secret add web --tenant acme --sha256 {hash}");
+    assert_eq!(json(&args, &endpoints).await.0["secret"], serde_json::Value::Null);
 
-    let (list, _) = json("oauth-client list", &at).await;
+    let (list, _) = json("oauth-client list", &endpoints).await;
     let secrets = list["clients"][0]["secrets"].as_array().expect("its secrets");
     assert_eq!(secrets.len(), 3, "{list}");
     assert!(secrets[0]["ends_at_unix_ms"].is_u64() && secrets[1]["ends_at_unix_ms"].is_null());
     assert!(!list.to_string().contains(secret), "{list}");
-    let (ended, _) = json("oauth-client secret end web 1 --tenant acme", &at).await;
+    let (ended, _) = json("oauth-client secret end web 1 --tenant acme", &endpoints).await;
     assert_eq!(ended["secrets"].as_array().map(Vec::len), Some(2));
 
-    let words = "oauth-client set api --tenant acme --audience https://api --access-token-kind at";
-    assert_eq!(json(words, &at).await.0["kind"], "resource_server");
-    assert_eq!(json("oauth-client set app --tenant acme --public", &at).await.0["kind"], "public");
-    assert_eq!(json("oauth-client remove web --tenant acme", &at).await.0["result"], "REMOVED");
-    let (list, _) = json("oauth-client list", &at).await;
+    let args = "oauth-client set api --tenant acme --audience https://api --access-token-kind at";
+    assert_eq!(json(args, &endpoints).await.0["kind"], "resource_server");
+    assert_eq!(
+        json("oauth-client set app --tenant acme --public", &endpoints).await.0["kind"],
+        "public"
+    );
+    assert_eq!(
+        json("oauth-client remove web --tenant acme", &endpoints).await.0["result"],
+        "REMOVED"
+    );
+    let (list, _) = json("oauth-client list", &endpoints).await;
     assert_eq!(list["clients"].as_array().map(Vec::len), Some(2), "{list}");
 }

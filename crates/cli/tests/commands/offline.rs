@@ -3,10 +3,10 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 
-use super::{code, errors, jeton};
+use super::{code, jeton, stderr_text};
 
 #[tokio::test]
-async fn the_default_configuration_is_one_that_a_server_takes() {
+async fn server_reports_unknown_key_added_to_default_config() {
     let printed = jeton("config default", "").await;
     assert_eq!(code(&printed), 0);
     let dir = tempfile::tempdir().unwrap();
@@ -16,14 +16,14 @@ async fn the_default_configuration_is_one_that_a_server_takes() {
     file.write_all(b"\nno_such_key = 1\n").unwrap();
     let refused = jeton(&format!("server --config {}", path.display()), "").await;
     assert_eq!(code(&refused), 78);
-    assert!(errors(&refused).contains("no_such_key"), "{}", errors(&refused));
+    assert!(stderr_text(&refused).contains("no_such_key"), "{}", stderr_text(&refused));
 }
 
 #[tokio::test]
-async fn completions_are_a_script_that_the_shell_reads() {
+async fn completion_scripts_are_generated_for_each_shell() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let printed = jeton(&format!("completions {shell}"), "").await;
-        assert_eq!(code(&printed), 0, "{shell}: {}", errors(&printed));
+        assert_eq!(code(&printed), 0, "{shell}: {}", stderr_text(&printed));
         let script = String::from_utf8(printed.stdout).unwrap();
         for command in ["server", "cluster", "transfer-leader", "tenant", "token", "revoke"] {
             assert!(script.contains(command), "{shell}: {command} is missing");
@@ -35,29 +35,30 @@ async fn completions_are_a_script_that_the_shell_reads() {
     let path = dir.path().join("jeton.bash");
     let mut file = OpenOptions::new().write(true).create_new(true).open(&path).unwrap();
     file.write_all(&script).unwrap();
-    let read = tokio::process::Command::new("bash").arg("-n").arg(&path).output().await.unwrap();
-    assert!(read.status.success(), "{}", errors(&read));
+    let syntax_check =
+        tokio::process::Command::new("bash").arg("-n").arg(&path).output().await.unwrap();
+    assert!(syntax_check.status.success(), "{}", stderr_text(&syntax_check));
     assert_eq!(code(&jeton("completions tcsh", "").await), 2);
 }
 
 #[tokio::test]
-async fn mistakes_are_reported_with_the_code_for_usage() {
-    for words in ["nonsense", "revoke", "token validate jrt_broken", "family get 12"] {
-        let output = jeton(words, "").await;
-        assert_eq!(code(&output), 2, "{words}: {}", errors(&output));
-        assert!(output.stdout.is_empty(), "{words}");
-        assert!(!errors(&output).is_empty(), "{words}");
+async fn invalid_arguments_exit_with_usage_code() {
+    for args in ["nonsense", "revoke", "token validate jrt_broken", "family get 12"] {
+        let output = jeton(args, "").await;
+        assert_eq!(code(&output), 2, "{args}: {}", stderr_text(&output));
+        assert!(output.stdout.is_empty(), "{args}");
+        assert!(!stderr_text(&output).is_empty(), "{args}");
     }
 }
 
 #[tokio::test]
-async fn nobody_there_is_a_failure_in_words_or_json() {
-    let nobody = jeton_harness::ports::free_address().unwrap().to_string();
-    let output = jeton("cluster status --timeout 2s", &nobody).await;
+async fn unreachable_node_is_reported_as_text_or_json() {
+    let unused_address = jeton_harness::ports::free_address().unwrap().to_string();
+    let output = jeton("cluster status --timeout 2s", &unused_address).await;
     assert_eq!(code(&output), 3);
-    assert!(errors(&output).contains(&nobody), "{}", errors(&output));
-    let output = jeton("cluster status --timeout 2s -o json", &nobody).await;
+    assert!(stderr_text(&output).contains(&unused_address), "{}", stderr_text(&output));
+    let output = jeton("cluster status --timeout 2s -o json", &unused_address).await;
     assert_eq!(code(&output), 3);
-    let error: serde_json::Value = serde_json::from_str(&errors(&output)).unwrap();
+    let error: serde_json::Value = serde_json::from_str(&stderr_text(&output)).unwrap();
     assert_eq!(error["error"]["code"], "FAILED");
 }

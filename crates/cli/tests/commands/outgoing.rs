@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use super::{PATIENCE, json};
+use super::{TEST_TIMEOUT, json};
 
 /// A single node, which is killed when it is dropped.
 struct Node {
@@ -33,21 +33,22 @@ impl Node {
     /// Starts a node in `dir` that logs to the file `log`. `variables` has the form `A=1 B=2`.
     async fn start(dir: &Path, flags: &str, variables: &str) -> Self {
         let [address, peer] = [(); 2].map(|()| free_address().unwrap().to_string());
-        let words =
-            format!("server --data-dir data --client-listen {address} --peer-listen {peer}");
+        let args = format!("server --data-dir data --client-listen {address} --peer-listen {peer}");
         let process = Command::new(env!("CARGO_BIN_EXE_jeton"))
-            .args(words.split(' ').chain(flags.split_whitespace()))
+            .args(args.split(' ').chain(flags.split_whitespace()))
             .current_dir(dir)
             .env_clear()
-            .envs(variables.split_whitespace().map(|it| it.split_once('=').unwrap()))
+            .envs(variables.split_whitespace().map(|variable| variable.split_once('=').unwrap()))
             .stdout(std::process::Stdio::null())
             .stderr(std::fs::File::create(dir.join("log")).unwrap())
             .kill_on_drop(true)
             .spawn();
         let mut process = process.unwrap();
-        until("the node serves", async || {
-            assert!(process.try_wait().unwrap().is_none(), "{}", log(dir));
-            ["this node serves", "an older cluster"].iter().any(|it| log(dir).contains(it))
+        wait_until("the node serves", async || {
+            assert!(process.try_wait().unwrap().is_none(), "{}", read_log(dir));
+            ["this node serves", "an older cluster"]
+                .iter()
+                .any(|message| read_log(dir).contains(message))
         })
         .await;
         Self { process, address, peer }
@@ -58,11 +59,12 @@ impl Node {
     }
 
     /// Waits until `jeton cluster check` reports exactly these problems, and returns its report.
-    async fn reports(&self, kinds: &[&str]) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+    async fn wait_for_problems(&self, kinds: &[&str]) -> Value {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let (report, _) = json("cluster check", &self.address).await;
-            let found = report["problems"].as_array().unwrap().iter().map(|it| &it["kind"]);
+            let found =
+                report["problems"].as_array().unwrap().iter().map(|problem| &problem["kind"]);
             // Ignore `host_stalls`, which a busy test machine causes.
             let mut found: Vec<_> = found.filter(|kind| *kind != "host_stalls").collect();
             found.sort_by_key(|kind| kind.as_str());
@@ -76,27 +78,27 @@ impl Node {
 
     /// Sends `text` to the client port, and reads the response until the connection closes.
     async fn send(&self, text: &str) -> String {
-        let mut port = TcpStream::connect(&self.address).await.unwrap();
+        let mut stream = TcpStream::connect(&self.address).await.unwrap();
         let mut response = String::new();
-        port.write_all(text.as_bytes()).await.unwrap();
-        port.read_to_string(&mut response).await.unwrap();
+        stream.write_all(text.as_bytes()).await.unwrap();
+        stream.read_to_string(&mut response).await.unwrap();
         response
     }
 
-    async fn shows_metric(&self, line: &str) {
+    async fn wait_for_metric(&self, line: &str) {
         let request = "GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
-        until(line, async || self.send(request).await.contains(&format!("\n{line}"))).await;
+        wait_until(line, async || self.send(request).await.contains(&format!("\n{line}"))).await;
     }
 }
 
-fn log(dir: &Path) -> String {
+fn read_log(dir: &Path) -> String {
     std::fs::read_to_string(dir.join("log")).unwrap()
 }
 
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "not in time: {what}");
+async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition().await {
+        assert!(Instant::now() < deadline, "not in time: {description}");
         sleep(Duration::from_millis(50)).await;
     }
 }

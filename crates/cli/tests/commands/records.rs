@@ -1,100 +1,103 @@
 //! Tests the `jeton record` commands.
 
-use super::{cluster, code, errors, jeton, json};
+use super::{cluster, code, jeton, json, stderr_text};
 
 #[tokio::test]
 async fn a_code_is_consumed_once_on_the_command_line() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
     let put = "record put code c --value grant --lifetime 1m --create-only --if client=web";
-    let (made, exit) = json(put, &at).await;
-    assert_eq!((made["version"].as_u64(), exit), (Some(1), 0));
-    assert!(made["position"].is_string(), "positions are strings: {made}");
-    assert_eq!(code(&jeton(put, &at).await), 1, "there is one");
+    let (created, exit) = json(put, &endpoints).await;
+    assert_eq!((created["version"].as_u64(), exit), (Some(1), 0));
+    assert!(created["position"].is_string(), "positions are strings: {created}");
+    assert_eq!(code(&jeton(put, &endpoints).await), 1, "there is one");
 
-    let (wrong, exit) = json("record consume code c --if client=evil", &at).await;
-    assert_eq!((wrong["reason"].as_str(), exit), (Some("PRECONDITION_FAILED"), 1));
-    let (first, exit) = json("record consume code c --if client=web", &at).await;
+    let (refused, exit) = json("record consume code c --if client=evil", &endpoints).await;
+    assert_eq!((refused["reason"].as_str(), exit), (Some("PRECONDITION_FAILED"), 1));
+    let (first, exit) = json("record consume code c --if client=web", &endpoints).await;
     assert_eq!((first["value"].as_str(), exit), (Some("grant"), 0));
-    let (again, exit) = json("record consume code c --if client=web", &at).await;
+    let (again, exit) = json("record consume code c --if client=web", &endpoints).await;
     assert_eq!((again["reason"].as_str(), exit), (Some("ALREADY"), 1));
-    let (shown, _) = json("record get code c", &at).await;
-    assert!(shown["consumed_at_unix_ms"].is_u64(), "{shown}");
+    let (record, _) = json("record get code c", &endpoints).await;
+    assert!(record["consumed_at_unix_ms"].is_u64(), "{record}");
 
     for key in ["a", "b", "c"] {
-        json(&format!("record put consent {key} --value {key} --index alice"), &at).await;
+        json(&format!("record put consent {key} --value {key} --index alice"), &endpoints).await;
     }
-    let (page, _) = json("record find consent alice --page-size 2", &at).await;
+    let (page, _) = json("record find consent alice --page-size 2", &endpoints).await;
     assert_eq!(page["records"].as_array().unwrap().len(), 2, "{page}");
     let next = page["next_page"].as_str().unwrap();
-    let (rest, _) = json(&format!("record find consent alice --page {next}"), &at).await;
+    let (rest, _) = json(&format!("record find consent alice --page {next}"), &endpoints).await;
     assert_eq!(rest["records"].as_array().unwrap().len(), 1, "{rest}");
-    json("record delete --all-of alice consent", &at).await;
-    let (none, _) = json("record find consent alice", &at).await;
+    json("record delete --all-of alice consent", &endpoints).await;
+    let (none, _) = json("record find consent alice", &endpoints).await;
     assert!(none["records"].as_array().unwrap().is_empty(), "{none}");
 }
 
 #[tokio::test]
-async fn kinds_guesses_and_proofs_on_the_command_line() {
+async fn guess_limits_and_proof_expiry_are_enforced() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
     let set = "record kind set device --misses 1 --misses-per-tenant 9 --window 1m";
-    let (kinds, exit) = json(set, &at).await;
+    let (kinds, exit) = json(set, &endpoints).await;
     assert_eq!((kinds["kinds"][0]["misses_per_guesser"].as_u64(), exit), (Some(1), 0));
-    json("record put device d --value grant --lifetime 1m --index WDJB", &at).await;
-    let bare = jeton("record get device d", &at).await;
-    assert_eq!(code(&bare), 2, "{}", errors(&bare));
-    let (found, exit) = json("record look-up device WDJB --index --guesser ip", &at).await;
+    json("record put device d --value grant --lifetime 1m --index WDJB", &endpoints).await;
+    let without_guesser = jeton("record get device d", &endpoints).await;
+    assert_eq!(code(&without_guesser), 2, "{}", stderr_text(&without_guesser));
+    let (found, exit) = json("record look-up device WDJB --index --guesser ip", &endpoints).await;
     assert_eq!((found["value"].as_str(), exit), (Some("grant"), 0));
     for _ in 0..2 {
-        let missed = jeton("record look-up device AAAA --index --guesser ip", &at).await;
-        assert_eq!(code(&missed), 1, "{}", errors(&missed));
+        let missed = jeton("record look-up device AAAA --index --guesser ip", &endpoints).await;
+        assert_eq!(code(&missed), 1, "{}", stderr_text(&missed));
     }
-    let late = jeton("record look-up device WDJB --index --guesser ip", &at).await;
-    assert!(errors(&late).contains("too many"), "{}", errors(&late));
+    let rate_limited = jeton("record look-up device WDJB --index --guesser ip", &endpoints).await;
+    assert!(stderr_text(&rate_limited).contains("too many"), "{}", stderr_text(&rate_limited));
 
     let seen = "record seen-once dpop --issuer web --id j --expires-at 9999999999999";
-    assert_eq!(code(&jeton(seen, &at).await), 2, "too far away");
+    assert_eq!(code(&jeton(seen, &endpoints).await), 2, "too far away");
     let seen = "record seen-once dpop --issuer web --id j --expires-at 1";
-    let (past, exit) = json(seen, &at).await;
+    let (past, exit) = json(seen, &endpoints).await;
     assert_eq!((past["result"].as_str(), exit), (Some("EXPIRED"), 1));
-    let (none, _) = json("record collect-expired device", &at).await;
+    let (none, _) = json("record collect-expired device", &endpoints).await;
     assert_eq!(none["count"].as_u64(), Some(0));
 }
 
 #[tokio::test]
-async fn what_is_made_from_a_code_ends_with_its_grant_on_the_command_line() {
+async fn record_made_from_a_code_is_revoked_with_its_grant() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    json("record put code c --grant consent-17 --lifetime 1m", &at).await;
-    json("record consume code c", &at).await;
-    let made = jeton("record put token t --made-from code c --lifetime 1m", &at).await;
-    assert_eq!(code(&made), 0, "{}", errors(&made));
-    let (before, _) = json("record get token t", &at).await;
-    let ends = before["expires_at_unix_ms"].as_u64().unwrap() + 60_000;
-    json(&format!("record update token t --expires-at {ends}"), &at).await;
-    let (after, _) = json("record get token t", &at).await;
-    assert_eq!(after["expires_at_unix_ms"].as_u64(), Some(ends));
-    json("revoke --grant consent-17", &at).await;
-    let gone = jeton("record get token t", &at).await;
-    assert_eq!(code(&gone), 1, "{}", errors(&gone));
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    json("record put code c --grant consent-17 --lifetime 1m", &endpoints).await;
+    json("record consume code c", &endpoints).await;
+    let created = jeton("record put token t --made-from code c --lifetime 1m", &endpoints).await;
+    assert_eq!(code(&created), 0, "{}", stderr_text(&created));
+    let (before, _) = json("record get token t", &endpoints).await;
+    let expires_at = before["expires_at_unix_ms"].as_u64().unwrap() + 60_000;
+    json(&format!("record update token t --expires-at {expires_at}"), &endpoints).await;
+    let (after, _) = json("record get token t", &endpoints).await;
+    assert_eq!(after["expires_at_unix_ms"].as_u64(), Some(expires_at));
+    json("revoke --grant consent-17", &endpoints).await;
+    let gone = jeton("record get token t", &endpoints).await;
+    assert_eq!(code(&gone), 1, "{}", stderr_text(&gone));
 }
 
 #[tokio::test]
-async fn a_record_ends_with_the_family_that_is_its_root() {
+async fn record_is_revoked_with_its_root_family() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    let (created, _) = json("token create --subject alice --client web", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    let (created, _) = json("token create --subject alice --client web", &endpoints).await;
     let family = created["family"].as_str().expect("an id");
     for flag in ["family", "family-root"] {
-        json(&format!("record put token {flag} --value v --lifetime 1h --{flag} {family}"), &at)
-            .await;
+        json(
+            &format!("record put token {flag} --value v --lifetime 1h --{flag} {family}"),
+            &endpoints,
+        )
+        .await;
     }
-    json(&format!("revoke --family {family}"), &at).await;
-    assert_eq!(code(&jeton("record get token family", &at).await), 0);
-    assert_eq!(code(&jeton("record get token family-root", &at).await), 1);
+    json(&format!("revoke --family {family}"), &endpoints).await;
+    assert_eq!(code(&jeton("record get token family", &endpoints).await), 0);
+    assert_eq!(code(&jeton("record get token family-root", &endpoints).await), 1);
 }

@@ -2,82 +2,90 @@
 
 use tokio::time::Instant;
 
-use super::{PATIENCE, cluster, code, errors, jeton, jeton_with, json, parsed};
+use super::{
+    TEST_TIMEOUT, cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
+};
 
 #[tokio::test]
-async fn a_region_is_counted_revoked_and_followed_on_the_command_line() {
+async fn revocation_by_region_reports_matches_and_sweep_progress() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
     let create = "token create --tenant acme --subject alice --client web";
     let (eu, _) =
-        json(&format!("{create} --attribute region=eu --attribute ip=10.1.2.3"), &at).await;
+        json(&format!("{create} --attribute region=eu --attribute ip=10.1.2.3"), &endpoints).await;
     let (us, _) =
-        json(&format!("{create} --attribute region=us --attribute ip=10.1.2.3"), &at).await;
-    let (kept, _) = json(&format!("{create} --attribute region=eu"), &at).await;
-    let name = |made: &serde_json::Value| made["family"].as_str().unwrap().to_owned();
+        json(&format!("{create} --attribute region=us --attribute ip=10.1.2.3"), &endpoints).await;
+    let (exempt, _) = json(&format!("{create} --attribute region=eu"), &endpoints).await;
+    let name = |created: &serde_json::Value| created["family"].as_str().unwrap().to_owned();
 
-    let (dry, exit) = json("revoke --tenant acme --ip 10.0.0.0/8 --dry-run", &at).await;
+    let (dry, exit) = json("revoke --tenant acme --ip 10.0.0.0/8 --dry-run", &endpoints).await;
     assert_eq!((dry["result"].as_str(), exit), (Some("DRY_RUN"), 0));
     assert_eq!((&dry["matched"]["families"], &dry["matched"]["exact"]), (&2.into(), &true.into()));
 
-    let except = format!("--except-family {} --except-session nobody", name(&kept));
+    let except = format!("--except-family {} --except-session nobody", name(&exempt));
     let revoke = format!("revoke --tenant acme --region eu {except} --reason law --wait-all");
-    let (revoked, exit) = json(&revoke, &at).await;
+    let (revoked, exit) = json(&revoke, &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
     assert_eq!((&revoked["matched"]["families"], &revoked["predicate"]), (&1.into(), &true.into()));
-    assert_eq!(revoked["kept_families"][0], name(&kept));
+    assert_eq!(revoked["kept_families"][0], name(&exempt));
     assert_eq!(revoked["kept_sessions"].as_array().map(Vec::len), Some(0), "nobody is alive");
     assert_eq!(revoked["everywhere"]["all"], true);
-    for (made, state) in [(&eu, "DEAD"), (&us, "ACTIVE"), (&kept, "ACTIVE")] {
-        let (family, _) = json(&format!("family get --tenant acme {}", name(made)), &at).await;
+    for (created, state) in [(&eu, "DEAD"), (&us, "ACTIVE"), (&exempt, "ACTIVE")] {
+        let (family, _) =
+            json(&format!("family get --tenant acme {}", name(created)), &endpoints).await;
         assert_eq!(family["state"], state, "{family}");
     }
 
     let position = revoked["position"].as_str().unwrap();
     let show = format!("revocation show --tenant acme {position}");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let done = loop {
-        let (shown, exit) = json(&show, &at).await;
-        assert_eq!((exit, &shown["reason"]), (0, &"law".into()), "{shown}");
-        if shown["state"] == "DONE" {
-            break shown;
+        let (revocation, exit) = json(&show, &endpoints).await;
+        assert_eq!((exit, &revocation["reason"]), (0, &"law".into()), "{revocation}");
+        if revocation["state"] == "DONE" {
+            break revocation;
         }
-        assert_eq!(shown["state"], "SWEEPING");
-        assert!(Instant::now() < deadline, "the sweep doesn't end: {shown}");
+        assert_eq!(revocation["state"], "SWEEPING");
+        assert!(Instant::now() < deadline, "the sweep doesn't end: {revocation}");
     };
     assert_eq!(
         (&done["sweep"]["families_marked"], &done["criteria"][0]),
         (&1.into(), &"region=eu".into())
     );
 
-    let (cut, _) = json("revoke --tenant acme --subject alice", &at).await;
-    let show = format!("revocation show --tenant acme {}", cut["position"].as_str().unwrap());
-    assert_eq!(json(&show, &at).await.0["state"], "CUTOFF");
+    let (cutoff, _) = json("revoke --tenant acme --subject alice", &endpoints).await;
+    let show = format!("revocation show --tenant acme {}", cutoff["position"].as_str().unwrap());
+    assert_eq!(json(&show, &endpoints).await.0["state"], "CUTOFF");
 
-    let future = jeton("revoke --tenant acme --created-before 99999999999", &at).await;
-    assert!(code(&future) != 0 && errors(&future).contains("future"), "{}", errors(&future));
-    let ambiguous = jeton("revoke --tenant acme --ip 10.1.0.0/8", &at).await;
-    assert!(errors(&ambiguous).contains("10.0.0.0/8"), "{}", errors(&ambiguous));
-    let nothing = jeton("revocation show --tenant acme 12", &at).await;
-    assert_eq!(code(&nothing), 1, "{}", errors(&nothing));
-    assert!(errors(&nothing).contains("no revocation is kept"), "{}", errors(&nothing));
-    json("session create s --subject yan --tenant acme", &at).await;
-    let (ended, _) = json("session end s --tenant acme", &at).await;
+    let future = jeton("revoke --tenant acme --created-before 99999999999", &endpoints).await;
+    assert!(
+        code(&future) != 0 && stderr_text(&future).contains("future"),
+        "{}",
+        stderr_text(&future)
+    );
+    let ambiguous = jeton("revoke --tenant acme --ip 10.1.0.0/8", &endpoints).await;
+    assert!(stderr_text(&ambiguous).contains("10.0.0.0/8"), "{}", stderr_text(&ambiguous));
+    let nothing = jeton("revocation show --tenant acme 12", &endpoints).await;
+    assert_eq!(code(&nothing), 1, "{}", stderr_text(&nothing));
+    assert!(stderr_text(&nothing).contains("no revocation is kept"), "{}", stderr_text(&nothing));
+    json("session create s --subject yan --tenant acme", &endpoints).await;
+    let (ended, _) = json("session end s --tenant acme", &endpoints).await;
     let show = format!("revocation show --tenant acme {}", ended["position"].as_str().unwrap());
-    assert_eq!(json(&show, &at).await.0["subject"], "yan");
+    assert_eq!(json(&show, &endpoints).await.0["subject"], "yan");
 }
 
 #[tokio::test]
-async fn likely_mistakes_of_a_logout_or_suspension_are_named() {
+async fn revoke_and_suspend_warn_of_likely_mistakes() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
-    json("session create --tenant acme --subject zoe z1", &at).await;
-    let (made, _) =
-        json("token create --tenant acme --subject zoe --client web --session z1", &at).await;
-    let family = made["family"].as_str().unwrap();
-    for (line, words, is_told) in [
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
+    json("session create --tenant acme --subject zoe z1", &endpoints).await;
+    let (created, _) =
+        json("token create --tenant acme --subject zoe --client web --session z1", &endpoints)
+            .await;
+    let family = created["family"].as_str().unwrap();
+    for (line, message, is_printed) in [
         ("revoke --dry-run --subject zoe --except-session z9", "no active session z9", true),
         ("revoke --dry-run --subject bob --except-session z1", "belongs to zoe, not to bob", true),
         ("revoke --dry-run --subject zoe --except-family ID", "add --except-session z1", true),
@@ -88,26 +96,28 @@ async fn likely_mistakes_of_a_logout_or_suspension_are_named() {
         ("family list zoe", "--ended adds", true),
         ("family list zoe --ended", "SUSPENDED", true),
     ] {
-        let told = jeton(&format!("{} --tenant acme", line.replace("ID", family)), &at).await;
-        let text = String::from_utf8_lossy(&told.stdout);
-        assert_eq!((code(&told), text.contains(words)), (0, is_told), "{line}: {text}");
+        let output =
+            jeton(&format!("{} --tenant acme", line.replace("ID", family)), &endpoints).await;
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!((code(&output), text.contains(message)), (0, is_printed), "{line}: {text}");
     }
 }
 
 #[tokio::test]
-async fn addresses_and_regions_are_given_where_revocations_go_by_them() {
+async fn revocations_match_the_ip_and_region_of_logins() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme --rotations-per-s 0", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme --rotations-per-s 0", &endpoints).await;
     let create = "token create --tenant acme --subject alice --client web";
-    let (office, _) = json(&format!("{create} --ip 10.1.2.3 --region eu"), &at).await;
-    let (home, _) = json(&format!("{create} --ip 192.168.0.1 --region us"), &at).await;
+    let (office, _) = json(&format!("{create} --ip 10.1.2.3 --region eu"), &endpoints).await;
+    let (home, _) = json(&format!("{create} --ip 192.168.0.1 --region us"), &endpoints).await;
     let create = "session create --tenant acme --subject alice";
-    json(&format!("{create} --ip 10.1.2.3 --region us at-work"), &at).await;
-    json(&format!("{create} --region eu at-home"), &at).await;
+    json(&format!("{create} --ip 10.1.2.3 --region us at-work"), &endpoints).await;
+    json(&format!("{create} --region eu at-home"), &endpoints).await;
 
     let matches = async |criteria: &str| {
-        let (dry, _) = json(&format!("revoke --tenant acme --dry-run {criteria}"), &at).await;
+        let (dry, _) =
+            json(&format!("revoke --tenant acme --dry-run {criteria}"), &endpoints).await;
         (dry["matched"]["families"].as_u64(), dry["matched"]["sessions"].as_u64())
     };
     assert_eq!(matches("--ip 10.0.0.0/8").await, (Some(1), Some(1)));
@@ -115,9 +125,11 @@ async fn addresses_and_regions_are_given_where_revocations_go_by_them() {
     assert_eq!(matches("--region us --ip 10.0.0.0/8").await, (Some(0), Some(1)));
 
     // The address last seen counts: one family moves into the range, then one out of it.
-    let rotate = async |made: &serde_json::Value, ip: &str| {
+    let rotate = async |created: &serde_json::Value, ip: &str| {
         let rotate = format!("token rotate --tenant acme --client web --ip {ip} -o json -");
-        parsed(&jeton_with(&rotate, &at, made["token"].as_str().unwrap()).await)
+        parse_json_output(
+            &jeton_with_stdin(&rotate, &endpoints, created["token"].as_str().unwrap()).await,
+        )
     };
     assert_eq!(rotate(&home, "10.9.9.9").await["result"], "ROTATED");
     assert_eq!(matches("--ip 10.0.0.0/8").await, (Some(2), Some(1)));

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use super::PATIENCE;
+use super::TEST_TIMEOUT;
 use super::typed::command;
 
 /// The service manager's end of the notification socket. Reads block.
@@ -17,7 +17,7 @@ struct Manager(UnixDatagram);
 impl Manager {
     fn new(socket: std::io::Result<UnixDatagram>) -> Self {
         let socket = socket.expect("a socket");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a time");
+        socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("a time");
         Self(socket)
     }
 
@@ -39,13 +39,13 @@ impl Manager {
     }
 }
 
-fn server(socket: &str, dir: &tempfile::TempDir, more: &[&str]) -> Child {
+fn spawn_server(socket: &str, dir: &tempfile::TempDir, extra_args: &[&str]) -> Child {
     let data = dir.path().join("data").display().to_string();
     let addresses =
         [(); 2].map(|()| jeton_harness::ports::free_address().expect("a port").to_string());
     let [client, peer] = &addresses;
-    let words = ["server", "--data-dir", &data, "--client-listen", client, "--peer-listen", peer];
-    let mut server = command(&[&words, more].concat(), &[("NOTIFY_SOCKET", socket)]);
+    let args = ["server", "--data-dir", &data, "--client-listen", client, "--peer-listen", peer];
+    let mut server = command(&[&args, extra_args].concat(), &[("NOTIFY_SOCKET", socket)]);
     server.stderr(Stdio::piped()).spawn().expect("jeton starts")
 }
 
@@ -55,11 +55,11 @@ fn signal(server: &Child, signal: Signal) {
 }
 
 #[tokio::test]
-async fn it_is_notified_of_a_start_a_reload_and_a_stop() {
+async fn manager_is_notified_of_start_reload_and_stop() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notify");
     let manager = Manager::new(UnixDatagram::bind(&path));
-    let mut server = server(path.to_str().unwrap(), &dir, &[]);
+    let mut server = spawn_server(path.to_str().unwrap(), &dir, &[]);
     assert_eq!(manager.next_change(), "READY=1\nSTATUS=");
     signal(&server, Signal::HUP);
     let reloading = manager.next_message();
@@ -72,12 +72,12 @@ async fn it_is_notified_of_a_start_a_reload_and_a_stop() {
 }
 
 #[tokio::test]
-async fn it_receives_why_a_server_waits_and_a_reload_does_not_end_that() {
+async fn waiting_server_reports_its_status_and_stays_unready_after_reload() {
     let dir = tempfile::tempdir().unwrap();
     let name = format!("jeton-test-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).unwrap();
     let manager = Manager::new(UnixDatagram::bind_addr(&address));
-    let mut server = server(&format!("@{name}"), &dir, &["--bootstrap-expect", "0"]);
+    let mut server = spawn_server(&format!("@{name}"), &dir, &["--bootstrap-expect", "0"]);
     while !manager.next_message().contains("cluster init") {}
     signal(&server, Signal::HUP);
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines();

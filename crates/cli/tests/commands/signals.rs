@@ -12,12 +12,12 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::stopping::nodes_in;
+use super::stopping::count_nodes_in;
 use super::typed::command;
-use super::{PATIENCE, cluster, code, errors, jeton};
+use super::{TEST_TIMEOUT, cluster, code, jeton, stderr_text};
 
 /// The validity period of test certificates.
-const DAY: Duration = Duration::from_secs(86_400);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(86_400);
 
 fn signal(child: &Child, signal: Signal) {
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
@@ -25,35 +25,36 @@ fn signal(child: &Child, signal: Signal) {
 }
 
 /// Waits for a line that contains `expected`, and returns the line.
-pub async fn says(lines: &mut Lines<BufReader<ChildStderr>>, words: &str) -> String {
+pub async fn wait_for_line(lines: &mut Lines<BufReader<ChildStderr>>, expected: &str) -> String {
     let found = async {
         let mut all = String::new();
         while let Some(line) = lines.next_line().await.expect("text") {
-            if line.contains(words) {
+            if line.contains(expected) {
                 return line;
             }
             all += &format!("{line}\n");
         }
-        panic!("it ended without {words:?}:\n{all}")
+        panic!("it ended without {expected:?}:\n{all}")
     };
-    timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("{words:?} in time"))
+    timeout(TEST_TIMEOUT, found).await.unwrap_or_else(|_| panic!("{expected:?} in time"))
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "{what}");
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "{description}");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
 #[tokio::test]
-async fn a_hang_up_has_a_server_read_its_certificates_again() {
+async fn sighup_reloads_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str| dir.path().join(name).display().to_string();
-    let (authority, _) = Authority::new("jeton", DAY).unwrap();
+    let (authority, _) = Authority::new("jeton", CERTIFICATE_VALIDITY).unwrap();
     let certify = |name: &str| {
-        let issued = authority.issue(Purpose::Node, &[name.to_owned()], DAY).unwrap();
+        let issued =
+            authority.issue(Purpose::Node, &[name.to_owned()], CERTIFICATE_VALIDITY).unwrap();
         std::fs::write(file("key.pem"), issued.key).unwrap();
         std::fs::write(file("cert.pem"), issued.certificate).unwrap();
     };
@@ -62,26 +63,28 @@ async fn a_hang_up_has_a_server_read_its_certificates_again() {
     let certificate = file("cert.pem");
     let key = file("key.pem");
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
-    let words = ["server", "--data-dir", &data, "--client-tls", "require"];
+    let args = ["server", "--data-dir", &data, "--client-tls", "require"];
     let files = ["--client-tls-certificate", &certificate, "--client-tls-key", &key];
     let listen = ["--client-listen", &addresses[0], "--peer-listen", &addresses[1]];
-    let mut server = command(&[&words[..], &files, &listen].concat(), &[]);
+    let mut server = command(&[&args[..], &files, &listen].concat(), &[]);
     let mut server = server.stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
-    says(&mut lines, "started").await;
+    wait_for_line(&mut lines, "started").await;
     certify("new.test");
     signal(&server, Signal::HUP);
     // Without a signal, a server rereads its files every 30 s.
-    let logged =
-        timeout(Duration::from_secs(20), says(&mut lines, "the new certificate is in use"));
+    let logged = timeout(
+        Duration::from_secs(20),
+        wait_for_line(&mut lines, "the new certificate is in use"),
+    );
     assert!(logged.await.expect("at once").contains("new.test"));
     signal(&server, Signal::TERM);
-    says(&mut lines, "stopped").await;
+    wait_for_line(&mut lines, "stopped").await;
     assert!(server.wait().await.unwrap().success());
 }
 
 #[tokio::test]
-async fn a_hang_up_has_a_server_read_its_log_filter_again() {
+async fn sighup_reloads_the_log_filter_and_limits() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("jeton.toml");
     let configure = |text: &str| std::fs::write(&file, text).unwrap();
@@ -89,56 +92,59 @@ async fn a_hang_up_has_a_server_read_its_log_filter_again() {
     let data = dir.path().join("data").display().to_string();
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
-    let words = ["server", "--config", file.to_str().unwrap(), "--data-dir", &data];
+    let args = ["server", "--config", file.to_str().unwrap(), "--data-dir", &data];
     let listen = ["--client-listen", client, "--peer-listen", peer];
     let mut server =
-        command(&[&words[..], &listen].concat(), &[]).stderr(Stdio::piped()).spawn().unwrap();
+        command(&[&args[..], &listen].concat(), &[]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(server.stderr.take().unwrap()).lines();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let created = jeton("tenant create default --timeout 60s", client).await;
         if code(&created) == 0 {
             break;
         }
-        assert!(Instant::now() < deadline, "{}", errors(&created));
+        assert!(Instant::now() < deadline, "{}", stderr_text(&created));
     }
 
     configure("log_filter = \"warning\"");
     signal(&server, Signal::HUP);
-    assert!(says(&mut lines, "is invalid").await.contains("\"warning\""), "the old one stays");
+    assert!(
+        wait_for_line(&mut lines, "is invalid").await.contains("\"warning\""),
+        "the old one stays"
+    );
     configure("log_filter = \"info\"\ndrain_ms = 7");
     signal(&server, Signal::HUP);
-    says(&mut lines, "was reloaded").await;
-    says(&mut lines, "drain_ms has changed: it takes effect at the next start").await;
+    wait_for_line(&mut lines, "was reloaded").await;
+    wait_for_line(&mut lines, "drain_ms has changed: it takes effect at the next start").await;
     jeton("revoke --subject alice", client).await;
-    says(&mut lines, "cutoff").await;
+    wait_for_line(&mut lines, "cutoff").await;
 
     configure("limits = [{ tenant = \"default\", per_second = 1 }]");
     signal(&server, Signal::HUP);
-    says(&mut lines, "was reloaded").await;
+    wait_for_line(&mut lines, "was reloaded").await;
     while code(&jeton("token count --subject alice --timeout 300ms", client).await) == 0 {
         assert!(Instant::now() < deadline, "the limit is not in force");
     }
     signal(&server, Signal::TERM);
-    says(&mut lines, "stopped").await;
+    wait_for_line(&mut lines, "stopped").await;
     assert!(server.wait().await.unwrap().success());
 }
 
 /// Reads the process id that a script has written to `file`.
-fn id_in(file: &Path) -> Option<i32> {
+fn read_pid(file: &Path) -> Option<i32> {
     std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
-fn runs(pid: i32) -> bool {
+fn is_running(pid: i32) -> bool {
     // A zombie process has an empty command line.
     std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
 }
 
 #[tokio::test]
-async fn the_command_of_a_lock_ends_with_it_however_it_ends() {
+async fn signal_to_lock_run_terminates_its_command() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    jeton("tenant create default", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    jeton("tenant create default", &endpoints).await;
     let dir = tempfile::tempdir().unwrap();
     for name in ["HUP", "QUIT", "TERM", "KILL"] {
         let kind = match name {
@@ -155,47 +161,52 @@ async fn the_command_of_a_lock_ends_with_it_however_it_ends() {
             work.display(),
             script.display()
         );
-        let words = ["lock", "run", name, "--ttl", "2s", "--", "bash", "-c", &text];
-        let variables = [("JETON_ENDPOINTS", at.as_str())];
-        let mut holder = command(&words, &variables).stdout(Stdio::null()).spawn().unwrap();
-        until("the command runs", || id_in(&script).is_some() && id_in(&work).is_some()).await;
+        let args = ["lock", "run", name, "--ttl", "2s", "--", "bash", "-c", &text];
+        let variables = [("JETON_ENDPOINTS", endpoints.as_str())];
+        let mut holder = command(&args, &variables).stdout(Stdio::null()).spawn().unwrap();
+        wait_until("the command runs", || read_pid(&script).is_some() && read_pid(&work).is_some())
+            .await;
         signal(&holder, kind);
         holder.wait().await.unwrap();
         let next = format!("lock run {name} --wait 30s -- true");
-        let next = jeton(&next, &at).await;
-        assert_eq!(code(&next), 0, "{}", errors(&next));
+        let next = jeton(&next, &endpoints).await;
+        assert_eq!(code(&next), 0, "{}", stderr_text(&next));
         for file in [&script, &work] {
-            assert!(!runs(id_in(file).unwrap()), "SIG{name}: {} goes on", file.display());
+            assert!(!is_running(read_pid(file).unwrap()), "SIG{name}: {} goes on", file.display());
         }
     }
-    let missing = jeton("lock run other -- /nonexistent/command", &at).await;
+    let missing = jeton("lock run other -- /nonexistent/command", &endpoints).await;
     assert_eq!(code(&missing), 3);
-    assert!(errors(&missing).contains("can't run /nonexistent/command"), "{}", errors(&missing));
+    assert!(
+        stderr_text(&missing).contains("can't run /nonexistent/command"),
+        "{}",
+        stderr_text(&missing)
+    );
 }
 
 #[tokio::test]
-async fn nodes_end_with_a_benchmark_that_is_killed_and_the_next_command_cleans_up() {
+async fn nodes_of_a_killed_benchmark_exit_and_the_next_command_cleans_up() {
     let dir = tempfile::tempdir().unwrap();
     let variables = [("TMPDIR", dir.path().to_str().unwrap())];
-    let words = ["bench", "create", "--families", "100000000"];
-    let mut bench = command(&words, &variables).stderr(Stdio::piped()).spawn().unwrap();
+    let args = ["bench", "create", "--families", "100000000"];
+    let mut bench = command(&args, &variables).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(bench.stderr.take().unwrap()).lines();
-    says(&mut lines, "creating families").await;
-    assert!(nodes_in(dir.path()) >= 3);
+    wait_for_line(&mut lines, "creating families").await;
+    assert!(count_nodes_in(dir.path()) >= 3);
     signal(&bench, Signal::KILL);
     bench.wait().await.unwrap();
-    until("the nodes end by themselves", || nodes_in(dir.path()) == 0).await;
+    wait_until("the nodes end by themselves", || count_nodes_in(dir.path()) == 0).await;
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "their files are left");
 
     let listen = jeton_harness::ports::free_address().unwrap().to_string();
     let mut dev =
         command(&["dev", "--listen", &listen], &variables).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(dev.stderr.take().unwrap()).lines();
-    says(&mut lines, "One node serves").await;
+    wait_for_line(&mut lines, "One node serves").await;
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "only its own");
     signal(&dev, Signal::HUP);
     let served = jeton("tenant get default", &listen).await;
-    assert_eq!(code(&served), 0, "{}", errors(&served));
+    assert_eq!(code(&served), 0, "{}", stderr_text(&served));
     signal(&dev, Signal::QUIT);
     dev.wait().await.unwrap();
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

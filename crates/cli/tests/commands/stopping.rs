@@ -9,10 +9,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-use super::PATIENCE;
+use super::TEST_TIMEOUT;
 
 /// Counts the nodes that store their data in `dir`, by searching process command lines.
-pub fn nodes_in(dir: &Path) -> usize {
+pub fn count_nodes_in(dir: &Path) -> usize {
     let dir = dir.to_str().expect("UTF-8");
     let processes = std::fs::read_dir("/proc").expect("processes can be listed");
     let lines = processes.filter_map(|process| {
@@ -23,10 +23,10 @@ pub fn nodes_in(dir: &Path) -> usize {
 }
 
 /// Starts a command, sends it `signal` once it prints `trigger`, and checks that it cleans up.
-async fn stop(words: &str, when: &str, signal: Signal) {
+async fn assert_clean_stop(args: &str, trigger: &str, signal: Signal) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut child = Command::new(env!("CARGO_BIN_EXE_jeton"))
-        .args(words.split_whitespace())
+        .args(args.split_whitespace())
         .env("TMPDIR", dir.path())
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -35,19 +35,19 @@ async fn stop(words: &str, when: &str, signal: Signal) {
         .spawn()
         .expect("jeton starts");
     let mut lines = BufReader::new(child.stderr.take().expect("standard error")).lines();
-    let said = async {
+    let triggered = async {
         let mut all = String::new();
         while let Some(line) = lines.next_line().await.expect("text") {
             all += &format!("{line}\n");
-            if line.contains(when) {
+            if line.contains(trigger) {
                 return;
             }
         }
-        panic!("{words} ended without {when:?}:\n{all}");
+        panic!("{args} ended without {trigger:?}:\n{all}");
     };
-    tokio::time::timeout(PATIENCE, said).await.expect("it says so in time");
+    tokio::time::timeout(TEST_TIMEOUT, triggered).await.expect("it says so in time");
     // The last node may not have a command line yet.
-    assert!(nodes_in(dir.path()) >= 2, "{words}: no nodes");
+    assert!(count_nodes_in(dir.path()) >= 2, "{args}: no nodes");
 
     let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it runs");
     kill_process(pid, signal).expect("it can be signalled");
@@ -58,39 +58,39 @@ async fn stop(words: &str, when: &str, signal: Signal) {
         }
         (child.wait().await.expect("it was waited for"), rest)
     };
-    let (status, rest) = tokio::time::timeout(PATIENCE, rest).await.expect("it ends in time");
-    assert_eq!(status.code(), Some(3), "{words}, {signal:?}: {rest}");
+    let (status, rest) = tokio::time::timeout(TEST_TIMEOUT, rest).await.expect("it ends in time");
+    assert_eq!(status.code(), Some(3), "{args}, {signal:?}: {rest}");
     assert!(rest.contains("stopped by SIG"), "{rest}");
-    assert_eq!(nodes_in(dir.path()), 0, "{words}, {signal:?}: nodes go on");
-    let left: Vec<_> = std::fs::read_dir(dir.path()).expect("a directory").collect();
-    assert!(left.is_empty(), "{words}, {signal:?}: {left:?}");
+    assert_eq!(count_nodes_in(dir.path()), 0, "{args}, {signal:?}: nodes go on");
+    let leftovers: Vec<_> = std::fs::read_dir(dir.path()).expect("a directory").collect();
+    assert!(leftovers.is_empty(), "{args}, {signal:?}: {leftovers:?}");
 }
 
 #[tokio::test]
 async fn a_benchmark_under_load_leaves_nothing_behind() {
-    let words = "bench rotate --families 300 --in-flight 16 --seconds 3600";
+    let args = "bench rotate --families 300 --in-flight 16 --seconds 3600";
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
-        stop(words, "300 families in", signal).await;
+        assert_clean_stop(args, "300 families in", signal).await;
     }
 }
 
 #[tokio::test]
-async fn a_benchmark_whose_nodes_just_start_leaves_nothing_behind() {
+async fn benchmark_stopped_during_startup_leaves_nothing_behind() {
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
-        stop("bench create --families 100000000", "nodes start", signal).await;
+        assert_clean_stop("bench create --families 100000000", "nodes start", signal).await;
     }
 }
 
 #[tokio::test]
 async fn the_demo_leaves_nothing_behind() {
-    let words = "demo --seconds 3600 --users 60 --families 400 --callers 16";
+    let args = "demo --seconds 3600 --users 60 --families 400 --callers 16";
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
-        stop(words, "the cluster is formed", signal).await;
+        assert_clean_stop(args, "the cluster is formed", signal).await;
     }
 }
 
 #[tokio::test]
-async fn a_cluster_under_attack_leaves_nothing_behind() {
-    let words = "chaos --seconds 3600 --faults kill,partition,power --callers 8";
-    stop(words, "callers begin", Signal::TERM).await;
+async fn chaos_run_leaves_nothing_behind() {
+    let args = "chaos --seconds 3600 --faults kill,partition,power --callers 8";
+    assert_clean_stop(args, "callers begin", Signal::TERM).await;
 }

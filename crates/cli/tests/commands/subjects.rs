@@ -4,110 +4,110 @@ use std::path::{Path, PathBuf};
 
 use tokio::time::Instant;
 
-use super::{PATIENCE, cluster, code, errors, jeton, json};
+use super::{TEST_TIMEOUT, cluster, code, jeton, json, stderr_text};
 
 /// Returns whether any row of `kind` in the data directory contains `name`.
-async fn has(kind: &str, name: &str, dir: &str) -> bool {
+async fn rows_contain(kind: &str, name: &str, dir: &str) -> bool {
     let rows = jeton(&format!("inspect {dir} --rows {kind}"), "").await;
-    assert_eq!(code(&rows), 0, "{}", errors(&rows));
+    assert_eq!(code(&rows), 0, "{}", stderr_text(&rows));
     String::from_utf8_lossy(&rows.stdout).contains(name)
 }
 
 #[tokio::test]
-async fn of_an_erased_subject_new_backups_know_only_that_it_was_revoked() {
+async fn backup_after_erasure_contains_only_the_subjects_revocation() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
     for (sid, name) in [("s1", "alice"), ("s2", "bob")] {
-        let words = format!("token create --tenant acme --subject {name} --client web");
-        assert_eq!(json(&words, &at).await.1, 0);
-        let words = format!("session create {sid} --tenant acme --subject {name}");
-        assert_eq!(json(&words, &at).await.1, 0, "{words}");
+        let args = format!("token create --tenant acme --subject {name} --client web");
+        assert_eq!(json(&args, &endpoints).await.1, 0);
+        let args = format!("session create {sid} --tenant acme --subject {name}");
+        assert_eq!(json(&args, &endpoints).await.1, 0, "{args}");
     }
-    let shown = jeton("subject export alice --tenant acme", &at).await;
-    let text = String::from_utf8(shown.stdout.clone()).expect("text");
+    let exported = jeton("subject export alice --tenant acme", &endpoints).await;
+    let text = String::from_utf8(exported.stdout.clone()).expect("text");
     assert!(text.lines().count() >= 2 && text.contains("\"kind\":\"session\""), "{text}");
     assert!(text.contains("\"kind\":\"login_event\""), "{text}");
-    assert!(!text.contains("bob") && errors(&shown).contains("are about alice"), "{text}");
+    assert!(!text.contains("bob") && stderr_text(&exported).contains("are about alice"), "{text}");
 
-    let (erased, exit) = json("subject erase alice --tenant acme", &at).await;
+    let (erased, exit) = json("subject erase alice --tenant acme", &endpoints).await;
     assert_eq!((erased["result"].as_str(), exit), (Some("ERASED"), 0), "{erased}");
-    let why = json("why --tenant acme --subject alice", &at).await.0;
+    let why = json("why --tenant acme --subject alice", &endpoints).await.0;
     assert_eq!(why["logins"].as_array().map(Vec::len), Some(0), "{why}");
     let backup = cluster.dir().join("behind.backup").display().to_string();
-    let taken = jeton(&format!("backup create --to {backup}"), &at).await;
-    assert_eq!(code(&taken), 0, "{}", errors(&taken));
+    let taken = jeton(&format!("backup create --to {backup}"), &endpoints).await;
+    assert_eq!(code(&taken), 0, "{}", stderr_text(&taken));
     let dir = cluster.dir().join("restored").display().to_string();
     let restored = jeton(&format!("backup restore {backup} --data-dir {dir}"), "").await;
-    assert_eq!(code(&restored), 0, "{}", errors(&restored));
+    assert_eq!(code(&restored), 0, "{}", stderr_text(&restored));
     for kind in jeton_core::inspect::kinds() {
         let may_name = ["cutoff", "erased", "expiry", "feed", "reply"].contains(&kind);
-        assert!(may_name || !has(kind, "alice", &dir).await, "{kind}");
+        assert!(may_name || !rows_contain(kind, "alice", &dir).await, "{kind}");
     }
-    assert!(has("family", "bob", &dir).await);
-    let nobody = jeton("subject erase alice --tenant nobody", &at).await;
+    assert!(rows_contain("family", "bob", &dir).await);
+    let nobody = jeton("subject erase alice --tenant nobody", &endpoints).await;
     assert_ne!(code(&nobody), 0);
 }
 
 /// Reads all files under `dir` recursively. The node may remove files concurrently.
 #[allow(clippy::disallowed_methods, reason = "the test searches the node's files")]
-fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+fn read_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let read = |path: PathBuf| match std::fs::read(&path) {
         Ok(content) => vec![(path, content)],
-        Err(_) => files(&path),
+        Err(_) => read_files(&path),
     };
     paths.flat_map(read).collect()
 }
 
 /// Counts the nonzero bytes of the login history. Events are encrypted, so they can't be searched.
 fn history_bytes(data: &Path) -> usize {
-    let files = files(&data.join("logins"));
+    let files = read_files(&data.join("logins"));
     files.iter().flat_map(|(_, content)| content).filter(|byte| **byte != 0).count()
 }
 
 #[tokio::test]
-async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
+async fn base_checkpoint_removes_an_erased_subject_from_all_files() {
     let mut cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
+    let endpoints = cluster.endpoints().join(",");
     let data = cluster.data_dir(0);
-    json("tenant create acme", &at).await;
+    json("tenant create acme", &endpoints).await;
     let device = "phone-of-alice".repeat(8);
     let log_in = async || {
         for _ in 0..16 {
-            let words = format!("token create --tenant acme --subject alice --device {device}");
-            assert_eq!(json(&format!("{words} --client web"), &at).await.1, 0);
+            let args = format!("token create --tenant acme --subject alice --device {device}");
+            assert_eq!(json(&format!("{args} --client web"), &endpoints).await.1, 0);
         }
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while history_bytes(&data) < 2_500 {
-            assert!(Instant::now() < until, "the history is not written");
+            assert!(Instant::now() < deadline, "the history is not written");
         }
     };
     log_in().await;
-    assert_eq!(json("subject erase alice --tenant acme", &at).await.1, 0);
+    assert_eq!(json("subject erase alice --tenant acme", &endpoints).await.1, 0);
     // The node may not have started the erasure yet, and must finish it after the restart.
     cluster.kill(0).await.expect("it is killed");
     cluster.restart(0).expect("it starts");
-    cluster.wait_ready(PATIENCE).await.expect("it gets ready");
-    let until = Instant::now() + PATIENCE;
+    cluster.wait_ready(TEST_TIMEOUT).await.expect("it gets ready");
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while history_bytes(&data) > 1_500 {
-        assert!(Instant::now() < until, "the history keeps {} bytes", history_bytes(&data));
+        assert!(Instant::now() < deadline, "the history keeps {} bytes", history_bytes(&data));
     }
 
     // Put the subject into a base file, a redo file, the log and a partially transferred file.
     log_in().await;
-    for words in ["cluster checkpoint --base", "tenant create other", "cluster checkpoint"] {
-        assert_eq!(json(words, &at).await.1, 0, "{words}");
+    for args in ["cluster checkpoint --base", "tenant create other", "cluster checkpoint"] {
+        assert_eq!(json(args, &endpoints).await.1, 0, "{args}");
     }
     let part = std::fs::File::create_new(data.join("state/base-1-1-2-9-from-2.part"));
     std::io::Write::write_all(&mut part.expect("a file"), b"alice").expect("it is written");
-    assert_eq!(json("subject erase alice --tenant acme", &at).await.1, 0);
-    let (written, exit) = json("cluster checkpoint --base", &at).await;
+    assert_eq!(json("subject erase alice --tenant acme", &endpoints).await.1, 0);
+    let (written, exit) = json("cluster checkpoint --base", &endpoints).await;
     assert_eq!(exit, 0, "{written}");
     assert!(history_bytes(&data) < 1_500, "the history keeps {} bytes", history_bytes(&data));
     // Base and redo files are compressed. The newest base has the rows that the manual lists.
     let base = written["base_index"].as_u64().expect("an index");
-    let is_left = |(path, content): &(PathBuf, Vec<u8>)| {
+    let is_leftover = |(path, content): &(PathBuf, Vec<u8>)| {
         let name = path.file_name().expect("a name").to_string_lossy();
         match name.split_once('-').map(|(kind, index)| (kind, index.parse::<u64>())) {
             Some(("base", Ok(index))) => index < base,
@@ -115,27 +115,27 @@ async fn no_file_keeps_an_erased_subject_after_a_requested_base() {
             _ => !name.ends_with(".tmp") && memchr::memmem::find(content, b"alice").is_some(),
         }
     };
-    let until = Instant::now() + PATIENCE;
-    while let Some((path, _)) = files(&data).into_iter().find(is_left) {
-        assert!(Instant::now() < until, "{} is left", path.display());
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while let Some((path, _)) = read_files(&data).into_iter().find(is_leftover) {
+        assert!(Instant::now() < deadline, "{} is left", path.display());
     }
-    cluster.stop(0, PATIENCE).await.expect("it stops");
+    cluster.stop(0, TEST_TIMEOUT).await.expect("it stops");
     for kind in jeton_core::inspect::kinds().filter(|kind| *kind != "reply") {
-        assert!(!has(kind, "phone-of-alice", &data.display().to_string()).await, "{kind}");
+        assert!(!rows_contain(kind, "phone-of-alice", &data.display().to_string()).await, "{kind}");
     }
 }
 
 #[tokio::test]
-async fn an_erasure_says_that_a_suspension_stays() {
+async fn erasure_reports_a_remaining_suspension() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme", &at).await;
-    json("suspend --subject alice --tenant acme --reason fraud", &at).await;
-    let erased = jeton("subject erase alice --tenant acme", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme", &endpoints).await;
+    json("suspend --subject alice --tenant acme --reason fraud", &endpoints).await;
+    let erased = jeton("subject erase alice --tenant acme", &endpoints).await;
     let text = String::from_utf8_lossy(&erased.stdout);
     let (_, advice) = text.split_once("lift the suspension: jeton ").expect("advice");
     let login = "token create --tenant acme --subject alice --client web";
-    assert_ne!(code(&jeton(login, &at).await), 0);
-    assert_eq!(json(advice.trim(), &at).await.1, 0, "{advice}");
-    assert_eq!(json(login, &at).await.1, 0);
+    assert_ne!(code(&jeton(login, &endpoints).await), 0);
+    assert_eq!(json(advice.trim(), &endpoints).await.1, 0, "{advice}");
+    assert_eq!(json(login, &endpoints).await.1, 0);
 }

@@ -1,82 +1,91 @@
 //! Tests the `jeton tenant` and `jeton token` commands.
 
-use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
+use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn a_token_lives_and_dies_on_the_command_line() {
+async fn token_can_be_created_rotated_and_revoked() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    let (tenant, exit) = json("tenant create acme --grace 0s --rotations-per-s 0", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    let (tenant, exit) =
+        json("tenant create acme --grace 0s --rotations-per-s 0", &endpoints).await;
     assert_eq!((tenant["tenant"].as_str(), exit), (Some("acme"), 0));
-    let again = jeton("tenant create acme", &at).await;
-    assert_eq!(code(&again), 1, "{}", errors(&again));
+    let again = jeton("tenant create acme", &endpoints).await;
+    assert_eq!(code(&again), 1, "{}", stderr_text(&again));
 
     let create = "token create --tenant acme --subject alice --client web --grace 30s";
-    let (first, exit) = json(create, &at).await;
+    let (first, exit) = json(create, &endpoints).await;
     assert_eq!(exit, 0);
     assert!(first["position"].is_string(), "positions are strings: {first}");
     let token = first["token"].as_str().unwrap();
 
     let rotate = "token rotate --tenant acme --client web - -o json";
-    let second = parsed(&jeton_with(rotate, &at, token).await);
-    let once_more = parsed(&jeton_with(rotate, &at, &format!("{token}\n")).await);
+    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let replayed =
+        parse_json_output(&jeton_with_stdin(rotate, &endpoints, &format!("{token}\n")).await);
     assert_eq!(second["result"], "ROTATED");
-    assert_eq!(once_more["result"], "REPLAYED");
-    assert_eq!(second["token"], once_more["token"], "the identical successor");
+    assert_eq!(replayed["result"], "REPLAYED");
+    assert_eq!(second["token"], replayed["token"], "the identical successor");
 
     let validate = "token validate --tenant acme -o json -";
     let newest = second["token"].as_str().unwrap();
-    let valid = jeton_with(validate, &at, newest).await;
-    assert_eq!((code(&valid), parsed(&valid)["result"].as_str()), (0, Some("ACTIVE")));
-    let (family, _) =
-        json(&format!("family get --tenant acme {}", first["family"].as_str().unwrap()), &at).await;
+    let valid = jeton_with_stdin(validate, &endpoints, newest).await;
+    assert_eq!((code(&valid), parse_json_output(&valid)["result"].as_str()), (0, Some("ACTIVE")));
+    let (family, _) = json(
+        &format!("family get --tenant acme {}", first["family"].as_str().unwrap()),
+        &endpoints,
+    )
+    .await;
     assert_eq!(
         (family["generation"].as_u64(), family["state"].as_str()),
         (Some(1), Some("ACTIVE"))
     );
 
-    let (revoked, exit) = json("revoke --tenant acme --subject alice", &at).await;
+    let (revoked, exit) = json("revoke --tenant acme --subject alice", &endpoints).await;
     assert_eq!((revoked["result"].as_str(), exit), (Some("REVOKED"), 0));
-    let dead = jeton_with(rotate, &at, newest).await;
-    assert_eq!((code(&dead), parsed(&dead)["reason"].as_str()), (1, Some("REVOKED")));
+    let dead = jeton_with_stdin(rotate, &endpoints, newest).await;
+    assert_eq!((code(&dead), parse_json_output(&dead)["reason"].as_str()), (1, Some("REVOKED")));
 }
 
 #[tokio::test]
-async fn a_stolen_token_kills_its_family() {
+async fn token_reuse_revokes_the_family() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme --rotations-per-s 0", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme --rotations-per-s 0", &endpoints).await;
     let create = "token create --tenant acme --subject alice --client web --grace 0s";
-    let (first, _) = json(create, &at).await;
+    let (first, _) = json(create, &endpoints).await;
     let rotate = "token rotate --tenant acme --client web -o json -";
     let stolen = first["token"].as_str().unwrap();
-    let second = parsed(&jeton_with(rotate, &at, stolen).await);
-    let third = parsed(&jeton_with(rotate, &at, second["token"].as_str().unwrap()).await);
+    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, stolen).await);
+    let third = parse_json_output(
+        &jeton_with_stdin(rotate, &endpoints, second["token"].as_str().unwrap()).await,
+    );
     assert_eq!(third["generation"], 2);
-    let caught = jeton_with(rotate, &at, stolen).await;
-    assert_eq!((code(&caught), parsed(&caught)["reason"].as_str()), (1, Some("REUSED")));
-    let owner = jeton_with(rotate, &at, third["token"].as_str().unwrap()).await;
-    assert_eq!(parsed(&owner)["cause"], "REUSE");
+    let reused = jeton_with_stdin(rotate, &endpoints, stolen).await;
+    assert_eq!((code(&reused), parse_json_output(&reused)["reason"].as_str()), (1, Some("REUSED")));
+    let owner = jeton_with_stdin(rotate, &endpoints, third["token"].as_str().unwrap()).await;
+    assert_eq!(parse_json_output(&owner)["cause"], "REUSE");
 }
 
 #[tokio::test]
-async fn settings_change_only_where_they_are_named() {
+async fn tenant_set_changes_only_the_given_settings() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    let (made, _) = json("tenant create acme --grace 10s --grace-until-used true", &at).await;
-    let (set, exit) = json("tenant set acme --shadow true", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    let (created, _) =
+        json("tenant create acme --grace 10s --grace-until-used true", &endpoints).await;
+    let (set, exit) = json("tenant set acme --shadow true", &endpoints).await;
     assert_eq!(set["grace_until_used"], true);
     assert_eq!(exit, 0);
     assert_eq!(set["grace_default_ms"], 10_000);
-    assert_eq!((made["shadow"].as_bool(), set["shadow"].as_bool()), (Some(false), Some(true)));
-    let version = made["version"].as_u64().unwrap();
-    let late = jeton(&format!("tenant set acme --shadow false --if-version {version}"), &at).await;
-    assert_eq!(code(&late), 1, "{}", errors(&late));
-    assert_eq!(code(&jeton("tenant set acme", &at).await), 2, "nothing to change");
-    let (key, _) = json("tenant rotate-key acme", &at).await;
-    assert_ne!(key["kid"], made["kid"]);
-    json("tenant create zoo", &at).await;
-    let (list, _) = json("tenant list", &at).await;
+    assert_eq!((created["shadow"].as_bool(), set["shadow"].as_bool()), (Some(false), Some(true)));
+    let version = created["version"].as_u64().unwrap();
+    let late =
+        jeton(&format!("tenant set acme --shadow false --if-version {version}"), &endpoints).await;
+    assert_eq!(code(&late), 1, "{}", stderr_text(&late));
+    assert_eq!(code(&jeton("tenant set acme", &endpoints).await), 2, "nothing to change");
+    let (key, _) = json("tenant rotate-key acme", &endpoints).await;
+    assert_ne!(key["kid"], created["kid"]);
+    json("tenant create zoo", &endpoints).await;
+    let (list, _) = json("tenant list", &endpoints).await;
     assert_eq!(list["tenants"][1]["tenant"], "zoo", "sorted by name, not by its length");
     assert_eq!(list["tenants"][0]["kid"], key["kid"]);
 }
@@ -84,19 +93,19 @@ async fn settings_change_only_where_they_are_named() {
 #[tokio::test]
 async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme --rotations-per-s 0 --ancestors-max 16", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme --rotations-per-s 0 --ancestors-max 16", &endpoints).await;
     let create = "token create --tenant acme --subject alice --client web --opaque";
-    let (first, exit) = json(create, &at).await;
+    let (first, exit) = json(create, &endpoints).await;
     assert_eq!(exit, 0);
     let token = first["token"].as_str().unwrap();
     assert!(!token.starts_with("jrt_") && token.len() == 64);
 
     let rotate = "token rotate --tenant acme --client web - -o json";
     let adopt = "token rotate --tenant acme --client web --adopt - -o json";
-    let second = parsed(&jeton_with(rotate, &at, token).await);
-    let sibling = parsed(&jeton_with(rotate, &at, token).await);
-    let loser = parsed(&jeton_with(adopt, &at, token).await);
+    let second = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let sibling = parse_json_output(&jeton_with_stdin(rotate, &endpoints, token).await);
+    let loser = parse_json_output(&jeton_with_stdin(adopt, &endpoints, token).await);
     assert_eq!(
         (second["result"].as_str(), second["generation"].as_u64()),
         (Some("ROTATED"), Some(1))
@@ -112,52 +121,64 @@ async fn opaque_tokens_are_minted_rotated_adopted_and_revoked() {
     assert_ne!(loser["token"], second["token"]);
 
     let validate = "token validate --tenant acme -o json -";
-    for held in [&second, &loser] {
-        let valid = jeton_with(validate, &at, held["token"].as_str().unwrap()).await;
-        assert_eq!(parsed(&valid)["opaque"].as_bool(), Some(true));
+    for response in [&second, &loser] {
+        let valid =
+            jeton_with_stdin(validate, &endpoints, response["token"].as_str().unwrap()).await;
+        assert_eq!(parse_json_output(&valid)["opaque"].as_bool(), Some(true));
     }
-    let nobodys = jeton_with(rotate, &at, &"0".repeat(64)).await;
-    assert_eq!((code(&nobodys), parsed(&nobodys)["reason"].as_str()), (1, Some("NOT_FOUND")));
-    assert_eq!(code(&jeton_with(rotate, &at, "short").await), 2, "no token at all");
+    let unknown = jeton_with_stdin(rotate, &endpoints, &"0".repeat(64)).await;
+    assert_eq!(
+        (code(&unknown), parse_json_output(&unknown)["reason"].as_str()),
+        (1, Some("NOT_FOUND"))
+    );
+    assert_eq!(code(&jeton_with_stdin(rotate, &endpoints, "short").await), 2, "no token at all");
     let revoke = "token revoke --tenant acme --client web - -o json";
-    let revoked = parsed(&jeton_with(revoke, &at, token).await);
+    let revoked = parse_json_output(&jeton_with_stdin(revoke, &endpoints, token).await);
     assert_eq!(revoked["result"], "REVOKED");
     let native = "token create --tenant acme --subject alice --client web";
-    let (native, _) = json(native, &at).await;
-    let refused = jeton_with(adopt, &at, native["token"].as_str().unwrap()).await;
+    let (native, _) = json(native, &endpoints).await;
+    let refused = jeton_with_stdin(adopt, &endpoints, native["token"].as_str().unwrap()).await;
     assert_eq!(code(&refused), 2, "native tokens are not adopted");
 }
 
 #[tokio::test]
 async fn families_are_capped_listed_and_counted() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme --families-max-soft 3", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme --families-max-soft 3", &endpoints).await;
     let create = "token create --tenant acme --subject alice --client web --attribute region=eu";
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for n in 0..4 {
         let (family, exit) =
-            json(&format!("{create} --cap 3 --cap-scope subject-client"), &at).await;
+            json(&format!("{create} --cap 3 --cap-scope subject-client"), &endpoints).await;
         assert_eq!(exit, 0);
         assert_eq!(family["over_soft_quota"].as_bool(), (n == 3).then_some(true), "{family}");
-        made.push(family);
+        created.push(family);
     }
-    assert_eq!(made[3]["evicted"][0], made[0]["family"]);
-    let denied = jeton(&format!("{create} --cap 1 --cap-policy deny"), &at).await;
+    assert_eq!(created[3]["evicted"][0], created[0]["family"]);
+    let denied = jeton(&format!("{create} --cap 1 --cap-policy deny"), &endpoints).await;
     assert_eq!(code(&denied), 1);
-    assert!(errors(&denied).contains("the cap of 1 active families"), "{}", errors(&denied));
-    assert_eq!(code(&jeton(&format!("{create} --cap-policy deny"), &at).await), 2, "of which cap?");
+    assert!(
+        stderr_text(&denied).contains("the cap of 1 active families"),
+        "{}",
+        stderr_text(&denied)
+    );
+    assert_eq!(
+        code(&jeton(&format!("{create} --cap-policy deny"), &endpoints).await),
+        2,
+        "of which cap?"
+    );
 
-    let (page, _) = json("token list --tenant acme --subject alice --limit 2", &at).await;
+    let (page, _) = json("token list --tenant acme --subject alice --limit 2", &endpoints).await;
     assert_eq!(page["families"].as_array().unwrap().len(), 2);
     let next = page["next_page"].as_str().unwrap();
     let rest = format!("token list --tenant acme --subject alice --limit 2 --page {next}");
-    let (rest, _) = json(&rest, &at).await;
-    assert_eq!(rest["families"][0]["family"], made[3]["family"]);
+    let (rest, _) = json(&rest, &endpoints).await;
+    assert_eq!(rest["families"][0]["family"], created[3]["family"]);
     assert!(rest["next_page"].is_null());
 
     let count = async |filter: &str| {
-        let (count, exit) = json(&format!("token count --tenant acme {filter}"), &at).await;
+        let (count, exit) = json(&format!("token count --tenant acme {filter}"), &endpoints).await;
         assert_eq!((exit, count["at_least"].as_bool()), (0, Some(false)));
         count["families"].as_u64().unwrap()
     };
@@ -165,6 +186,13 @@ async fn families_are_capped_listed_and_counted() {
     assert_eq!(count("--subject alice --dead").await, 4);
     assert_eq!(count("--client web --attribute region=us").await, 0);
     assert_eq!(count("--client web --attribute region=eu").await, 3);
-    assert_eq!(code(&jeton("token count --tenant acme", &at).await), 2, "of which families?");
-    assert_eq!(code(&jeton("token list --tenant acme --client web --limit 1001", &at).await), 2);
+    assert_eq!(
+        code(&jeton("token count --tenant acme", &endpoints).await),
+        2,
+        "of which families?"
+    );
+    assert_eq!(
+        code(&jeton("token list --tenant acme --client web --limit 1001", &endpoints).await),
+        2
+    );
 }

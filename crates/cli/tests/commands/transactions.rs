@@ -1,13 +1,13 @@
 //! Tests `jeton record transact`.
 
-use super::{cluster, code, errors, jeton, jeton_with, json, parsed};
+use super::{cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text};
 
 #[tokio::test]
-async fn a_code_is_exchanged_in_one_document_on_the_command_line() {
+async fn code_is_exchanged_in_one_transaction() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    json("record put code c --value grant --lifetime 1m --if client=web", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    json("record put code c --value grant --lifetime 1m --if client=web", &endpoints).await;
     let exchange = r#"{
         "when": [{"record_absent": {"kind": "consent", "key": "alice"}}],
         "then": [
@@ -17,20 +17,20 @@ async fn a_code_is_exchanged_in_one_document_on_the_command_line() {
         ]
     }"#;
     let transact = "record transact - -o json";
-    let done = jeton_with(transact, &at, exchange).await;
-    assert_eq!(code(&done), 0, "{}", errors(&done));
-    let done = parsed(&done);
+    let done = jeton_with_stdin(transact, &endpoints, exchange).await;
+    assert_eq!(code(&done), 0, "{}", stderr_text(&done));
+    let done = parse_json_output(&done);
     assert_eq!(done["result"], "DONE", "{done}");
     assert!(done["position"].is_string() && done["unmet"].is_null(), "{done}");
     assert_eq!(done["performed"][0]["value"], "grant", "{done}");
     assert_eq!(done["performed"][2]["version"], 1, "{done}");
     let token = done["performed"][1]["token"].as_str().unwrap();
-    let (valid, _) = json(&format!("token validate {token}"), &at).await;
+    let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
 
     // The second run fails: the consent exists now, and the document has no other branch.
-    let again = jeton_with(transact, &at, exchange).await;
-    assert_eq!((code(&again), parsed(&again)["unmet"].as_u64()), (1, Some(0)));
+    let again = jeton_with_stdin(transact, &endpoints, exchange).await;
+    assert_eq!((code(&again), parse_json_output(&again)["unmet"].as_u64()), (1, Some(0)));
 
     // If the record write is refused, the rotation in the same transaction has no effect.
     let rotate = |version: u64| {
@@ -40,34 +40,34 @@ async fn a_code_is_exchanged_in_one_document_on_the_command_line() {
                                   "version": {version}}}}}]}}"#
         )
     };
-    let stopped = jeton_with(transact, &at, &rotate(7)).await;
+    let stopped = jeton_with_stdin(transact, &endpoints, &rotate(7)).await;
     assert_eq!(code(&stopped), 1);
-    let stopped = parsed(&stopped);
+    let stopped = parse_json_output(&stopped);
     assert_eq!((&stopped["result"], &stopped["operation"]), (&"STOPPED".into(), &1.into()));
     assert_eq!(stopped["why"]["reason"], "VERSION_MISMATCH", "{stopped}");
-    let (valid, _) = json(&format!("token validate {token}"), &at).await;
+    let (valid, _) = json(&format!("token validate {token}"), &endpoints).await;
     assert_eq!(valid["result"], "ACTIVE", "{valid}");
-    let rotated = jeton_with("record transact -", &at, &rotate(1)).await;
+    let rotated = jeton_with_stdin("record transact -", &endpoints, &rotate(1)).await;
     let text = String::from_utf8_lossy(&rotated.stdout).into_owned();
     assert!(text.contains("ROTATED") && text.contains("jrt_"), "{text}");
     assert!(text.contains("Done at position"), "{text}");
 }
 
 #[tokio::test]
-async fn a_document_that_is_none_is_a_mistake_of_its_writer() {
+async fn invalid_document_is_a_usage_error() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    for (document, words) in [
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    for (document, message) in [
         ("{", "the document"),
         (r#"{"than": []}"#, "unknown field"),
         ("{}", "is empty"),
         (r#"{"then": [{"put_record": {"kind": "", "key": "k"}}]}"#, "then[0].kind"),
     ] {
-        let wrong = jeton_with("record transact -", &at, document).await;
-        assert_eq!(code(&wrong), 2, "{document}: {}", errors(&wrong));
-        assert!(errors(&wrong).contains(words), "{document}: {}", errors(&wrong));
+        let output = jeton_with_stdin("record transact -", &endpoints, document).await;
+        assert_eq!(code(&output), 2, "{document}: {}", stderr_text(&output));
+        assert!(stderr_text(&output).contains(message), "{document}: {}", stderr_text(&output));
     }
-    let missing = jeton("record transact /does/not/exist.json", &at).await;
-    assert_eq!(code(&missing), 2, "{}", errors(&missing));
+    let missing = jeton("record transact /does/not/exist.json", &endpoints).await;
+    assert_eq!(code(&missing), 2, "{}", stderr_text(&missing));
 }

@@ -4,11 +4,13 @@ use jeton_harness::cluster::{Cluster, ClusterSpec};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{PATIENCE, cluster, code, errors, jeton, jeton_with, json, parsed};
+use super::{
+    TEST_TIMEOUT, cluster, code, jeton, jeton_with_stdin, json, parse_json_output, stderr_text,
+};
 
 /// Each case has the flags that create a login, the command that ends it, and the expected output
 /// of `jeton why`. `SUBJECT` is replaced by the user, and `PARENT` by an earlier login.
-const ENDS: [(&str, &str, &str); 12] = [
+const LOGIN_END_CASES: [(&str, &str, &str); 12] = [
     ("", "revoke --tenant acme --subject SUBJECT --reason stolen", "everywhere. Reason: stolen."),
     ("", "revoke --tenant acme --region SUBJECT", "matched a search"),
     ("--grant SUBJECT", "revoke --tenant acme --grant SUBJECT", "together with other logins"),
@@ -37,34 +39,38 @@ const ENDS: [(&str, &str, &str); 12] = [
 ];
 
 #[tokio::test]
-async fn each_end_of_a_login_has_its_reason() {
+async fn why_reports_the_reason_for_each_kind_of_logout() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create acme --rotations-per-s 0", &at).await;
-    let (parent, _) = json("token create --tenant acme --subject eve --client api", &at).await;
-    let parent = family(&at, parent["token"].as_str().unwrap()).await;
-    for (nth, (begin, end, why)) in ENDS.into_iter().enumerate() {
-        let subject = format!("user-{nth}");
-        json(&format!("session create --tenant acme --subject {subject} {subject}"), &at).await;
-        json(&format!("record put --tenant acme code {subject} --lifetime 1h"), &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create acme --rotations-per-s 0", &endpoints).await;
+    let (parent, _) =
+        json("token create --tenant acme --subject eve --client api", &endpoints).await;
+    let parent = find_family(&endpoints, parent["token"].as_str().unwrap()).await;
+    for (index, (flags, end, reason)) in LOGIN_END_CASES.into_iter().enumerate() {
+        let subject = format!("user-{index}");
+        json(&format!("session create --tenant acme --subject {subject} {subject}"), &endpoints)
+            .await;
+        json(&format!("record put --tenant acme code {subject} --lifetime 1h"), &endpoints).await;
         let create = format!(
             "token create --tenant acme --subject {subject} --client web --device phone \
-             --session {subject} --region {subject} --grace 0s --ip 203.0.113.7 {begin}"
+             --session {subject} --region {subject} --grace 0s --ip 203.0.113.7 {flags}"
         );
         let create = create.replace("SUBJECT", &subject).replace("PARENT", &parent);
-        let (login, exit) = json(&create, &at).await;
+        let (login, exit) = json(&create, &endpoints).await;
         assert_eq!(exit, 0, "{login}");
         let token = login["token"].as_str().unwrap();
-        let before = parsed(&jeton_with("why --tenant acme -o json -", &at, token).await);
+        let before = parse_json_output(
+            &jeton_with_stdin("why --tenant acme -o json -", &endpoints, token).await,
+        );
         assert!(before["logins"][0]["why"].as_str().unwrap().contains("is active"), "{before}");
         // Presenting the token from now on is reuse.
-        json(&format!("token rotate --tenant acme --client web {token}"), &at).await;
+        json(&format!("token rotate --tenant acme --client web {token}"), &endpoints).await;
         let end = end.replace("rotate", "rotate --ip 198.51.100.9").replace("SUBJECT", &subject);
         let end = end.replace("PARENT", &parent).replace("TOKEN", token);
-        jeton(&end.replace("FAMILY", &family(&at, token).await), &at).await;
-        let told = jeton_with("why --tenant acme -", &at, token).await;
-        let text = String::from_utf8(told.stdout.clone()).unwrap();
-        assert!(code(&told) == 0 && text.contains(why), "{end}: {text}");
+        jeton(&end.replace("FAMILY", &find_family(&endpoints, token).await), &endpoints).await;
+        let report = jeton_with_stdin("why --tenant acme -", &endpoints, token).await;
+        let text = String::from_utf8(report.stdout.clone()).unwrap();
+        assert!(code(&report) == 0 && text.contains(reason), "{end}: {text}");
         let state =
             if end.starts_with("suspend") { "has been suspended since" } else { "ended at" };
         assert!(text.contains(&format!("The login of {subject} at web on phone {state} 20")));
@@ -72,102 +78,109 @@ async fn each_end_of_a_login_has_its_reason() {
         let from = "presented again from 198.51.100.9 (client web, ";
         assert_eq!(text.contains(from), end.contains("rotate"), "{text}");
     }
-    let (nobody, exit) = json("why --tenant acme --subject nobody", &at).await;
+    let (nobody, exit) = json("why --tenant acme --subject nobody", &endpoints).await;
     assert_eq!((nobody["logins"].as_array().map(Vec::len), exit), (Some(0), 0));
-    assert_eq!(code(&jeton("why --tenant acme", &at).await), 2, "whose login?");
+    assert_eq!(code(&jeton("why --tenant acme", &endpoints).await), 2, "whose login?");
 }
 
 /// Returns the id of the token's family.
-async fn family(at: &str, token: &str) -> String {
-    let known = parsed(&jeton_with("why --tenant acme -o json -", at, token).await);
+async fn find_family(endpoints: &str, token: &str) -> String {
+    let known =
+        parse_json_output(&jeton_with_stdin("why --tenant acme -o json -", endpoints, token).await);
     known["logins"][0]["family"].as_str().expect("a family").to_owned()
 }
 
 /// Each case has session flags, login flags, and the expected output of `jeton why` after expiry.
-const EXPIRIES: [(&str, &str, &str); 3] = [
+const EXPIRY_CASES: [(&str, &str, &str); 3] = [
     ("", "--idle 1s", "nothing refreshed it in time"),
     ("", "--lifetime 1s", "its lifetime was over"),
     ("--lifetime 2s", "--session SUBJECT", "what it belongs to has expired"),
 ];
 
 #[tokio::test]
-async fn each_expiry_of_a_login_has_its_reason() {
+async fn why_reports_the_reason_for_each_kind_of_expiry() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    for (nth, (of_session, of_login, why)) in EXPIRIES.into_iter().enumerate() {
-        let subject = format!("user-{nth}");
-        json(&format!("session create --subject {subject} {subject} {of_session}"), &at).await;
-        let create = format!("token create --subject {subject} --client web {of_login}");
-        let (login, exit) = json(&create.replace("SUBJECT", &subject), &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    for (index, (session_flags, login_flags, reason)) in EXPIRY_CASES.into_iter().enumerate() {
+        let subject = format!("user-{index}");
+        json(&format!("session create --subject {subject} {subject} {session_flags}"), &endpoints)
+            .await;
+        let create = format!("token create --subject {subject} --client web {login_flags}");
+        let (login, exit) = json(&create.replace("SUBJECT", &subject), &endpoints).await;
         assert_eq!(exit, 0, "{login}");
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let (told, _) = json(&format!("why --subject {subject}"), &at).await;
-            let text = told["logins"][0]["why"].as_str().expect("a reason").to_owned();
-            if text.contains(why) {
+            let (report, _) = json(&format!("why --subject {subject}"), &endpoints).await;
+            let text = report["logins"][0]["why"].as_str().expect("a reason").to_owned();
+            if text.contains(reason) {
                 break;
             }
-            assert!(text.contains("is active") && Instant::now() < until, "{text}");
+            assert!(text.contains("is active") && Instant::now() < deadline, "{text}");
         }
     }
 }
 
 /// Returns the number of events in alice's login history, and of nodes that have all of them.
-async fn history(at: &str) -> (usize, usize) {
-    let (answer, exit) = json("why --subject alice", at).await;
-    assert_eq!((exit, answer["logins"].as_array().map(Vec::len)), (0, Some(1)), "{answer}");
+async fn history(endpoints: &str) -> (usize, usize) {
+    let (response, exit) = json("why --subject alice", endpoints).await;
+    assert_eq!((exit, response["logins"].as_array().map(Vec::len)), (0, Some(1)), "{response}");
     assert!(
-        answer["logins"][0]["why"].as_str().expect("a reason").contains("when their user logs out")
+        response["logins"][0]["why"]
+            .as_str()
+            .expect("a reason")
+            .contains("when their user logs out")
     );
-    let events = answer["logins"][0]["history"].as_array().expect("a list");
-    let from_begin =
+    let events = response["logins"][0]["history"].as_array().expect("a list");
+    let has_full_history =
         |member: &&Value| member["since_unix_ms"].as_u64() <= events[0]["at_unix_ms"].as_u64();
-    let members = answer["members"].as_array().expect("a list").iter();
+    let members = response["members"].as_array().expect("a list").iter();
     let members = members.filter(|member| member["since_unix_ms"].is_u64());
-    let complete = if events.is_empty() { 0 } else { members.filter(from_begin).count() };
+    let complete = if events.is_empty() { 0 } else { members.filter(has_full_history).count() };
     (events.len(), complete)
 }
 
 #[tokio::test]
 async fn the_history_of_a_login_is_known_while_one_node_has_it() {
     let mut cluster = cluster(3).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    let (login, _) = json("token create --subject alice --client web --ip 203.0.113.7", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    let (login, _) =
+        json("token create --subject alice --client web --ip 203.0.113.7", &endpoints).await;
     let token = login["token"].as_str().unwrap();
-    json(&format!("token revoke --client web {token}"), &at).await;
+    json(&format!("token revoke --client web {token}"), &endpoints).await;
     // Expect two events: the login and the revocation. A busy node may not respond at once.
-    let until = Instant::now() + PATIENCE;
-    while history(&at).await != (2, 3) {
-        assert!(Instant::now() < until, "not every node has the history");
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while history(&endpoints).await != (2, 3) {
+        assert!(Instant::now() < deadline, "not every node has the history");
     }
-    for (nodes, left) in [(0..1, (2, 2)), (1..3, (0, 0))] {
+    for (nodes, expected) in [(0..1, (2, 2)), (1..3, (0, 0))] {
         for node in nodes {
-            cluster.stop(node, PATIENCE).await.unwrap();
+            cluster.stop(node, TEST_TIMEOUT).await.unwrap();
             std::fs::remove_dir_all(cluster.data_dir(node).join("logins")).unwrap();
             cluster.restart(node).unwrap();
-            cluster.wait_ready(PATIENCE).await.unwrap();
+            cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
         }
-        while history(&at).await != left {
-            assert!(Instant::now() < until, "the history is not {left:?}");
+        while history(&endpoints).await != expected {
+            assert!(Instant::now() < deadline, "the history is not {expected:?}");
         }
     }
-    let text = jeton("why --subject alice", &at).await.stdout;
+    let text = jeton("why --subject alice", &endpoints).await.stdout;
     let text = String::from_utf8(text).unwrap();
     assert!(text.contains("No node has the whole history"), "{text}");
 }
 
 #[tokio::test]
-async fn a_suspension_is_named_with_the_command_that_lifts_it() {
+async fn why_prints_the_command_that_lifts_a_suspension() {
     let cluster = cluster(1).await;
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
-    json("token create --subject bob --client web", &at).await;
-    json("suspend --subject o'hara;", &at).await;
-    json("suspend --client web", &at).await;
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
+    json("token create --subject bob --client web", &endpoints).await;
+    json("suspend --subject o'hara;", &endpoints).await;
+    json("suspend --client web", &endpoints).await;
     for (user, flag) in [("o'hara;", r"--subject='o'\''hara;'"), ("bob", "--client web")] {
-        let text = String::from_utf8(jeton(&format!("why {user}"), &at).await.stdout).unwrap();
+        let text =
+            String::from_utf8(jeton(&format!("why {user}"), &endpoints).await.stdout).unwrap();
         assert!(text.contains(flag) && text.matches("jeton resume").count() == 1, "{text}");
     }
 }
@@ -182,41 +195,45 @@ async fn support_and_auditors_find_a_login_by_a_long_name_a_token_or_its_id() {
     let mut spec = ClusterSpec::small(env!("CARGO_BIN_EXE_jeton"), 1);
     spec.flags = vec!["--config".into(), file("jeton.toml").into()];
     let mut cluster = Cluster::start(spec).unwrap();
-    cluster.wait_ready(PATIENCE).await.unwrap();
-    let at = cluster.endpoints().join(",");
-    json("tenant create default", &at).await;
+    cluster.wait_ready(TEST_TIMEOUT).await.unwrap();
+    let endpoints = cluster.endpoints().join(",");
+    json("tenant create default", &endpoints).await;
     for role in ["support", "auditor", "auth-server", "operator"] {
-        json(&format!("access grant {role} {role}"), &at).await;
-        json(&format!("access key add {role} --to {}", file(role)), &at).await;
+        json(&format!("access grant {role} {role}"), &endpoints).await;
+        json(&format!("access key add {role} --to {}", file(role)), &endpoints).await;
     }
-    cluster.stop(0, PATIENCE).await.unwrap();
+    cluster.stop(0, TEST_TIMEOUT).await.unwrap();
     std::fs::write(file("jeton.toml"), "access_control = true").unwrap();
     cluster.restart(0).unwrap();
-    let run = async |role, words: &str| {
-        jeton(&format!("{words} -o json --api-key-file {}", file(role)), &at).await
+    let run = async |role, args: &str| {
+        jeton(&format!("{args} -o json --api-key-file {}", file(role)), &endpoints).await
     };
     // The node starts, and writes its history, in the background.
-    let soon = async |role, words: &str| {
-        let until = Instant::now() + PATIENCE;
+    let run_with_retries = async |role, args: &str| {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            let output = run(role, words).await;
+            let output = run(role, args).await;
             if code(&output) == 0 {
-                break parsed(&output);
+                break parse_json_output(&output);
             }
-            assert!(Instant::now() < until, "{role}: {}", errors(&output));
+            assert!(Instant::now() < deadline, "{role}: {}", stderr_text(&output));
         }
     };
     for user in ["someone.with.a.long.name@example.com", "0b9f6c1e-52d7-4a38-9c41-7e2d5a8f3b60"] {
         let login =
-            soon("auth-server", &format!("token create --subject {user} --client web")).await;
+            run_with_retries("auth-server", &format!("token create --subject {user} --client web"))
+                .await;
         let family = format!("--family {}", login["family"].as_str().unwrap());
-        for whose in [user, &family, login["token"].as_str().unwrap()] {
-            let why = format!("why {whose}");
+        for selector in [user, &family, login["token"].as_str().unwrap()] {
+            let why = format!("why {selector}");
             for role in ["support", "auditor"] {
-                let told = &soon(role, &why).await["logins"][0];
-                assert_eq!((&told["family"], &told["active"]), (&login["family"], &true.into()));
+                let report = &run_with_retries(role, &why).await["logins"][0];
+                assert_eq!(
+                    (&report["family"], &report["active"]),
+                    (&login["family"], &true.into())
+                );
             }
-            assert!(errors(&run("operator", &why).await).contains("DENIED"));
+            assert!(stderr_text(&run("operator", &why).await).contains("DENIED"));
         }
     }
 }

@@ -16,10 +16,10 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::operations;
-use crate::question::{NoResult, Question, Result, with};
+use crate::request::{DriverError, Request, Result, with};
 
 /// The call timeout that the manual uses. The client itself has no default.
-const CALL_TIME: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client and its call timeout.
 #[derive(Clone)]
@@ -27,68 +27,69 @@ pub struct Connection(Client, Duration);
 
 impl Connection {
     /// Connects, and retries until `timeout` has passed.
-    pub async fn open(config: Config, time: Duration) -> std::result::Result<Self, Error> {
-        let deadline = Instant::now() + time;
+    pub async fn open(config: Config, timeout: Duration) -> std::result::Result<Self, Error> {
+        let deadline = Instant::now() + timeout;
         loop {
             match Client::connect(config.clone()).await {
                 Err(Error::Unavailable { .. }) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(50)).await;
                 }
-                connected => return Ok(Self(connected?, time)),
+                connected => return Ok(Self(connected?, timeout)),
             }
         }
     }
 }
 
-type Named<T> = RefCell<HashMap<String, T>>;
+type Registry<T> = RefCell<HashMap<String, T>>;
 
 pub struct Handles {
-    first: Connection,
-    clients: Named<Connection>,
-    leases: Named<Lease>,
-    views: Named<Rc<RevocationView>>,
-    watchers: Named<Rc<Mutex<Watcher>>>,
+    default_connection: Connection,
+    clients: Registry<Connection>,
+    leases: Registry<Lease>,
+    views: Registry<Rc<RevocationView>>,
+    watchers: Registry<Rc<Mutex<Watcher>>>,
     /// The calls in progress, by request id.
-    pub running: Named<AbortHandle>,
+    pub running: Registry<AbortHandle>,
 }
 
 /// Looks up a handle. A dropped handle is `Untypable`, because no Rust program could use it.
-fn find<T: Clone>(all: &Named<T>, name: &str) -> Result<T> {
-    all.borrow().get(name).cloned().ok_or(NoResult::Untypable)
+fn find<T: Clone>(registry: &Registry<T>, name: &str) -> Result<T> {
+    registry.borrow().get(name).cloned().ok_or(DriverError::Untypable)
 }
 
 impl Handles {
-    pub fn new(first: Connection) -> Self {
+    pub fn new(default_connection: Connection) -> Self {
         Self {
-            first,
-            clients: Named::default(),
-            leases: Named::default(),
-            views: Named::default(),
-            watchers: Named::default(),
-            running: Named::default(),
+            default_connection,
+            clients: Registry::default(),
+            leases: Registry::default(),
+            views: Registry::default(),
+            watchers: Registry::default(),
+            running: Registry::default(),
         }
     }
 
-    pub async fn perform(&self, asked: Question<'_>) -> Result<Value> {
-        if asked.0.get("misspelt").is_some() {
-            return Err(NoResult::Untypable);
+    pub async fn perform(&self, request: Request<'_>) -> Result<Value> {
+        if request.0.get("misspelt").is_some() {
+            return Err(DriverError::Untypable);
         }
-        let Connection(client, time) = match asked.text("via")? {
-            "" => self.first.clone(),
+        let Connection(client, timeout) = match request.text("via")? {
+            "" => self.default_connection.clone(),
             name => find(&self.clients, name)?,
         };
-        let own_time = asked.given("timeout_ms", Question::duration)?;
-        let time = own_time.unwrap_or(time);
-        let tenant = client.tenant(asked.text("tenant")?)?;
-        let tenant = if asked.0["strict"] == true { tenant.strict() } else { tenant };
-        let name = asked.text("as")?.to_owned();
-        let handle = asked.text("handle")?;
-        Ok(match asked.text("do")? {
+        let request_timeout = request.optional("timeout_ms", Request::duration)?;
+        let timeout = request_timeout.unwrap_or(timeout);
+        let tenant = client.tenant(request.text("tenant")?)?;
+        let tenant = if request.0["strict"] == true { tenant.strict() } else { tenant };
+        let name = request.text("as")?.to_owned();
+        let handle = request.text("handle")?;
+        Ok(match request.text("do")? {
             "connect" => {
-                let is_configured = asked.0["reach"] == "configured";
+                let is_configured = request.0["reach"] == "configured";
                 let reach = if is_configured { Reach::Configured } else { Reach::Members };
-                let config = Config::new([asked.text("endpoints")?]).reach(reach);
-                let connection = Connection::open(config, own_time.unwrap_or(CALL_TIME)).await?;
+                let config = Config::new([request.text("endpoints")?]).reach(reach);
+                let connection =
+                    Connection::open(config, request_timeout.unwrap_or(CALL_TIMEOUT)).await?;
                 self.clients.borrow_mut().insert(name, connection);
                 json!({"outcome": "connected"})
             }
@@ -99,17 +100,18 @@ impl Handles {
                 json!({"outcome": "closed"})
             }
             "cancel" => {
-                find(&self.running, &asked.0["of"].to_string())?.abort();
+                find(&self.running, &request.0["of"].to_string())?.abort();
                 json!({"outcome": "cancelled"})
             }
             "lock" => {
-                let lease = acquire(&tenant, asked, time).await?;
+                let lease = acquire(&tenant, request, timeout).await?;
                 let fence = lease.fence().0;
                 self.leases.borrow_mut().insert(name, lease);
                 json!({"outcome": "granted", "fence": fence})
             }
             "get_lock" => {
-                let lock = tenant.get_lock(asked.text("lock")?, Consistency::Linearizable, time);
+                let lock =
+                    tenant.get_lock(request.text("lock")?, Consistency::Linearizable, timeout);
                 let is_held = lock.await?.value.held.is_some();
                 json!({"outcome": "found", "held": is_held})
             }
@@ -119,18 +121,18 @@ impl Handles {
             }
             "release" => {
                 let lease = self.leases.borrow_mut().remove(handle);
-                lease.ok_or(NoResult::Untypable)?.release(time).await?;
+                lease.ok_or(DriverError::Untypable)?.release(timeout).await?;
                 json!({"outcome": "released"})
             }
-            "single_flight" => fly(&tenant, asked, time).await?,
+            "single_flight" => run_single_flight(&tenant, request, timeout).await?,
             "view" => {
-                let (view, outcome) = open_view(&tenant, asked, time).await?;
+                let (view, outcome) = open_view(&tenant, request, timeout).await?;
                 self.views.borrow_mut().insert(name, Rc::new(view));
                 json!({"outcome": outcome})
             }
-            "view_check" => verdict(find(&self.views, handle)?.check(&asked.claims()?)),
+            "view_check" => verdict(find(&self.views, handle)?.check(&request.claims()?)),
             "view_ask" => {
-                verdict(find(&self.views, handle)?.check_or_ask(&asked.claims()?, time).await?)
+                verdict(find(&self.views, handle)?.check_or_ask(&request.claims()?, timeout).await?)
             }
             "watch" => {
                 let ViewOptions { probe_every, silence_max, .. } = ViewOptions::default();
@@ -140,39 +142,39 @@ impl Handles {
             }
             "next" => {
                 let watcher = find(&self.watchers, handle)?;
-                next(&mut *watcher.lock().await).await?
+                next_notice(&mut *watcher.lock().await).await?
             }
             "wait_for_all" => {
                 let pending =
-                    client.admin().wait_for_all(asked.position("position")?, time).await?;
+                    client.admin().wait_for_all(request.position("position")?, timeout).await?;
                 json!({"outcome": if pending.is_none() { "applied" } else { "lags" }})
             }
-            _ => operations::perform(&tenant, asked, time).await?,
+            _ => operations::perform(&tenant, request, timeout).await?,
         })
     }
 }
 
 async fn open_view(
     tenant: &Tenant,
-    asked: Question<'_>,
-    time: Duration,
+    request: Request<'_>,
+    timeout: Duration,
 ) -> Result<(RevocationView, &'static str)> {
     let mut options = ViewOptions::default();
-    if asked.0["allow_stale"] == true {
+    if request.0["allow_stale"] == true {
         options.on_stale = OnStale::Allow;
     }
     let view = tenant.view(options)?;
-    if asked.0["unloaded"] == true {
+    if request.0["unloaded"] == true {
         return Ok((view, "opened"));
     }
-    view.fresh(Position(0), time).await?;
+    view.fresh(Position(0), timeout).await?;
     Ok((view, "fresh"))
 }
 
-async fn acquire(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Lease> {
-    let new = NewLease::new(asked.text("lock")?);
-    let new = with!(new, asked, ttl = duration("ttl_ms"), wait = duration("wait_ms"));
-    match tenant.acquire(new, time).await? {
+async fn acquire(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Result<Lease> {
+    let new = NewLease::new(request.text("lock")?);
+    let new = with!(new, request, ttl = duration("ttl_ms"), wait = duration("wait_ms"));
+    match tenant.acquire(new, timeout).await? {
         Acquisition::Granted(lease) => Ok(lease),
         Acquisition::Held { holder, remaining } => {
             let remaining = jeton_types::ids::DurationMs(remaining.as_millis() as u64);
@@ -181,29 +183,33 @@ async fn acquire(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result
     }
 }
 
-async fn fly(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    let flight = SingleFlight::new(asked.text("lock")?, asked.text("secret")?.as_bytes());
-    let lasts = asked.duration("work_ms")?;
-    let result = asked.text("result")?;
+async fn run_single_flight(
+    tenant: &Tenant,
+    request: Request<'_>,
+    timeout: Duration,
+) -> Result<Value> {
+    let flight = SingleFlight::new(request.text("lock")?, request.text("secret")?.as_bytes());
+    let work_duration = request.duration("work_ms")?;
+    let result = request.text("result")?;
     let work = async |_: &Lease| {
-        sleep(lasts).await;
-        match asked.0["work"].as_str() {
+        sleep(work_duration).await;
+        match request.0["work"].as_str() {
             Some("fails") => Err(std::io::Error::other("the work fails")),
             Some(_) => panic!("the work crashes"),
             None => Ok(result.as_bytes().to_vec()),
         }
     };
-    match tenant.single_flight(&flight, time, work).await {
+    match tenant.single_flight(&flight, timeout, work).await {
         Ok(landed) => {
             let result = String::from_utf8_lossy(&landed.result);
             Ok(json!({"outcome": "landed", "result": result, "shared": landed.shared}))
         }
         Err(FlightError::Call(error)) => Err(error.into()),
-        Err(error) => Err(NoResult::Other(error.to_string())),
+        Err(error) => Err(DriverError::Other(error.to_string())),
     }
 }
 
-async fn next(watcher: &mut Watcher) -> Result<Value> {
+async fn next_notice(watcher: &mut Watcher) -> Result<Value> {
     loop {
         return Ok(match watcher.try_next().await? {
             Notice::Snapshot { .. } => json!({"outcome": "snapshot"}),

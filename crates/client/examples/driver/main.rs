@@ -5,7 +5,7 @@
 
 mod handles;
 mod operations;
-mod question;
+mod request;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::{LocalSet, spawn_local};
 
 use handles::{Connection, Handles};
-use question::{NoResult, Question};
+use request::{DriverError, Request};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -30,8 +30,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     });
     let serving = async {
         while let Some(line) = lines.recv().await {
-            let question: Value = serde_json::from_str(&line)?;
-            spawn_local(respond(Rc::clone(&handles), question));
+            let request: Value = serde_json::from_str(&line)?;
+            spawn_local(respond(Rc::clone(&handles), request));
         }
         Ok(())
     };
@@ -40,28 +40,28 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 /// Handles a request and prints the response. The call runs in a separate task, because it may
 /// panic or be cancelled.
-async fn respond(handles: Rc<Handles>, question: Value) {
-    let id = question["id"].clone();
-    let own = Rc::clone(&handles);
-    let call = spawn_local(async move { own.perform(Question(&question)).await });
+async fn respond(handles: Rc<Handles>, request: Value) {
+    let id = request["id"].clone();
+    let task_handles = Rc::clone(&handles);
+    let call = spawn_local(async move { task_handles.perform(Request(&request)).await });
     handles.running.borrow_mut().insert(id.to_string(), call.abort_handle());
-    let ended = call.await.unwrap_or_else(|error| Err(NoResult::Other(error.to_string())));
+    let result = call.await.unwrap_or_else(|error| Err(DriverError::Other(error.to_string())));
     handles.running.borrow_mut().remove(&id.to_string());
-    let mut response = ended.unwrap_or_else(describe);
+    let mut response = result.unwrap_or_else(error_response);
     response["id"] = id;
     println!("{response}");
 }
 
-fn describe(why: NoResult) -> Value {
-    match why {
-        NoResult::Untypable => json!({"outcome": "untypable"}),
-        NoResult::Unsupported => json!({"outcome": "unsupported"}),
-        NoResult::Other(why) => json!({"outcome": "error", "why": why}),
-        NoResult::Client(Error::Refused(refusal)) => {
+fn error_response(failure: DriverError) -> Value {
+    match failure {
+        DriverError::Untypable => json!({"outcome": "untypable"}),
+        DriverError::Unsupported => json!({"outcome": "unsupported"}),
+        DriverError::Other(message) => json!({"outcome": "error", "why": message}),
+        DriverError::Client(Error::Refused(refusal)) => {
             let code = jeton_wire::refusal::encode(refusal).unwrap_or_default().code();
             json!({"outcome": code.as_str_name().trim_start_matches("CODE_")})
         }
-        NoResult::Client(error) => {
+        DriverError::Client(error) => {
             let reason = match &error {
                 Error::InvalidArgument { .. } => "INVALID_REQUEST",
                 Error::Seal(_) => "SEAL_UNREADABLE",
@@ -69,8 +69,8 @@ fn describe(why: NoResult) -> Value {
                 _ => "",
             };
             let known = !error.outcome_unknown();
-            let why = error.to_string();
-            json!({"outcome": "error", "reason": reason, "outcome_known": known, "why": why})
+            let message = error.to_string();
+            json!({"outcome": "error", "reason": reason, "outcome_known": known, "why": message})
         }
     }
 }

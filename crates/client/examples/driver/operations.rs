@@ -11,134 +11,146 @@ use jeton_client::{
 };
 use serde_json::{Value, json};
 
-use crate::question::{NoResult, Question, Result, with};
+use crate::request::{DriverError, Request, Result, with};
 
 /// Executes a request. Each group of operations passes unknown verbs on to the next group.
-pub async fn perform(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    Ok(match asked.text("do")? {
+pub async fn perform(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Result<Value> {
+    Ok(match request.text("do")? {
         "issue" => {
             let new = with!(
-                NewFamily::new(asked.text("subject")?, asked.text("client")?),
-                asked,
+                NewFamily::new(request.text("subject")?, request.text("client")?),
+                request,
                 device = text("device"),
                 session = text("session"),
                 grace = duration("grace_ms"),
                 lifetime = duration("lifetime_ms"),
                 authenticated_at = position("authenticated_at")
             );
-            issued("issued", &tenant.create_family(new, time).await?)
+            issued("issued", &tenant.create_family(new, timeout).await?)
         }
         "refresh" => {
-            let context = RotateContext::new(asked.text("client")?);
-            match tenant.rotate(&asked.token()?, context, time).await? {
-                Rotation::Rotated(it) => issued("rotated", &it),
-                Rotation::Replayed(it) => issued("replayed", &it),
+            let context = RotateContext::new(request.text("client")?);
+            match tenant.rotate(&request.token()?, context, timeout).await? {
+                Rotation::Rotated(token) => issued("rotated", &token),
+                Rotation::Replayed(token) => issued("replayed", &token),
                 Rotation::Superseded { .. } => outcome("superseded"),
                 Rotation::Refused(refusal) => return Err(refusal.into()),
             }
         }
-        "validate" => match tenant.validate(&asked.token()?, Check::new(), time).await? {
+        "validate" => match tenant.validate(&request.token()?, Check::new(), timeout).await? {
             Validation::Active(_) => outcome("active"),
             Validation::Refused(refusal) => return Err(refusal.into()),
         },
-        "touch" => tenant.touch(&asked.token()?, time).await.map(|_| outcome("touched"))?,
+        "touch" => tenant.touch(&request.token()?, timeout).await.map(|_| outcome("touched"))?,
         "family" => {
-            let it = tenant.get_family(asked.family("family")?, Linearizable, time).await?.value;
+            let family =
+                tenant.get_family(request.family("family")?, Linearizable, timeout).await?.value;
             json!({
                 "outcome": "found",
-                "generation": it.generation.0,
-                "subject": it.subject.as_str(),
-                "version": it.version,
+                "generation": family.generation.0,
+                "subject": family.subject.as_str(),
+                "version": family.version,
             })
         }
         "update_family" => {
-            let update = FamilyUpdate::new(asked.number("version")?);
-            let update = with!(update, asked, attributes = pairs("attributes"));
-            tenant.update_family(asked.family("family")?, update, time).await?;
+            let update = FamilyUpdate::new(request.number("version")?);
+            let update = with!(update, request, attributes = pairs("attributes"));
+            tenant.update_family(request.family("family")?, update, timeout).await?;
             outcome("updated")
         }
         "list_families" => {
-            let page = tenant.list_families(&families(asked)?, None, time).await?.value;
-            found("subjects", page.families.iter().map(|it| &it.subject))
+            let page = tenant.list_families(&families(request)?, None, timeout).await?.value;
+            found("subjects", page.families.iter().map(|family| &family.subject))
         }
         "count_families" => {
-            let count = tenant.count_families(&families(asked)?, time).await?.value;
+            let count = tenant.count_families(&families(request)?, timeout).await?.value;
             json!({"outcome": "found", "count": count.families})
         }
-        _ => of_sessions(tenant, asked, time).await?,
+        _ => perform_session_operation(tenant, request, timeout).await?,
     })
 }
 
-async fn of_sessions(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    let session = asked.text("session")?;
-    Ok(match asked.text("do")? {
+async fn perform_session_operation(
+    tenant: &Tenant,
+    request: Request<'_>,
+    timeout: Duration,
+) -> Result<Value> {
+    let session = request.text("session")?;
+    Ok(match request.text("do")? {
         "create_session" => {
-            let new = NewSession::new(session, asked.text("subject")?);
-            tenant.create_session(with!(new, asked, device = text("device")), time).await?;
+            let new = NewSession::new(session, request.text("subject")?);
+            tenant.create_session(with!(new, request, device = text("device")), timeout).await?;
             outcome("created")
         }
         "touch_session" => {
-            tenant.touch_session(session, SessionChange::none(), time).await?;
+            tenant.touch_session(session, SessionChange::none(), timeout).await?;
             outcome("touched")
         }
         "end_session" => {
-            let ended = tenant.end_session(session, None, time).await?;
+            let ended = tenant.end_session(session, None, timeout).await?;
             json!({"outcome": "ended", "clients": texts(&ended.clients)})
         }
         "get_session" => {
-            let it = tenant.get_session(session, Linearizable, time).await?.value;
-            json!({"outcome": "found", "subject": it.subject.as_str()})
+            let view = tenant.get_session(session, Linearizable, timeout).await?.value;
+            json!({"outcome": "found", "subject": view.subject.as_str()})
         }
         "list_session_clients" => {
-            found("clients", tenant.list_session_clients(session, None, time).await?.value.rows)
+            found("clients", tenant.list_session_clients(session, None, timeout).await?.value.rows)
         }
         "list_sessions" => {
-            let sessions = Sessions::of_subject(asked.text("subject")?);
-            let page = tenant.list_sessions(&sessions, None, time).await?.value;
-            found("sessions", page.rows.iter().map(|it| &it.session))
+            let sessions = Sessions::of_subject(request.text("subject")?);
+            let page = tenant.list_sessions(&sessions, None, timeout).await?.value;
+            found("sessions", page.rows.iter().map(|view| &view.session))
         }
-        _ => of_records(tenant, asked, time).await?,
+        _ => perform_record_operation(tenant, request, timeout).await?,
     })
 }
 
-async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    let kind = asked.text("kind")?;
-    let key = asked.key("key")?;
-    Ok(match asked.text("do")? {
-        "put" => tenant.put_record(record(asked)?, time).await.map(|_| outcome("put"))?,
+async fn perform_record_operation(
+    tenant: &Tenant,
+    request: Request<'_>,
+    timeout: Duration,
+) -> Result<Value> {
+    let kind = request.text("kind")?;
+    let key = request.key("key")?;
+    Ok(match request.text("do")? {
+        "put" => tenant.put_record(record(request)?, timeout).await.map(|_| outcome("put"))?,
         "update" => {
-            let update = RecordUpdate::new(kind, key).value(asked.text("value")?.to_owned());
-            tenant.update_record(update, time).await.map(|_| outcome("updated"))?
+            let update = RecordUpdate::new(kind, key).value(request.text("value")?.to_owned());
+            tenant.update_record(update, timeout).await.map(|_| outcome("updated"))?
         }
-        "get" if asked.0["include_suspended"] == true => {
-            let read = tenant.get_record_including_suspended(kind, key, Linearizable, time).await?;
+        "get" if request.0["include_suspended"] == true => {
+            let read =
+                tenant.get_record_including_suspended(kind, key, Linearizable, timeout).await?;
             value("found", &read.value.value)
         }
         "get" => {
-            value("found", &tenant.get_record(kind, key, Linearizable, time).await?.value.value)
+            value("found", &tenant.get_record(kind, key, Linearizable, timeout).await?.value.value)
         }
         "look_up" => {
             let by = RecordName::Key(key);
-            let guesser = asked.text("guesser")?;
-            value("found", &tenant.look_up_record(kind, by, guesser, time).await?.value)
+            let guesser = request.text("guesser")?;
+            value("found", &tenant.look_up_record(kind, by, guesser, timeout).await?.value)
         }
         "consume" => {
             let mut consumption = Consumption::new(kind, key);
-            for (name, value) in asked.pairs("preconditions")? {
+            for (name, value) in request.pairs("preconditions")? {
                 consumption = consumption.precondition(name, value);
             }
-            match tenant.consume(consumption, time).await? {
+            match tenant.consume(consumption, timeout).await? {
                 Consumed::First { record, .. } => value("first", &record.value),
                 Consumed::Refused(refusal) => return Err(refusal.into()),
             }
         }
         "seen_once" => {
-            let issuer = asked.text("issuer")?;
-            let id = asked.text("key")?;
-            let expiry = asked.time("expires_at_ms")?;
-            let seen = match asked.given("issued_at_ms", Question::time)? {
-                Some(at) => tenant.seen_once_issued(kind, issuer, id, at, expiry, time).await?,
-                None => tenant.seen_once(kind, issuer, id, expiry, time).await?,
+            let issuer = request.text("issuer")?;
+            let id = request.text("key")?;
+            let expiry = request.time("expires_at_ms")?;
+            let seen = match request.optional("issued_at_ms", Request::time)? {
+                Some(issued_at) => {
+                    tenant.seen_once_issued(kind, issuer, id, issued_at, expiry, timeout).await?
+                }
+                None => tenant.seen_once(kind, issuer, id, expiry, timeout).await?,
             };
             match seen {
                 Seen::Fresh => outcome("first"),
@@ -147,153 +159,165 @@ async fn of_records(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Res
             }
         }
         "find" => {
-            let index_key = asked.key("index_key")?;
-            let page = if asked.0["include_suspended"] == true {
-                tenant.find_records_including_suspended(kind, index_key, None, 100, time).await?
+            let index_key = request.key("index_key")?;
+            let page = if request.0["include_suspended"] == true {
+                tenant.find_records_including_suspended(kind, index_key, None, 100, timeout).await?
             } else {
-                tenant.find_records(kind, index_key, None, 100, time).await?
+                tenant.find_records(kind, index_key, None, 100, timeout).await?
             };
-            found("values", page.value.records.iter().map(|it| String::from_utf8_lossy(&it.value)))
+            found(
+                "values",
+                page.value.records.iter().map(|row| String::from_utf8_lossy(&row.value)),
+            )
         }
         "delete" => {
-            tenant.delete_record(kind, key, None, time).await.map(|_| outcome("deleted"))?
+            tenant.delete_record(kind, key, None, timeout).await.map(|_| outcome("deleted"))?
         }
         "delete_all" => {
-            tenant.delete_records(kind, asked.key("index_key")?, time).await?;
+            tenant.delete_records(kind, request.key("index_key")?, timeout).await?;
             outcome("deleted")
         }
         "collect_expired" => {
-            tenant.collect_expired(kind, asked.given("before_ms", Question::time)?, time).await?;
+            tenant
+                .collect_expired(kind, request.optional("before_ms", Request::time)?, timeout)
+                .await?;
             outcome("collected")
         }
-        "transact" => transact(tenant, asked, time).await?,
-        _ => of_access(tenant, asked, time).await?,
+        "transact" => transact(tenant, request, timeout).await?,
+        _ => perform_access_operation(tenant, request, timeout).await?,
     })
 }
 
-async fn of_access(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    Ok(match asked.text("do")? {
+async fn perform_access_operation(
+    tenant: &Tenant,
+    request: Request<'_>,
+    timeout: Duration,
+) -> Result<Value> {
+    Ok(match request.text("do")? {
         "suspend" => {
-            tenant.suspend(root(asked)?, None, time).await.map(|_| outcome("suspended"))?
+            tenant.suspend(root(request)?, None, timeout).await.map(|_| outcome("suspended"))?
         }
-        "resume" => tenant.resume(root(asked)?, time).await.map(|_| outcome("resumed"))?,
+        "resume" => tenant.resume(root(request)?, timeout).await.map(|_| outcome("resumed"))?,
         "get_revocation" => {
-            tenant.revocation(asked.position("position")?, Linearizable, time).await?;
+            tenant.revocation(request.position("position")?, Linearizable, timeout).await?;
             outcome("found")
         }
         "position" => {
-            let position = tenant.position(time).await?;
+            let position = tenant.position(timeout).await?;
             json!({"outcome": "found", "position": position.0})
         }
         "check" => {
-            let checked = tenant.check_access(&[asked.claims()?], Linearizable, time).await?;
+            let checked = tenant.check_access(&[request.claims()?], Linearizable, timeout).await?;
             outcome(if checked.value == [Access::Active] { "active" } else { "denied" })
         }
         "track_access" => {
-            let place = tenant.track_access_token(&asked.claims()?, None, time).await?;
-            json!({"outcome": "tracked", "uri": place.value.uri.to_string()})
+            let tracked = tenant.track_access_token(&request.claims()?, None, timeout).await?;
+            json!({"outcome": "tracked", "uri": tracked.value.uri.to_string()})
         }
         "send_signal" => {
-            let event = asked.text("event")?;
-            let details = asked.text("details")?;
-            tenant.send_signal(asked.text("subject")?, event, details, time).await?;
+            let event = request.text("event")?;
+            let details = request.text("details")?;
+            tenant.send_signal(request.text("subject")?, event, details, timeout).await?;
             outcome("sent")
         }
-        _ => revoke(tenant, asked, time).await?,
+        _ => revoke(tenant, request, timeout).await?,
     })
 }
 
-async fn revoke(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
-    let subject = asked.text("subject")?;
-    let client = asked.text("client")?;
-    let position = match asked.text("do")? {
-        "log_out" => tenant.log_out(subject, None, time).await?,
-        "log_out_all_users" => tenant.log_out_all_users(None, time).await?,
-        "reauthenticate" => tenant.require_reauthentication(subject, None, time).await?,
+async fn revoke(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Result<Value> {
+    let subject = request.text("subject")?;
+    let client = request.text("client")?;
+    let position = match request.text("do")? {
+        "log_out" => tenant.log_out(subject, None, timeout).await?,
+        "log_out_all_users" => tenant.log_out_all_users(None, timeout).await?,
+        "reauthenticate" => tenant.require_reauthentication(subject, None, timeout).await?,
         "revoke_where" => {
             let cut = with!(
                 Cut::of_whole_tenant(),
-                asked,
+                request,
                 subject = text("subject"),
                 client = text("client"),
                 device = text("device"),
                 created_before = time("created_before_ms"),
                 request_id = request_id("request_id")
             );
-            tenant.revoke_where(cut, time).await?
+            tenant.revoke_where(cut, timeout).await?
         }
-        "revoke" => tenant.revoke_family(asked.family("family")?, None, time).await?.position,
-        "revoke_token" => tenant.revoke_token(&asked.token()?, client, time).await?.position,
+        "revoke" => tenant.revoke_family(request.family("family")?, None, timeout).await?.position,
+        "revoke_token" => tenant.revoke_token(&request.token()?, client, timeout).await?.position,
         "revoke_access" => {
-            let end = asked.given("expires_at_ms", Question::time)?;
-            tenant.revoke_access_token(asked.text("jti")?, client, end, time).await?.position
+            let expires_at = request.optional("expires_at_ms", Request::time)?;
+            tenant
+                .revoke_access_token(request.text("jti")?, client, expires_at, timeout)
+                .await?
+                .position
         }
-        _ => return Err(NoResult::Unsupported),
+        _ => return Err(DriverError::Unsupported),
     };
     Ok(json!({"outcome": "revoked", "position": position.0}))
 }
 
-async fn transact(tenant: &Tenant, asked: Question<'_>, time: Duration) -> Result<Value> {
+async fn transact(tenant: &Tenant, request: Request<'_>, timeout: Duration) -> Result<Value> {
     let mut transaction = tenant.transact();
-    if let Some(absent) = asked.0.get("absent").map(Question) {
+    if let Some(absent) = request.0.get("absent").map(Request) {
         transaction =
             transaction.when(When::record_absent(absent.text("kind")?, absent.key("key")?));
     }
-    for put in asked.items("puts") {
+    for put in request.items("puts") {
         transaction = transaction.then(Step::put_record(record(put)?));
     }
-    let done = transaction.send(time).await?;
+    let done = transaction.send(timeout).await?;
     match done.outcome.map_err(|stopped| stopped.why) {
         Ok(_) => Ok(outcome(if done.unmet.is_none() { "done" } else { "unmet" })),
         Err(StoppedBy::Refused(refusal)) => Err(refusal.into()),
-        Err(why) => Err(NoResult::Other(format!("{why:?}"))),
+        Err(reason) => Err(DriverError::Other(format!("{reason:?}"))),
     }
 }
 
-fn record(asked: Question<'_>) -> Result<NewRecord> {
-    let new = NewRecord::new(asked.text("kind")?, asked.key("key")?);
-    let new = new.value(asked.text("value")?.to_owned());
+fn record(request: Request<'_>) -> Result<NewRecord> {
+    let new = NewRecord::new(request.text("kind")?, request.key("key")?);
+    let new = new.value(request.text("value")?.to_owned());
     let mut new = with!(
-        with!(new, asked, lifetime = duration("lifetime_ms")),
-        asked.part("roots"),
+        with!(new, request, lifetime = duration("lifetime_ms")),
+        request.field("roots"),
         subject = text("subject"),
         client = text("client"),
         device = text("device"),
         session = text("session")
     );
-    for (name, value) in asked.pairs("preconditions")? {
+    for (name, value) in request.pairs("preconditions")? {
         new = new.precondition(name, value);
     }
-    for key in asked.items("index_keys") {
+    for key in request.items("index_keys") {
         new = new.index_key(digest(key.as_text()?));
     }
     Ok(new)
 }
 
-fn families(asked: Question<'_>) -> Result<Families> {
-    Ok(match asked.given("subject", Question::text)? {
-        Some(subject) => with!(Families::of_subject(subject), asked, client = text("client")),
-        None => Families::of_client(asked.text("client")?),
+fn families(request: Request<'_>) -> Result<Families> {
+    Ok(match request.optional("subject", Request::text)? {
+        Some(subject) => with!(Families::of_subject(subject), request, client = text("client")),
+        None => Families::of_client(request.text("client")?),
     })
 }
 
 /// Parses the subject to suspend. `suspend` takes a validated id, so an invalid id is `Untypable`.
-fn root(asked: Question<'_>) -> Result<Suspendable> {
-    let subject = SubjectId::new(asked.text("subject")?);
-    subject.map(Suspendable::Subject).map_err(|_| NoResult::Untypable)
+fn root(request: Request<'_>) -> Result<Suspendable> {
+    let subject = SubjectId::new(request.text("subject")?);
+    subject.map(Suspendable::Subject).map_err(|_| DriverError::Untypable)
 }
 
 fn outcome(outcome: &str) -> Value {
     json!({"outcome": outcome})
 }
 
-fn issued(outcome: &str, it: &Issued) -> Value {
+fn issued(outcome: &str, token: &Issued) -> Value {
     json!({
         "outcome": outcome,
-        "token": it.token.expose().expose(),
-        "family": jeton_types::text::hex::encode(&it.family.0),
-        "position": it.position.0,
-        "expires_at_ms": it.expires_at.0,
+        "token": token.token.expose().expose(),
+        "family": jeton_types::text::hex::encode(&token.family.0),
+        "position": token.position.0,
+        "expires_at_ms": token.expires_at.0,
     })
 }
 
@@ -301,10 +325,10 @@ fn value(outcome: &str, value: &[u8]) -> Value {
     json!({"outcome": outcome, "value": String::from_utf8_lossy(value)})
 }
 
-fn found(name: &str, all: impl IntoIterator<Item = impl ToString>) -> Value {
-    json!({"outcome": "found", name: texts(all)})
+fn found(name: &str, items: impl IntoIterator<Item = impl ToString>) -> Value {
+    json!({"outcome": "found", name: texts(items)})
 }
 
-fn texts(all: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
-    all.into_iter().map(|it| it.to_string()).collect()
+fn texts(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
 }

@@ -10,9 +10,9 @@ use pb::audit_service_client::AuditServiceClient;
 use tonic::Streaming;
 
 use super::{Admin, next_part};
-use crate::client::{Calling, Deadline};
+use crate::client::{CallFuture, Deadline};
 use crate::error::Error;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// The parts of an audit log's line that the cluster needs to check it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +57,12 @@ impl Admin {
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
     /// sends a log, with the reason of the last one.
-    pub fn audit_log(&self, silence_max: Duration) -> Calling<'_, AuditLogStream> {
+    pub fn audit_log(&self, silence_max: Duration) -> CallFuture<'_, AuditLogStream> {
         Box::pin(async move {
             let call = |channel| {
                 AuditServiceClient::new(channel).read_audit_log(pb::ReadAuditLogRequest {})
             };
-            let parts = self.first(silence_max, call).await?;
+            let parts = self.open_stream(silence_max, call).await?;
             Ok(AuditLogStream { parts, silence_max })
         })
     }
@@ -82,8 +82,8 @@ impl Admin {
             sha256: Bytes::copy_from_slice(&line.sha256),
             code: Bytes::copy_from_slice(&line.code.0),
         };
-        let asked = pb::CheckAuditLinesRequest { lines: lines.iter().map(line).collect() };
-        let response = self.call(Repeat::Read, deadline, asked).await?;
+        let request = pb::CheckAuditLinesRequest { lines: lines.iter().map(line).collect() };
+        let response = self.call(RetryPolicy::Read, deadline, request).await?;
         let chain = |chain: pb::AuditChain| {
             let name = <[u8; 8]>::try_from(&*chain.chain);
             let name = name.map_err(|_| Error::protocol("a chain has no name"))?;

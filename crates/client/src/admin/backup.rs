@@ -8,7 +8,7 @@ use pb::backup_service_client::BackupServiceClient;
 use tonic::Streaming;
 
 use crate::admin::{Admin, next_part};
-use crate::client::Calling;
+use crate::client::CallFuture;
 use crate::error::Error;
 
 /// The bytes of a backup file, in order. Dropping the stream ends the transfer.
@@ -17,7 +17,7 @@ pub struct BackupStream {
     parts: Streaming<pb::CreateBackupResponse>,
     silence_max: Duration,
     total: u64,
-    taken: u64,
+    received: u64,
 }
 
 impl Admin {
@@ -28,7 +28,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Denied`] if the caller lacks the permission. [`Error::Unavailable`] if no node
     /// creates a backup, with the reason of the last one.
-    pub fn backup(&self, begin: Duration, silence_max: Duration) -> Calling<'_, BackupStream> {
+    pub fn backup(&self, begin: Duration, silence_max: Duration) -> CallFuture<'_, BackupStream> {
         self.begin_backup(begin, silence_max, false)
     }
 
@@ -42,22 +42,22 @@ impl Admin {
         &self,
         begin: Duration,
         silence_max: Duration,
-    ) -> Calling<'_, BackupStream> {
+    ) -> CallFuture<'_, BackupStream> {
         self.begin_backup(begin, silence_max, true)
     }
 
     fn begin_backup(
         &self,
-        begin: Duration,
+        start_timeout: Duration,
         silence_max: Duration,
         encrypt: bool,
-    ) -> Calling<'_, BackupStream> {
+    ) -> CallFuture<'_, BackupStream> {
         Box::pin(async move {
             let call = |channel| {
                 BackupServiceClient::new(channel).create_backup(pb::CreateBackupRequest { encrypt })
             };
-            let parts = self.first(begin, call).await?;
-            Ok(BackupStream { parts, silence_max, total: 0, taken: 0 })
+            let parts = self.open_stream(start_timeout, call).await?;
+            Ok(BackupStream { parts, silence_max, total: 0, received: 0 })
         })
     }
 }
@@ -71,11 +71,12 @@ impl BackupStream {
         match next_part(&mut self.parts, self.silence_max).await? {
             Some(part) => {
                 self.total = part.total_bytes;
-                self.taken += part.data.len() as u64;
+                self.received += part.data.len() as u64;
                 Ok(Some(part.data))
             }
-            None if self.taken < self.total || self.total == 0 => {
-                let why = format!("the transfer ended at {} of {} bytes", self.taken, self.total);
+            None if self.received < self.total || self.total == 0 => {
+                let why =
+                    format!("the transfer ended at {} of {} bytes", self.received, self.total);
                 Err(Error::Unavailable { why })
             }
             None => Ok(None),

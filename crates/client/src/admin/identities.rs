@@ -8,7 +8,7 @@ use super::Admin;
 use crate::api_key::ApiKey;
 use crate::client::Deadline;
 use crate::error::Error;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// A caller's identity, as the cluster stores it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -51,9 +51,10 @@ pub struct ReleasedStream {
 }
 
 /// Decodes released streams from the cluster's response.
-pub(super) fn released(streams: Vec<pb::ReleasedStream>) -> Vec<ReleasedStream> {
-    let of = |pb::ReleasedStream { tenant, id, disabled }| ReleasedStream { tenant, id, disabled };
-    streams.into_iter().map(of).collect()
+pub(super) fn decode_released_streams(streams: Vec<pb::ReleasedStream>) -> Vec<ReleasedStream> {
+    let decode =
+        |pb::ReleasedStream { tenant, id, disabled }| ReleasedStream { tenant, id, disabled };
+    streams.into_iter().map(decode).collect()
 }
 
 /// The identity that a node has authenticated for this client.
@@ -78,16 +79,16 @@ impl Identity {
         pb::Identity {
             name: self.name.clone(),
             certificates: self.certificates.clone(),
-            keys: to_pb(&self.keys, new.map(|(key, ends_at)| (key.hash(), ends_at))),
+            keys: encode_keys(&self.keys, new.map(|(key, ends_at)| (key.hash(), ends_at))),
             grants: jeton_wire::identity::grants_to_pb(&self.grants),
             version: self.version,
         }
     }
 
-    fn of(identity: pb::Identity) -> Result<Self, Error> {
+    fn from_pb(identity: pb::Identity) -> Result<Self, Error> {
         Ok(Self {
             grants: grants(&identity.grants)?,
-            keys: held(&identity.keys),
+            keys: decode_keys(&identity.keys),
             name: identity.name,
             certificates: identity.certificates,
             version: identity.version,
@@ -104,8 +105,11 @@ impl Identity {
 }
 
 /// Encodes the existing `keys`, followed by the `new` key if there is one.
-pub(super) fn to_pb(keys: &[HeldKey], new: Option<(KeyHash, Option<UnixMs>)>) -> Vec<pb::ApiKey> {
-    let kept = keys.iter().map(|key| pb::ApiKey {
+pub(super) fn encode_keys(
+    keys: &[HeldKey],
+    new: Option<(KeyHash, Option<UnixMs>)>,
+) -> Vec<pb::ApiKey> {
+    let existing = keys.iter().map(|key| pb::ApiKey {
         number: key.number,
         ends_at_unix_ms: key.ends_at.map(|at| at.0),
         ..pb::ApiKey::default()
@@ -115,17 +119,17 @@ pub(super) fn to_pb(keys: &[HeldKey], new: Option<(KeyHash, Option<UnixMs>)>) ->
         ends_at_unix_ms: ends_at.map(|at| at.0),
         ..pb::ApiKey::default()
     });
-    kept.chain(new).collect()
+    existing.chain(new).collect()
 }
 
 /// Decodes keys from the cluster's response.
-pub(super) fn held(keys: &[pb::ApiKey]) -> Vec<HeldKey> {
-    let held = |key: &pb::ApiKey| HeldKey {
+pub(super) fn decode_keys(keys: &[pb::ApiKey]) -> Vec<HeldKey> {
+    let decode = |key: &pb::ApiKey| HeldKey {
         number: key.number,
         made_at: UnixMs(key.made_at_unix_ms),
         ends_at: key.ends_at_unix_ms.map(UnixMs),
     };
-    keys.iter().map(held).collect()
+    keys.iter().map(decode).collect()
 }
 
 fn grants(grants: &[pb::Grant]) -> Result<Vec<Grant>, Error> {
@@ -138,9 +142,9 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn identities(&self, deadline: impl Into<Deadline>) -> Result<Vec<Identity>, Error> {
-        let asked = pb::ListIdentitiesRequest {};
-        let all = self.read(deadline, asked).await?;
-        all.identities.into_iter().map(Identity::of).collect()
+        let request = pb::ListIdentitiesRequest {};
+        let response = self.read(deadline, request).await?;
+        response.identities.into_iter().map(Identity::from_pb).collect()
     }
 
     /// Creates or replaces an identity, if the cluster's copy is still at the same version.
@@ -170,9 +174,12 @@ impl Admin {
         new_key: Option<(&ApiKey, Option<UnixMs>)>,
         deadline: impl Into<Deadline>,
     ) -> Result<(Identity, Vec<ReleasedStream>), Error> {
-        let asked = pb::SetIdentityRequest { identity: Some(identity.to_pb(new_key)) };
-        let set = self.call(Repeat::Never, deadline, asked).await?;
-        Ok((Identity::of(set.identity.unwrap_or_default())?, released(set.streams)))
+        let request = pb::SetIdentityRequest { identity: Some(identity.to_pb(new_key)) };
+        let response = self.call(RetryPolicy::Never, deadline, request).await?;
+        Ok((
+            Identity::from_pb(response.identity.unwrap_or_default())?,
+            decode_released_streams(response.streams),
+        ))
     }
 
     /// Removes an identity, if the cluster's copy is still at the same version. From then on its
@@ -201,8 +208,8 @@ impl Admin {
     ) -> Result<Vec<ReleasedStream>, Error> {
         let name = identity.name.clone();
         let version = identity.version;
-        let asked = pb::RemoveIdentityRequest { name, version };
-        Ok(released(self.call(Repeat::Never, deadline, asked).await?.streams))
+        let request = pb::RemoveIdentityRequest { name, version };
+        Ok(decode_released_streams(self.call(RetryPolicy::Never, deadline, request).await?.streams))
     }
 
     /// Returns the identity that the responding node has authenticated for this client.
@@ -211,8 +218,8 @@ impl Admin {
     /// [`Error::Failed`] with `UNAUTHENTICATED` if the node doesn't recognise the client, and the
     /// [common errors](Error#common-errors).
     pub async fn who_am_i(&self, deadline: impl Into<Deadline>) -> Result<Caller, Error> {
-        let asked = pb::WhoAmIRequest {};
-        let response = self.read(deadline, asked).await?;
+        let request = pb::WhoAmIRequest {};
+        let response = self.read(deadline, request).await?;
         let name = Some(response.name).filter(|name| !name.is_empty());
         Ok(Caller { name, grants: grants(&response.grants)? })
     }

@@ -2,7 +2,7 @@
 
 use jeton_wire::pb::admin_v1 as pb;
 
-use super::{Admin, Deadline, Error, Repeat};
+use super::{Admin, Deadline, Error, RetryPolicy};
 
 impl Admin {
     /// Enables local checks: each node confirms from its own state that an access token or a
@@ -17,13 +17,13 @@ impl Admin {
         except: &[String],
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<String>, Error> {
-        let asked = pb::SetLocalChecksRequest {
+        let request = pb::SetLocalChecksRequest {
             enabled: Some(true),
             record_kinds: more.to_vec(),
             except_record_kinds: except.to_vec(),
         };
-        let set = self.call(Repeat::Never, deadline, asked).await?;
-        Ok(set.local_checks.unwrap_or_default().record_kinds)
+        let response = self.call(RetryPolicy::Never, deadline, request).await?;
+        Ok(response.local_checks.unwrap_or_default().record_kinds)
     }
 
     /// Disables local checks, so that every check is linearizable. This is the default.
@@ -31,7 +31,7 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors). The call is safe to retry.
     pub async fn disable_local_checks(&self, deadline: impl Into<Deadline>) -> Result<(), Error> {
-        let asked = pb::SetLocalChecksRequest { enabled: Some(false), ..Default::default() };
-        self.call(Repeat::Never, deadline, asked).await.map(drop)
+        let request = pb::SetLocalChecksRequest { enabled: Some(false), ..Default::default() };
+        self.call(RetryPolicy::Never, deadline, request).await.map(drop)
     }
 }

@@ -51,7 +51,7 @@ impl MemberHistory {
     /// Returns whether the member has every event from `since` on.
     #[must_use]
     pub fn knows_all(&self, since: UnixMs) -> bool {
-        self.lost == 0 && self.since.is_some_and(|begun| begun <= since)
+        self.lost == 0 && self.since.is_some_and(|start| start <= since)
     }
 }
 
@@ -71,10 +71,11 @@ impl Admin {
             WhoseLogins::Session(session) => Whose::Session(session.clone()),
             WhoseLogins::Family(family) => Whose::FamilyId(Bytes::copy_from_slice(&family.0)),
         };
-        let asked = v1::GetLoginHistoryRequest { tenant: tenant.to_owned(), whose: Some(whose) };
-        let found = self.read(deadline, asked).await?;
-        let events = found.events.into_iter().map(login::decode).collect::<Result<_, _>>();
-        let logins = found.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
+        let request = v1::GetLoginHistoryRequest { tenant: tenant.to_owned(), whose: Some(whose) };
+        let response = self.read(deadline, request).await?;
+        let events = response.events.into_iter().map(login::decode).collect::<Result<_, _>>();
+        let logins =
+            response.logins.into_iter().map(token::family::decode).collect::<Result<_, _>>();
         let member = |member: v1::MemberHistory| MemberHistory {
             node_id: member.node_id,
             since: Some(UnixMs(member.since_unix_ms)).filter(|since| since.0 > 0),
@@ -83,7 +84,7 @@ impl Admin {
         Ok(LoginHistory {
             events: events.map_err(Error::protocol)?,
             logins: logins.map_err(Error::protocol)?,
-            members: found.members.into_iter().map(member).collect(),
+            members: response.members.into_iter().map(member).collect(),
         })
     }
 }

@@ -7,10 +7,12 @@ use jeton_wire::oauth_client;
 use jeton_wire::pb::admin_v1 as pb;
 
 use super::Admin;
-use super::identities::{HeldKey, ReleasedStream, held, released, to_pb};
+use super::identities::{
+    HeldKey, ReleasedStream, decode_keys, decode_released_streams, encode_keys,
+};
 use crate::client::Deadline;
 use crate::error::Error;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// A client of `/oauth2/revoke` and `/oauth2/introspect`, as the cluster stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,20 +62,20 @@ impl OauthClient {
             revoke: oauth_client::reach_to_pb(self.revoke),
             introspect: oauth_client::reach_to_pb(self.introspect),
             access_token_kind: self.access_token_kind.clone().unwrap_or_default(),
-            secrets: to_pb(&self.secrets, new),
+            secrets: encode_keys(&self.secrets, new),
             version: self.version,
         }
     }
 
-    fn of(client: pb::OauthClient) -> Result<Self, Error> {
-        let asked = oauth_client::asked(Some(&client));
-        let read = asked.map_err(Error::protocol)?.client;
+    fn from_pb(client: pb::OauthClient) -> Result<Self, Error> {
+        let request = oauth_client::from_pb(Some(&client));
+        let decoded = request.map_err(Error::protocol)?.client;
         Ok(Self {
-            kind: read.kind,
-            revoke: read.revoke,
-            introspect: read.introspect,
-            access_token_kind: read.access_token_kind.map(|kind| kind.to_string()),
-            secrets: held(&client.secrets),
+            kind: decoded.kind,
+            revoke: decoded.revoke,
+            introspect: decoded.introspect,
+            access_token_kind: decoded.access_token_kind.map(|kind| kind.to_string()),
+            secrets: decode_keys(&client.secrets),
             tenant: client.tenant,
             id: client.id,
             version: client.version,
@@ -90,9 +92,9 @@ impl Admin {
         &self,
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<OauthClient>, Error> {
-        let asked = pb::ListOauthClientsRequest {};
-        let all = self.read(deadline, asked).await?;
-        all.clients.into_iter().map(OauthClient::of).collect()
+        let request = pb::ListOauthClientsRequest {};
+        let response = self.read(deadline, request).await?;
+        response.clients.into_iter().map(OauthClient::from_pb).collect()
     }
 
     /// Creates or replaces a client, if the cluster's copy is still at the same version.
@@ -107,9 +109,9 @@ impl Admin {
         new_secret: Option<(KeyHash, Option<UnixMs>)>,
         deadline: impl Into<Deadline>,
     ) -> Result<OauthClient, Error> {
-        let asked = pb::SetOauthClientRequest { client: Some(client.to_pb(new_secret)) };
-        let set = self.call(Repeat::Never, deadline, asked).await?;
-        OauthClient::of(set.client.unwrap_or_default())
+        let request = pb::SetOauthClientRequest { client: Some(client.to_pb(new_secret)) };
+        let response = self.call(RetryPolicy::Never, deadline, request).await?;
+        OauthClient::from_pb(response.client.unwrap_or_default())
     }
 
     /// Removes a client, if the cluster's copy is still at the same version.
@@ -136,7 +138,7 @@ impl Admin {
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<ReleasedStream>, Error> {
         let OauthClient { tenant, id, version, .. } = client.clone();
-        let asked = pb::RemoveOauthClientRequest { tenant, id, version };
-        Ok(released(self.call(Repeat::Never, deadline, asked).await?.streams))
+        let request = pb::RemoveOauthClientRequest { tenant, id, version };
+        Ok(decode_released_streams(self.call(RetryPolicy::Never, deadline, request).await?.streams))
     }
 }

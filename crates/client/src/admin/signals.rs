@@ -11,7 +11,7 @@ use super::Admin;
 use crate::builder::setters;
 use crate::client::Deadline;
 use crate::error::Error;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// The issuer that signs for a tenant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,7 +191,7 @@ impl Stream {
         }
     }
 
-    fn of(stream: pb::Stream) -> Self {
+    fn from_pb(stream: pb::Stream) -> Self {
         Self {
             delivery: match stream.delivery {
                 Some(Pb::PushUrl(url)) => Delivery::Push(url),
@@ -247,9 +247,9 @@ impl Admin {
         change: &IssuerChange,
         deadline: impl Into<Deadline>,
     ) -> Result<Issuer, Error> {
-        let asked = pb::SetIssuerRequest { tenant: tenant.to_owned(), ..change.0.clone() };
-        let set = self.call(Repeat::Never, deadline, asked).await?;
-        Ok(issuer(set.issuer.unwrap_or_default()))
+        let request = pb::SetIssuerRequest { tenant: tenant.to_owned(), ..change.0.clone() };
+        let response = self.call(RetryPolicy::Never, deadline, request).await?;
+        Ok(issuer(response.issuer.unwrap_or_default()))
     }
 
     /// Removes the issuer of a tenant, so that nobody signs for the tenant any more.
@@ -261,8 +261,8 @@ impl Admin {
         tenant: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let asked = pb::RemoveIssuerRequest { tenant: tenant.to_owned() };
-        self.call(Repeat::Never, deadline, asked).await.map(|_| ())
+        let request = pb::RemoveIssuerRequest { tenant: tenant.to_owned() };
+        self.call(RetryPolicy::Never, deadline, request).await.map(|_| ())
     }
 
     /// Returns all issuers, in order of tenants.
@@ -270,9 +270,9 @@ impl Admin {
     /// # Errors
     /// Fails with the [common errors](Error#common-errors).
     pub async fn issuers(&self, deadline: impl Into<Deadline>) -> Result<Vec<Issuer>, Error> {
-        let asked = pb::ListIssuersRequest { tenant: String::new() };
-        let all = self.read(deadline, asked).await?;
-        Ok(all.issuers.into_iter().map(issuer).collect())
+        let request = pb::ListIssuersRequest { tenant: String::new() };
+        let response = self.read(deadline, request).await?;
+        Ok(response.issuers.into_iter().map(issuer).collect())
     }
 
     /// Creates or changes a stream. `authorization` is the value of the `Authorization` header when
@@ -288,9 +288,9 @@ impl Admin {
     ) -> Result<Stream, Error> {
         let authorization = authorization.as_bytes().to_vec().into();
         let stream = Some(stream.to_pb());
-        let asked = pb::SetStreamRequest { stream, authorization };
-        let set = self.call(Repeat::Never, deadline, asked).await?;
-        Ok(Stream::of(set.stream.unwrap_or_default()))
+        let request = pb::SetStreamRequest { stream, authorization };
+        let response = self.call(RetryPolicy::Never, deadline, request).await?;
+        Ok(Stream::from_pb(response.stream.unwrap_or_default()))
     }
 
     /// Immediately resends all events that the receiver has refused, instead of waiting for the
@@ -308,9 +308,9 @@ impl Admin {
         let tenant = tenant.to_owned();
         let id = id.to_owned();
         let stream = Some(pb::Stream { tenant, id, ..pb::Stream::default() });
-        let asked = pb::SetStreamRequest { stream, ..pb::SetStreamRequest::default() };
-        let set = self.call(Repeat::Never, deadline, asked).await?;
-        Ok(Stream::of(set.stream.unwrap_or_default()))
+        let request = pb::SetStreamRequest { stream, ..pb::SetStreamRequest::default() };
+        let response = self.call(RetryPolicy::Never, deadline, request).await?;
+        Ok(Stream::from_pb(response.stream.unwrap_or_default()))
     }
 
     /// Removes a stream.
@@ -323,8 +323,8 @@ impl Admin {
         id: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let asked = pb::RemoveStreamRequest { tenant: tenant.to_owned(), id: id.to_owned() };
-        self.call(Repeat::Never, deadline, asked).await.map(|_| ())
+        let request = pb::RemoveStreamRequest { tenant: tenant.to_owned(), id: id.to_owned() };
+        self.call(RetryPolicy::Never, deadline, request).await.map(|_| ())
     }
 
     /// Returns all streams of a tenant, in order of names.
@@ -336,8 +336,8 @@ impl Admin {
         tenant: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<Stream>, Error> {
-        let asked = pb::ListStreamsRequest { tenant: tenant.to_owned() };
-        let all = self.read(deadline, asked).await?;
-        Ok(all.streams.into_iter().map(Stream::of).collect())
+        let request = pb::ListStreamsRequest { tenant: tenant.to_owned() };
+        let response = self.read(deadline, request).await?;
+        Ok(response.streams.into_iter().map(Stream::from_pb).collect())
     }
 }

@@ -86,7 +86,7 @@ pub enum NodeState {
 }
 
 impl NodeState {
-    fn of(state: i32) -> Self {
+    fn from_pb(state: i32) -> Self {
         match pb::NodeState::try_from(state) {
             Ok(pb::NodeState::Starting) => Self::Starting,
             Ok(pb::NodeState::Waiting) => Self::Waiting,
@@ -159,7 +159,7 @@ impl Problem {
             kind: problem.kind,
             what: problem.what,
             advice: problem.advice,
-            node_id: unless_zero(problem.node_id),
+            node_id: non_zero(problem.node_id),
         }
     }
 }
@@ -175,7 +175,7 @@ impl ClusterStatus {
         Ok(Self {
             cluster,
             node_id: status.node_id,
-            leader_id: unless_zero(status.leader_id),
+            leader_id: non_zero(status.leader_id),
             term: status.term,
             last_log_index: status.last_log_index,
             applied_index: status.applied_index,
@@ -186,8 +186,8 @@ impl ClusterStatus {
             log_entries: status.log_entries,
             commands_applied: status.commands_applied,
             checkpoint_index: status.checkpoint_index,
-            base_index: unless_zero(status.base_index),
-            state: NodeState::of(status.state),
+            base_index: non_zero(status.base_index),
+            state: NodeState::from_pb(status.state),
             missing_members: status.missing_members,
             problems: status.problems.into_iter().map(Problem::decode).collect(),
             not_ready: (!status.ready).then_some(status.why_not_ready),
@@ -205,7 +205,9 @@ impl ClusterStatus {
 
 impl Member {
     fn decode(member: pb::Member) -> Self {
-        let trip = |it: pb::RoundTrip| (it.node_id, Duration::from_micros(it.micros.into()));
+        let decode_round_trip = |round_trip: pb::RoundTrip| {
+            (round_trip.node_id, Duration::from_micros(round_trip.micros.into()))
+        };
         Self {
             node_id: member.node_id,
             peer_address: member.peer_address,
@@ -223,11 +225,11 @@ impl Member {
             report: member.report.unwrap_or_default(),
             checks: member.checks.unwrap_or_default(),
             leader_priority: member.leader_priority,
-            round_trips: member.round_trips.into_iter().map(trip).collect(),
+            round_trips: member.round_trips.into_iter().map(decode_round_trip).collect(),
         }
     }
 }
 
-fn unless_zero(number: u64) -> Option<u64> {
+fn non_zero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }

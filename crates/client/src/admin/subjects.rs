@@ -7,7 +7,7 @@ use jeton_wire::pb::v1;
 use super::Admin;
 use crate::client::Deadline;
 use crate::error::Error;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// A row about a subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,12 +61,12 @@ impl Admin {
         after: Option<&SubjectPage>,
         deadline: impl Into<Deadline>,
     ) -> Result<SubjectPage, Error> {
-        let asked = v1::ExportSubjectRequest {
+        let request = v1::ExportSubjectRequest {
             tenant: tenant.to_owned(),
             subject: subject.to_owned(),
             page_token: after.map(|page| page.next.clone()).unwrap_or_default(),
         };
-        let page = self.read(deadline, asked).await?;
+        let page = self.read(deadline, request).await?;
         let row = |row: v1::KeptRow| KeptRow { json: row.json, payload: row.payload };
         let rows = page.rows.into_iter().map(row).collect();
         Ok(SubjectPage { rows, next: page.next_page_token })
@@ -88,9 +88,9 @@ impl Admin {
         loop {
             let tenant = tenant.to_owned();
             let subject = subject.to_owned();
-            let asked = v1::EraseSubjectRequest { tenant, subject, page_token };
+            let request = v1::EraseSubjectRequest { tenant, subject, page_token };
             // Each step is idempotent.
-            let step = self.call(Repeat::Named, deadline, asked).await?;
+            let step = self.call(RetryPolicy::Idempotent, deadline, request).await?;
             rows += step.erased;
             page_token = step.next_page_token;
             if page_token.is_empty() {

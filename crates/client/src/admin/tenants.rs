@@ -5,13 +5,13 @@ use jeton_types::command::RecordKindSettings;
 use jeton_types::ids::{Kid, RecordKind, TenantId};
 use jeton_types::reply::TenantView;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 
 use super::{Admin, SettingsChange};
-use crate::client::{Calling, Deadline};
+use crate::client::{CallFuture, Deadline};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
-use crate::transport::retry::Repeat;
+use crate::id::{IntoId, validate_id};
+use crate::transport::retry::RetryPolicy;
 
 /// One page of tenants, in order of name.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,7 +33,8 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        self.send_create_tenant(name(tenant)?, settings, false, deadline.into()).await
+        self.send_create_tenant(validate_tenant_name(tenant)?, settings, false, deadline.into())
+            .await
     }
 
     /// Creates a tenant even if a deleted one had its name. The new tenant is empty, and denies the
@@ -48,7 +49,8 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        self.send_create_tenant(name(tenant)?, settings, true, deadline.into()).await
+        self.send_create_tenant(validate_tenant_name(tenant)?, settings, true, deadline.into())
+            .await
     }
 
     async fn send_create_tenant(
@@ -58,15 +60,16 @@ impl Admin {
         reuse_name: bool,
         deadline: Deadline,
     ) -> Result<TenantView, Error> {
-        let asked = pb::CreateTenantRequest {
+        let request = pb::CreateTenantRequest {
             tenant,
             request_id: self.request_id()?,
             reuse_name,
             settings: Some(settings.encode()),
             age_ms: 0,
         };
-        let made = self.named(deadline, asked, |it| &mut it.age_ms).await?;
-        tenant_view(made.tenant)
+        let response =
+            self.call_idempotent(deadline, request, |request| &mut request.age_ms).await?;
+        decode_tenant(response.tenant)
     }
 
     /// Changes a tenant's settings. If `version` is given, the tenant must still be at it. Omitted
@@ -82,17 +85,18 @@ impl Admin {
         settings: SettingsChange,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        let tenant = name(tenant)?;
+        let tenant = validate_tenant_name(tenant)?;
         let request_id = self.request_id()?;
-        let asked = pb::SetTenantRequest {
+        let request = pb::SetTenantRequest {
             tenant,
             request_id,
             version,
             settings: Some(settings.encode()),
             age_ms: 0,
         };
-        let set = self.named(deadline, asked, |it| &mut it.age_ms).await?;
-        tenant_view(set.tenant)
+        let response =
+            self.call_idempotent(deadline, request, |request| &mut request.age_ms).await?;
+        decode_tenant(response.tenant)
     }
 
     /// Revokes everything of a tenant, and deletes it with all of its data. Only
@@ -108,10 +112,11 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         each_call: std::time::Duration,
     ) -> Result<u64, Error> {
-        let asked = pb::DeleteTenantRequest { tenant: name(tenant)?, forever: true };
+        let request =
+            pb::DeleteTenantRequest { tenant: validate_tenant_name(tenant)?, forever: true };
         let mut rows = 0;
         loop {
-            let step = self.call(Repeat::Named, each_call, asked.clone()).await?;
+            let step = self.call(RetryPolicy::Idempotent, each_call, request.clone()).await?;
             rows += step.removed;
             if !step.more {
                 return Ok(rows);
@@ -128,9 +133,9 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantView, Error> {
-        let asked = pb::GetTenantRequest { tenant: name(tenant)? };
-        let shown = self.read(deadline, asked).await?;
-        tenant_view(shown.tenant)
+        let request = pb::GetTenantRequest { tenant: validate_tenant_name(tenant)? };
+        let response = self.read(deadline, request).await?;
+        decode_tenant(response.tenant)
     }
 
     /// Returns up to `size_max` tenants (at most 1,000), from the beginning or from where the last
@@ -144,12 +149,12 @@ impl Admin {
         page: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<TenantPage, Error> {
-        let asked = pb::ListTenantsRequest {
+        let request = pb::ListTenantsRequest {
             page_size: size_max,
             page_token: page.unwrap_or_default().to_owned(),
         };
-        let listed = self.read(deadline, asked).await?;
-        let tenants = listed.tenants.into_iter().map(|tenant| tenant_view(Some(tenant)));
+        let listed = self.read(deadline, request).await?;
+        let tenants = listed.tenants.into_iter().map(|tenant| decode_tenant(Some(tenant)));
         let next = Some(listed.next_page_token).filter(|token| !token.is_empty());
         Ok(TenantPage { tenants: tenants.collect::<Result<_, _>>()?, next })
     }
@@ -163,13 +168,14 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         deadline: impl Into<Deadline>,
     ) -> Result<Kid, Error> {
-        let tenant = name(tenant)?;
+        let tenant = validate_tenant_name(tenant)?;
         let request_id = self.request_id()?;
-        let asked = pb::RotateTenantKeyRequest { tenant, request_id, age_ms: 0 };
-        let made = self.named(deadline, asked, |it| &mut it.age_ms).await?;
-        u16::try_from(made.kid)
+        let request = pb::RotateTenantKeyRequest { tenant, request_id, age_ms: 0 };
+        let response =
+            self.call_idempotent(deadline, request, |request| &mut request.age_ms).await?;
+        u16::try_from(response.kid)
             .map(Kid)
-            .map_err(|_| Error::protocol(format!("the key number {} is above 65535", made.kid)))
+            .map_err(|_| Error::protocol(format!("the key number {} is above 65535", response.kid)))
     }
 
     /// Marks a key as compromised. From then on, a replay of a token under this key revokes
@@ -183,11 +189,11 @@ impl Admin {
         kid: Kid,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let tenant = name(tenant)?;
+        let tenant = validate_tenant_name(tenant)?;
         let request_id = self.request_id()?;
-        let asked =
+        let request =
             pb::MarkKeyCompromisedRequest { tenant, request_id, kid: u32::from(kid.0), age_ms: 0 };
-        self.named(deadline, asked, |it| &mut it.age_ms).await.map(|_| ())
+        self.call_idempotent(deadline, request, |request| &mut request.age_ms).await.map(|_| ())
     }
 
     /// Configures a kind of records: how reads treat expired records, for records that are put from
@@ -220,16 +226,16 @@ impl Admin {
         logins: Option<bool>,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let tenant = name(tenant)?;
+        let tenant = validate_tenant_name(tenant)?;
         let request_id = self.request_id()?;
-        let kind = checked("kind", kind)?;
-        let asked = pb::SetRecordKindRequest {
+        let kind = validate_id("kind", kind)?;
+        let request = pb::SetRecordKindRequest {
             tenant,
             request_id,
             age_ms: 0,
-            kind: Some(jeton_wire::admin::record_kind(&kind, &settings, logins)),
+            kind: Some(jeton_wire::admin::record_kind_to_pb(&kind, &settings, logins)),
         };
-        self.named(deadline, asked, |it| &mut it.age_ms).await.map(|_| ())
+        self.call_idempotent(deadline, request, |request| &mut request.age_ms).await.map(|_| ())
     }
 
     /// Returns the kinds of records that were configured, shorter names first, at most 256.
@@ -255,10 +261,10 @@ impl Admin {
         tenant: impl IntoId<TenantId>,
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<(RecordKind, RecordKindSettings, Option<bool>)>, Error> {
-        let asked = pb::ListRecordKindsRequest { tenant: name(tenant)? };
-        let listed = self.read(deadline, asked).await?;
+        let request = pb::ListRecordKindsRequest { tenant: validate_tenant_name(tenant)? };
+        let listed = self.read(deadline, request).await?;
         let kinds = listed.kinds.iter().map(|listed| {
-            let decoded = jeton_wire::admin::record_kind_from(listed);
+            let decoded = jeton_wire::admin::record_kind_from_pb(listed);
             decoded.map(|(kind, settings)| (kind, settings, listed.logins))
         });
         let kinds = kinds.collect::<Result<_, _>>();
@@ -266,16 +272,16 @@ impl Admin {
     }
 
     /// Sends a mutation that has a request id, and updates the request's age for each attempt.
-    fn named<M: Asks + Clone + 'static>(
+    fn call_idempotent<M: UnaryRequest + Clone + 'static>(
         &self,
         deadline: impl Into<Deadline>,
-        asked: M,
+        request: M,
         age_ms: fn(&mut M) -> &mut u64,
-    ) -> Calling<'_, M::Response> {
-        self.stamped(Repeat::Named, deadline, move |stamp| {
-            let mut asked = asked.clone();
-            *age_ms(&mut asked) = stamp.age_ms;
-            asked
+    ) -> CallFuture<'_, M::Response> {
+        self.call_with_timing(RetryPolicy::Idempotent, deadline, move |stamp| {
+            let mut request = request.clone();
+            *age_ms(&mut request) = stamp.age_ms;
+            request
         })
     }
 
@@ -284,11 +290,11 @@ impl Admin {
     }
 }
 
-fn name(tenant: impl IntoId<TenantId>) -> Result<String, Error> {
-    checked("tenant", tenant).map(|tenant| tenant.as_str().to_owned())
+fn validate_tenant_name(tenant: impl IntoId<TenantId>) -> Result<String, Error> {
+    validate_id("tenant", tenant).map(|tenant| tenant.as_str().to_owned())
 }
 
-fn tenant_view(tenant: Option<pb::Tenant>) -> Result<TenantView, Error> {
+fn decode_tenant(tenant: Option<pb::Tenant>) -> Result<TenantView, Error> {
     let tenant = tenant.ok_or_else(|| Error::protocol("the response contains no tenant"))?;
-    jeton_wire::admin::tenant_view(&tenant).map_err(Error::protocol)
+    jeton_wire::admin::tenant_from_pb(&tenant).map_err(Error::protocol)
 }

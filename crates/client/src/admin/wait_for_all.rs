@@ -9,13 +9,13 @@ use tokio::time::Instant;
 use super::Admin;
 use crate::client::Deadline;
 use crate::error::Error;
-use crate::transport::call::Stamp;
-use crate::transport::retry::Repeat;
+use crate::transport::call::AttemptTiming;
+use crate::transport::retry::RetryPolicy;
 
 /// The part of an attempt's timeout that is reserved for the response to arrive.
-const WAY_BACK: Duration = Duration::from_millis(250);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(250);
 /// The minimum time before the deadline for starting another request.
-const LAST_ROUND: Duration = Duration::from_millis(500);
+const RETRY_TIME_MIN: Duration = Duration::from_millis(500);
 /// The maximum time that one request waits on the server.
 const WAIT_MAX_MS: u64 = 60_000;
 
@@ -43,18 +43,23 @@ impl Admin {
     ) -> Result<Option<Pending>, Error> {
         let deadline = deadline.into();
         loop {
-            let ask = |stamp: Stamp| {
-                let wait = stamp.left.saturating_sub(WAY_BACK).max(stamp.left / 2).as_millis();
+            let build_request = |stamp: AttemptTiming| {
+                let wait = stamp
+                    .remaining
+                    .saturating_sub(RESPONSE_MARGIN)
+                    .max(stamp.remaining / 2)
+                    .as_millis();
                 let wait_ms = u64::try_from(wait).unwrap_or(u64::MAX).clamp(1, WAIT_MAX_MS);
                 v1::WaitForAllRequest { position: position.0, wait_ms }
             };
-            let answer = self.stamped(Repeat::Read, deadline, ask).await?;
-            if answer.pending.is_empty() {
+            let response =
+                self.call_with_timing(RetryPolicy::Read, deadline, build_request).await?;
+            if response.pending.is_empty() {
                 return Ok(None);
             }
-            if Instant::now() + LAST_ROUND >= deadline.at() {
-                let nodes = answer.pending.into_iter();
-                let safe_after = Duration::from_millis(answer.bounded_reads_safe_after_ms);
+            if Instant::now() + RETRY_TIME_MIN >= deadline.at() {
+                let nodes = response.pending.into_iter();
+                let safe_after = Duration::from_millis(response.bounded_reads_safe_after_ms);
                 return Ok(Some(Pending {
                     nodes: nodes.map(|member| (member.node, member.client_addr)).collect(),
                     bounded_reads_safe_after: safe_after,

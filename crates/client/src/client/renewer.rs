@@ -17,49 +17,49 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::client::Deadline;
-use crate::client::hold::Hold;
-use crate::client::tenant::{Tenant, answer_to, unless_refused};
+use crate::client::lease_state::LeaseState;
+use crate::client::tenant::{Tenant, decode_response, into_value};
 use crate::error::Error;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// Leases that are due within this fraction (1/n) of their duration are renewed along with those
 /// that are due now.
-const ALONG_PART: u32 = 6;
+const BATCH_WINDOW_DIVISOR: u32 = 6;
 /// The attempt timeout of a renewal is this fraction (1/n) of the shortest lease in the batch.
-const PACE_PART: u32 = 6;
+const ATTEMPT_TIMEOUT_DIVISOR: u32 = 6;
 /// A failed renewal is retried after this fraction (1/n) of the lease's duration.
-const AGAIN_PART: u32 = 30;
+const RETRY_DELAY_DIVISOR: u32 = 30;
 
 #[derive(Default)]
 struct RenewalQueue {
-    holds: Vec<Weak<Hold>>,
+    leases: Vec<Weak<LeaseState>>,
     running: bool,
 }
 
 /// The task that renews all leases of a client.
 #[derive(Default)]
 pub(crate) struct Renewer {
-    kept: Mutex<RenewalQueue>,
-    more: Notify,
+    queue: Mutex<RenewalQueue>,
+    wakeup: Notify,
 }
 
 impl Renewer {
     /// Adds a lease to renew. Needs a tokio runtime.
-    pub(crate) fn take_in(self: &Arc<Self>, hold: &Arc<Hold>) {
-        let mut kept = self.kept.lock();
-        kept.holds.push(Arc::downgrade(hold));
-        if !std::mem::replace(&mut kept.running, true) {
+    pub(crate) fn register(self: &Arc<Self>, lease: &Arc<LeaseState>) {
+        let mut queue = self.queue.lock();
+        queue.leases.push(Arc::downgrade(lease));
+        if !std::mem::replace(&mut queue.running, true) {
             tokio::spawn(Arc::clone(self).run());
         }
-        drop(kept);
-        self.more.notify_one();
+        drop(queue);
+        self.wakeup.notify_one();
     }
 
     async fn run(self: Arc<Self>) {
         while let Some(next) = self.renew_due() {
             tokio::select! {
                 biased;
-                () = self.more.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = tokio::time::sleep_until(next) => {}
             }
         }
@@ -69,30 +69,35 @@ impl Renewer {
     /// left.
     fn renew_due(self: &Arc<Self>) -> Option<Instant> {
         let now = Instant::now();
-        let held: Vec<Arc<Hold>> = {
-            let mut kept = self.kept.lock();
-            kept.holds.retain(|hold| hold.upgrade().is_some_and(|hold| hold.until() > now));
-            let held: Vec<_> = kept.holds.iter().filter_map(Weak::upgrade).collect();
-            kept.running = !held.is_empty();
-            held
+        let active: Vec<Arc<LeaseState>> = {
+            let mut queue = self.queue.lock();
+            queue
+                .leases
+                .retain(|lease| lease.upgrade().is_some_and(|lease| lease.deadline() > now));
+            let active: Vec<_> = queue.leases.iter().filter_map(Weak::upgrade).collect();
+            queue.running = !active.is_empty();
+            active
         };
-        let next = held.iter().map(|hold| hold.due()).min()?;
+        let next = active.iter().map(|lease| lease.renew_at()).min()?;
         if next > now {
             return Some(next);
         }
-        let mut due: BTreeMap<TenantId, Vec<Arc<Hold>>> = BTreeMap::new();
-        for hold in held.into_iter().filter(|hold| hold.due() <= now + hold.ttl / ALONG_PART) {
+        let mut due: BTreeMap<TenantId, Vec<Arc<LeaseState>>> = BTreeMap::new();
+        for lease in active
+            .into_iter()
+            .filter(|lease| lease.renew_at() <= now + lease.ttl / BATCH_WINDOW_DIVISOR)
+        {
             // Don't renew the lease again until this renewal completes or the lease expires.
-            hold.set_due(hold.until());
-            due.entry(hold.tenant.id().clone()).or_default().push(hold);
+            lease.set_renew_at(lease.deadline());
+            due.entry(lease.tenant.id().clone()).or_default().push(lease);
         }
-        for holds in due.into_values() {
-            for batch in holds.chunks(limits::RENEW_LEASES_MAX) {
+        for leases in due.into_values() {
+            for batch in leases.chunks(limits::RENEW_LEASES_MAX) {
                 let renewer = Arc::clone(self);
                 let batch = batch.to_vec();
                 tokio::spawn(async move {
                     renew(&batch).await;
-                    renewer.more.notify_one();
+                    renewer.wakeup.notify_one();
                 });
             }
         }
@@ -101,28 +106,28 @@ impl Renewer {
 }
 
 /// Renews leases of one tenant.
-async fn renew(batch: &[Arc<Hold>]) {
+async fn renew(batch: &[Arc<LeaseState>]) {
     let Some(first) = batch.first() else { return };
     let sent_at = Instant::now();
-    let shortest = batch.iter().map(|hold| hold.ttl).min().unwrap_or(Duration::ZERO);
-    let until = batch.iter().map(|hold| hold.until()).min().unwrap_or(sent_at);
-    let names: Vec<_> = batch.iter().map(|hold| hold.name.clone()).collect();
-    let pace = shortest / PACE_PART;
-    match first.tenant.renew_paced(&names, pace, Deadline::from(until)).await {
+    let shortest = batch.iter().map(|lease| lease.ttl).min().unwrap_or(Duration::ZERO);
+    let deadline = batch.iter().map(|lease| lease.deadline()).min().unwrap_or(sent_at);
+    let names: Vec<_> = batch.iter().map(|lease| lease.name.clone()).collect();
+    let attempt_timeout = shortest / ATTEMPT_TIMEOUT_DIVISOR;
+    match first.tenant.renew_with_timeout(&names, attempt_timeout, Deadline::from(deadline)).await {
         Ok(lost) => {
-            for (place, hold) in batch.iter().enumerate() {
-                if lost.contains(&place) {
-                    hold.lose();
+            for (index, lease) in batch.iter().enumerate() {
+                if lost.contains(&index) {
+                    lease.mark_lost();
                 } else {
-                    hold.renewed(sent_at);
+                    lease.record_renewal(sent_at);
                 }
             }
         }
         Err(error) => {
             tracing::debug!(%error, "leases were not renewed");
             let now = Instant::now();
-            for hold in batch {
-                hold.set_due(now + hold.ttl / AGAIN_PART);
+            for lease in batch {
+                lease.set_renew_at(now + lease.ttl / RETRY_DELAY_DIVISOR);
             }
         }
     }
@@ -131,17 +136,19 @@ async fn renew(batch: &[Arc<Hold>]) {
 impl Tenant {
     /// Renews leases, and tries another node after `attempt_timeout`. Returns the indexes of lost
     /// leases.
-    pub(crate) async fn renew_paced(
+    pub(crate) async fn renew_with_timeout(
         &self,
         leases: &[LeaseName],
-        pace: Duration,
+        attempt_timeout: Duration,
         deadline: Deadline,
     ) -> Result<Vec<usize>, Error> {
         let renew = Renew { leases: leases.to_vec() };
         let header = self.new_header()?;
-        let make = Box::new(|| renew.request(header));
-        let response = self.call_paced(Repeat::Named, pace, deadline, make).await?;
-        let lost = unless_refused(answer_to::<Renew>(response)?)?;
-        Ok(lost.into_iter().map(|place| place as usize).collect())
+        let build_request = Box::new(|| renew.encode_request(header));
+        let response = self
+            .call_with_timeout(RetryPolicy::Idempotent, attempt_timeout, deadline, build_request)
+            .await?;
+        let lost = into_value(decode_response::<Renew>(response)?)?;
+        Ok(lost.into_iter().map(|index| index as usize).collect())
     }
 }

@@ -16,10 +16,10 @@ pub(crate) struct RepeatableWrite {
     request: RequestId,
     /// The first secret and the id of a new family.
     pub(crate) family: Zeroizing<[u8; SECRET_BYTES + 16]>,
-    began: Instant,
+    started_at: Instant,
 }
 
-crate::debug::debug_shows!(RepeatableWrite: nothing);
+crate::debug::redacted_debug!(RepeatableWrite: nothing);
 
 impl Tenant {
     /// Returns a strict handle for **one** write. If the outcome of that write is unknown, call
@@ -34,25 +34,28 @@ impl Tenant {
     /// [`Error::Entropy`] if the system provides no randomness.
     pub fn repeatable(&self) -> Result<Self, Error> {
         let mut family = Zeroizing::new([0; SECRET_BYTES + 16]);
-        self.client.fill(&mut family[..])?;
+        self.client.fill_random(&mut family[..])?;
         let request = self.client.new_request_id()?;
-        let write = RepeatableWrite { request, family, began: Instant::now() };
-        Ok(Self { repeated: Some(Arc::new(write)), ..self.strict() })
+        let write = RepeatableWrite { request, family, started_at: Instant::now() };
+        Ok(Self { repeatable_write: Some(Arc::new(write)), ..self.strict() })
     }
 
     /// Returns the `explicit` request id if there is one, or else the id of a repeatable handle.
-    pub(crate) fn chosen_id(&self, given: Option<RequestId>) -> Result<Option<RequestId>, Error> {
-        let Some(write) = &self.repeated else { return Ok(given) };
-        if millis(write.began.elapsed()) > REQUEST_TTL.0 {
+    pub(crate) fn preset_request_id(
+        &self,
+        explicit: Option<RequestId>,
+    ) -> Result<Option<RequestId>, Error> {
+        let Some(write) = &self.repeatable_write else { return Ok(explicit) };
+        if millis(write.started_at.elapsed()) > REQUEST_TTL.0 {
             let message = "this write began more than 10 minutes ago: read the state, and start \
                            over with a new handle";
-            return Err(Error::own_trouble("STALE_REQUEST", message.to_owned()));
+            return Err(Error::caller_fault("STALE_REQUEST", message.to_owned()));
         }
-        Ok(given.or(Some(write.request)))
+        Ok(explicit.or(Some(write.request)))
     }
 
     /// Returns a handle on which each write is a new request.
-    pub(crate) fn unrepeated(&self) -> Self {
-        Self { repeated: None, ..self.clone() }
+    pub(crate) fn non_repeatable(&self) -> Self {
+        Self { repeatable_write: None, ..self.clone() }
     }
 }

@@ -16,11 +16,11 @@ use jeton_wire::pb::v1::refusal::Code;
 
 use crate::answer::{Revoked, Updated};
 use crate::client::repeatable::RepeatableWrite;
-use crate::client::{Calling, Client, Deadline};
+use crate::client::{CallFuture, Client, Deadline};
 use crate::error::Error;
 use crate::transport::node::Node;
-use crate::transport::retry::Repeat;
-use crate::transport::router::Toward;
+use crate::transport::retry::RetryPolicy;
+use crate::transport::router::Target;
 
 /// Decodes the response `$variant`. Any other response is a protocol error.
 macro_rules! decoded {
@@ -51,16 +51,16 @@ macro_rules! read {
 pub(crate) use read;
 
 /// Returns the decoded response, or a protocol error.
-pub(crate) fn answer_or_error<T>(answer: Option<Result<T, Violation>>) -> Result<T, Error> {
-    match answer {
-        Some(answer) => answer.map_err(Error::protocol),
+pub(crate) fn response_or_error<T>(response: Option<Result<T, Violation>>) -> Result<T, Error> {
+    match response {
+        Some(response) => response.map_err(Error::protocol),
         None => Err(Error::protocol("the answer belongs to another operation")),
     }
 }
 
 /// Decodes the response to a mutation.
-pub(crate) fn answer_to<M: Mutation>(response: Response) -> Result<M::Answer, Error> {
-    answer_or_error(M::answer(response))
+pub(crate) fn decode_response<M: Mutation>(response: Response) -> Result<M::Answer, Error> {
+    response_or_error(M::decode_response(response))
 }
 
 /// A handle for calling the operations of one tenant. It is cheap to clone.
@@ -77,7 +77,7 @@ pub struct Tenant {
     pub(crate) tenant: TenantId,
     pub(crate) is_strict: bool,
     /// See [`Tenant::repeatable`].
-    pub(crate) repeated: Option<Arc<RepeatableWrite>>,
+    pub(crate) repeatable_write: Option<Arc<RepeatableWrite>>,
 }
 
 impl Tenant {
@@ -115,64 +115,74 @@ impl Tenant {
     /// must return the same request for each attempt.
     pub(crate) fn call<'a>(
         &'a self,
-        repeat: Repeat,
+        policy: RetryPolicy,
         deadline: Deadline,
-        make: impl Fn() -> Request + Send + Sync + 'a,
-    ) -> Calling<'a, Response> {
-        self.call_paced(repeat, self.client.config().attempt_timeout, deadline, Box::new(make))
+        build_request: impl Fn() -> Request + Send + Sync + 'a,
+    ) -> CallFuture<'a, Response> {
+        self.call_with_timeout(
+            policy,
+            self.client.config().attempt_timeout,
+            deadline,
+            Box::new(build_request),
+        )
     }
 
     /// Sends an operation with a custom timeout for the first attempt. All pipelined calls end up
     /// here.
-    pub(crate) fn call_paced<'a>(
+    pub(crate) fn call_with_timeout<'a>(
         &'a self,
-        repeat: Repeat,
-        pace: Duration,
+        policy: RetryPolicy,
+        attempt_timeout: Duration,
         deadline: Deadline,
-        make: Box<dyn Fn() -> Request + Send + Sync + 'a>,
-    ) -> Calling<'a, Response> {
+        build_request: Box<dyn Fn() -> Request + Send + Sync + 'a>,
+    ) -> CallFuture<'a, Response> {
         static LOGGED: Once = Once::new();
         Box::pin(async move {
             let attempt = |node: Arc<Node>, attempt| {
-                let request = make();
+                let request = build_request();
                 async move { node.call(request, attempt).await }
             };
-            let response = self.client.repeat(Toward::Any, repeat, pace, deadline, attempt).await?;
-            self.client.router.start_scout();
+            let response = self
+                .client
+                .call_with_retries(Target::Any, policy, attempt_timeout, deadline, attempt)
+                .await?;
+            self.client.router.start_discovery();
             if let Some((_, Some(refusal))) = operation::outcome(&response)
                 && let Code::TenantUnknown | Code::NameReused | Code::StaleRequest = refusal.code()
             {
                 let reason = refusal.code().as_str_name().trim_start_matches("CODE_");
-                self.fail_if_strict(Error::own_trouble(reason, refusal.message.clone()), &LOGGED)?;
+                self.fail_if_strict(Error::caller_fault(reason, refusal.message.clone()), &LOGGED)?;
             }
             Ok(response)
         })
     }
 
     /// Sends a mutation, and retries it with the request id in `header`.
-    pub(crate) async fn change<M: Mutation + Sync>(
+    pub(crate) async fn mutate<M: Mutation + Sync>(
         &self,
         header: Header<'_>,
         mutation: &M,
         deadline: impl Into<Deadline>,
     ) -> Result<M::Answer, Error> {
-        let make = || mutation.request(header);
-        answer_to::<M>(self.call(Repeat::Named, deadline.into(), make).await?)
+        let build_request = || mutation.encode_request(header);
+        decode_response::<M>(
+            self.call(RetryPolicy::Idempotent, deadline.into(), build_request).await?,
+        )
     }
 
     /// Builds the header of a mutation, with a new request id if none is given.
-    pub(crate) fn header(&self, given: Option<RequestId>) -> Result<Header<'_>, Error> {
-        Ok(Header::new(&self.tenant, self.name(self.chosen_id(given)?)?))
+    pub(crate) fn header(&self, request_id: Option<RequestId>) -> Result<Header<'_>, Error> {
+        Ok(Header::new(&self.tenant, self.request_name(self.preset_request_id(request_id)?)?))
     }
 
     /// Builds a header with a new request id, for calls that send several mutations.
     pub(crate) fn new_header(&self) -> Result<Header<'_>, Error> {
-        Ok(Header::new(&self.tenant, self.name(None)?))
+        Ok(Header::new(&self.tenant, self.request_name(None)?))
     }
 
     /// Returns the request id of a mutation. Its age is written when the request is sent.
-    pub(crate) fn name(&self, given: Option<RequestId>) -> Result<RequestName, Error> {
-        let id = given.map_or_else(|| self.client.new_request_id(), Ok)?;
+    pub(crate) fn request_name(&self, request_id: Option<RequestId>) -> Result<RequestName, Error> {
+        let id = request_id.map_or_else(|| self.client.new_request_id(), Ok)?;
         Ok(RequestName { id, age: DurationMs(0) })
     }
 }
@@ -184,23 +194,23 @@ pub(crate) fn split<const N: usize>(random: &[u8]) -> ([u8; N], &[u8]) {
 }
 
 /// Returns a mutation's result and position, or its refusal as an error.
-pub(crate) fn done<T>(answered: WriteOutcome<T>) -> Result<(T, Position), Error> {
-    let WriteOutcome { position, outcome } = answered;
-    outcome.map(|done| (done, position)).map_err(Error::Refused)
+pub(crate) fn into_result<T>(response: WriteOutcome<T>) -> Result<(T, Position), Error> {
+    let WriteOutcome { position, outcome } = response;
+    outcome.map(|value| (value, position)).map_err(Error::Refused)
 }
 
-pub(crate) fn unless_refused<T>(answered: WriteOutcome<T>) -> Result<T, Error> {
-    done(answered).map(|(done, _)| done)
+pub(crate) fn into_value<T>(response: WriteOutcome<T>) -> Result<T, Error> {
+    into_result(response).map(|(value, _)| value)
 }
 
-pub(crate) fn positioned(answered: WriteOutcome<()>) -> Result<Position, Error> {
-    done(answered).map(|((), position)| position)
+pub(crate) fn into_position(response: WriteOutcome<()>) -> Result<Position, Error> {
+    into_result(response).map(|((), position)| position)
 }
 
-pub(crate) fn updated(answered: WriteOutcome<u64>) -> Result<Updated, Error> {
-    done(answered).map(|(version, position)| Updated { position, version })
+pub(crate) fn into_updated(response: WriteOutcome<u64>) -> Result<Updated, Error> {
+    into_result(response).map(|(version, position)| Updated { position, version })
 }
 
-pub(crate) fn revoked(answered: WriteOutcome<answer::Revocation>) -> Result<Revoked, Error> {
-    done(answered).map(|(outcome, position)| Revoked { position, outcome })
+pub(crate) fn into_revoked(response: WriteOutcome<answer::Revocation>) -> Result<Revoked, Error> {
+    into_result(response).map(|(outcome, position)| Revoked { position, outcome })
 }

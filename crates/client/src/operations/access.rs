@@ -11,12 +11,12 @@ use jeton_wire::decode::Consistency;
 use jeton_wire::revocation::check_access;
 
 use crate::answer::{Read, Revoked};
-use crate::builder::Checks;
+use crate::builder::Validator;
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, done, positioned, read, revoked};
+use crate::client::tenant::{Tenant, into_position, into_result, into_revoked, read};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
-use crate::operations::revocation::TIME_MIN;
+use crate::id::{IntoId, validate_id};
+use crate::operations::revocation::TIMESTAMP_MIN;
 
 impl Tenant {
     /// Revokes an access token (RFC 7009) by its `jti` and the client that it was issued to.
@@ -36,16 +36,16 @@ impl Tenant {
         expires_at: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
-        let jti = checked("jti", jti)?;
-        let client = checked("client", client)?;
-        if expires_at.is_some_and(|end| end < TIME_MIN) {
+        let jti = validate_id("jti", jti)?;
+        let client = validate_id("client", client)?;
+        if expires_at.is_some_and(|end| end < TIMESTAMP_MIN) {
             static LOGGED: Once = Once::new();
             let problem = "is before 2001: give milliseconds".to_owned();
             self.fail_if_strict(Error::violation("expires_at", problem), &LOGGED)?;
         }
-        let expires_at = expires_at.filter(|end| *end >= TIME_MIN);
+        let expires_at = expires_at.filter(|end| *end >= TIMESTAMP_MIN);
         let revoke = RevokeAccessToken { jti, client, expires_at };
-        revoked(self.change(self.header(None)?, &revoke, deadline).await?)
+        into_revoked(self.mutate(self.header(None)?, &revoke, deadline).await?)
     }
 
     /// Reserves an entry in an OAuth Token Status List for an access token. Call this when you
@@ -62,8 +62,9 @@ impl Tenant {
         expires_at: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<StatusPlace>, Error> {
-        let track = TrackAccessToken { claims: owned("claims", claims)?, expires_at };
-        let (value, position) = done(self.change(self.header(None)?, &track, deadline).await?)?;
+        let track = TrackAccessToken { claims: validate_claims("claims", claims)?, expires_at };
+        let (value, position) =
+            into_result(self.mutate(self.header(None)?, &track, deadline).await?)?;
         Ok(Read { value, position, age: None })
     }
 
@@ -81,11 +82,11 @@ impl Tenant {
         details: &str,
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
-        let subject = checked("subject", subject)?;
+        let subject = validate_id("subject", subject)?;
         let event = event.into();
         let details = details.into();
         let signal = Signal { subject: Some(subject), stream: None, event, details };
-        positioned(self.change(self.header(None)?, &signal, deadline).await?)
+        into_position(self.mutate(self.header(None)?, &signal, deadline).await?)
     }
 
     /// Checks the claims of 1 to 256 access tokens against the tenant's revocations. Returns one
@@ -108,7 +109,7 @@ impl Tenant {
         let owned = tokens
             .iter()
             .enumerate()
-            .map(|(place, claims)| owned(&format!("tokens[{place}]"), claims));
+            .map(|(index, claims)| validate_claims(&format!("tokens[{index}]"), claims));
         let owned = owned.collect::<Result<Vec<_>, _>>()?;
         let read = read!(self, CheckAccess by check_access(&owned, consistency), deadline)?;
         if read.value.len() != tokens.len() {
@@ -124,22 +125,22 @@ impl Tenant {
     /// [`Error::Refused`] with `TenantUnknown`, [`Error::InvalidArgument`], and the [common
     /// errors](Error#common-errors).
     pub async fn position(&self, deadline: impl Into<Deadline>) -> Result<Position, Error> {
-        let nothing = [Claims::default()];
-        Ok(self.check_access(&nothing, Consistency::Linearizable, deadline).await?.position)
+        let empty_claims = [Claims::default()];
+        Ok(self.check_access(&empty_claims, Consistency::Linearizable, deadline).await?.position)
     }
 }
 
-fn owned(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Error> {
-    let mut checks = Checks::default();
+fn validate_claims(field: &str, claims: &Claims<'_>) -> Result<AccessClaims, Error> {
+    let mut validator = Validator::default();
     let owned = AccessClaims {
-        jti: claims.jti.and_then(|id| checks.id("jti", id)),
-        subject: claims.subject.and_then(|id| checks.id("subject", id)),
-        client: claims.client.and_then(|id| checks.id("client", id)),
-        device: claims.device.and_then(|id| checks.id("device", id)),
-        session: claims.session.and_then(|id| checks.id("session", id)),
+        jti: claims.jti.and_then(|id| validator.id("jti", id)),
+        subject: claims.subject.and_then(|id| validator.id("subject", id)),
+        client: claims.client.and_then(|id| validator.id("client", id)),
+        device: claims.device.and_then(|id| validator.id("device", id)),
+        session: claims.session.and_then(|id| validator.id("session", id)),
         family: claims.family,
         position: claims.position,
         issued_at: claims.issued_at,
     };
-    checks.done().map(|()| owned).map_err(|error| error.inside(field))
+    validator.finish().map(|()| owned).map_err(|error| error.with_field_prefix(field))
 }

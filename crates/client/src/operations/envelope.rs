@@ -17,7 +17,7 @@
 //! random, and each data key seals one value.
 
 use bytes::Bytes;
-use jeton_seal::{KEY_BYTES, NONCE_BYTES, Sealer, TAG_BYTES, named};
+use jeton_seal::{KEY_BYTES, NONCE_BYTES, Sealer, TAG_BYTES, encode_names};
 use jeton_types::ids::{KeyDigest, RecordKind, TenantId};
 use zeroize::Zeroizing;
 
@@ -54,7 +54,7 @@ impl RecordSecret {
     }
 }
 
-crate::debug::debug_shows!(RecordSecret: nothing);
+crate::debug::redacted_debug!(RecordSecret: nothing);
 
 /// Why a value could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -79,10 +79,10 @@ pub enum RecordSealError {
 
 /// Returns the associated data that binds a sealed value to its record.
 fn context(tenant: &TenantId, kind: &RecordKind, key: &KeyDigest) -> Vec<u8> {
-    [&named(&[tenant.as_str(), kind.as_str()]), &key.0[..]].concat()
+    [&encode_names(&[tenant.as_str(), kind.as_str()]), &key.0[..]].concat()
 }
 
-fn lock(secret: &RecordSecret, context: &[u8]) -> Sealer {
+fn key_wrapper(secret: &RecordSecret, context: &[u8]) -> Sealer {
     Sealer::new(&secret.0, INFO, context.to_vec(), &[])
 }
 
@@ -90,13 +90,13 @@ fn lock(secret: &RecordSecret, context: &[u8]) -> Sealer {
 fn seal(context: &[u8], value: &[u8], openers: &[RecordSecret], random: &[u8]) -> Bytes {
     let (data_key, random) = random.split_first_chunk().expect("enough randomness was drawn");
     let (mut nonces, _) = random.as_chunks();
-    let mut next = || nonces.split_off_first().expect("enough randomness was drawn");
+    let mut next_nonce = || nonces.split_off_first().expect("enough randomness was drawn");
     let count = u8::try_from(openers.len()).expect("there are few openers");
     let mut sealed = vec![VERSION, count];
     for opener in openers {
-        sealed.extend(lock(opener, context).seal(next(), data_key));
+        sealed.extend(key_wrapper(opener, context).seal(next_nonce(), data_key));
     }
-    sealed.extend(Sealer::under(data_key, context.to_vec()).seal(next(), value));
+    sealed.extend(Sealer::from_key(data_key, context.to_vec()).seal(next_nonce(), value));
     sealed.into()
 }
 
@@ -106,21 +106,21 @@ fn open(
     sealed: &[u8],
     secret: &RecordSecret,
 ) -> Result<Zeroizing<Vec<u8>>, RecordSealError> {
-    let length = RecordSealError::Length { len: sealed.len() };
-    let ([version, count], rest) = sealed.split_first_chunk::<2>().ok_or(length)?;
+    let length_error = RecordSealError::Length { len: sealed.len() };
+    let ([version, count], rest) = sealed.split_first_chunk::<2>().ok_or(length_error)?;
     if *version != VERSION {
         return Err(RecordSealError::Version { version: *version });
     }
     let wraps = usize::from(*count) * WRAP_BYTES;
-    let (wraps, value) = rest.split_at_checked(wraps).ok_or(length)?;
+    let (wraps, value) = rest.split_at_checked(wraps).ok_or(length_error)?;
     if value.len() < NONCE_BYTES + TAG_BYTES {
-        return Err(length);
+        return Err(length_error);
     }
-    let lock = lock(secret, context);
-    let data_key = wraps.chunks_exact(WRAP_BYTES).find_map(|wrap| lock.open(wrap));
+    let wrapper = key_wrapper(secret, context);
+    let data_key = wraps.chunks_exact(WRAP_BYTES).find_map(|wrap| wrapper.open(wrap));
     let data_key = data_key.and_then(|key| Some(Zeroizing::new(*key.first_chunk()?)));
     let data_key = data_key.ok_or(RecordSealError::Authentication)?;
-    let opened = Sealer::under(&data_key, context.to_vec()).open(value);
+    let opened = Sealer::from_key(&data_key, context.to_vec()).open(value);
     opened.ok_or(RecordSealError::Authentication)
 }
 
@@ -144,7 +144,7 @@ impl Tenant {
         }
         let len = KEY_BYTES + (openers.len() + 1) * NONCE_BYTES;
         let mut random = Zeroizing::new(vec![0; len]);
-        self.client.fill(&mut random)?;
+        self.client.fill_random(&mut random)?;
         Ok(seal(&context(self.id(), kind, &key), value.as_ref(), openers, &random))
     }
 
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use crate::operations::records::types::digest;
 
-    fn place(tenant: &str, kind: &str, key: &str) -> Vec<u8> {
+    fn record_context(tenant: &str, kind: &str, key: &str) -> Vec<u8> {
         let tenant = TenantId::new(tenant).unwrap();
         let kind = RecordKind::new(kind).unwrap();
         context(&tenant, &kind, &digest(key))
@@ -180,41 +180,41 @@ mod tests {
     }
 
     fn sealed() -> Bytes {
-        seal(&place("acme", "device", "d"), b"grant", &openers(), &[5; 32 + 3 * 24])
+        seal(&record_context("acme", "device", "d"), b"grant", &openers(), &[5; 32 + 3 * 24])
     }
 
     #[test]
-    fn each_opener_opens_it_and_nobody_else() {
-        let place = place("acme", "device", "d");
+    fn only_listed_secrets_open_a_value() {
+        let aad = record_context("acme", "device", "d");
         for opener in &openers() {
-            assert_eq!(open(&place, &sealed(), opener).unwrap()[..], b"grant"[..]);
+            assert_eq!(open(&aad, &sealed(), opener).unwrap()[..], b"grant"[..]);
         }
         let bare = RecordSecret::new("WDJB-MJHT");
         let other_pepper = Pepper::new([8; 16]).unwrap();
         let other = RecordSecret::peppered(&other_pepper, "WDJB-MJHT");
         for wrong in [bare, other, RecordSecret::new("device cod")] {
-            assert_eq!(open(&place, &sealed(), &wrong), Err(RecordSealError::Authentication));
+            assert_eq!(open(&aad, &sealed(), &wrong), Err(RecordSealError::Authentication));
         }
         assert!(!sealed().windows(5).any(|part| part == b"grant"), "the value is not in it");
         assert_eq!(sealed().len(), 5 + 42 + 2 * WRAP_BYTES);
     }
 
     #[test]
-    fn it_opens_in_no_other_place() {
+    fn value_does_not_open_for_another_record() {
         let [opener, _] = openers();
-        for place in [
-            place("acmf", "device", "d"),
-            place("acme", "devicf", "d"),
-            place("acme", "device", "e"),
-            place("acm", "edevice", "d"),
+        for aad in [
+            record_context("acmf", "device", "d"),
+            record_context("acme", "devicf", "d"),
+            record_context("acme", "device", "e"),
+            record_context("acm", "edevice", "d"),
         ] {
-            assert_eq!(open(&place, &sealed(), &opener), Err(RecordSealError::Authentication));
+            assert_eq!(open(&aad, &sealed(), &opener), Err(RecordSealError::Authentication));
         }
     }
 
     #[test]
-    fn every_flipped_bit_and_every_truncation_is_found() {
-        let place = place("acme", "device", "d");
+    fn bit_flips_and_truncation_are_detected() {
+        let aad = record_context("acme", "device", "d");
         let [opener, _] = openers();
         let sealed = sealed();
         // Changes to the other opener's wrap don't affect this one.
@@ -222,15 +222,15 @@ mod tests {
         for bit in (0..sealed.len() * 8).filter(|bit| !others.contains(bit)) {
             let mut bytes = sealed.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&place, &bytes, &opener).is_err(), "bit {bit}");
+            assert!(open(&aad, &bytes, &opener).is_err(), "bit {bit}");
         }
         for len in 0..sealed.len() {
-            assert!(open(&place, &sealed[..len], &opener).is_err(), "{len} bytes");
+            assert!(open(&aad, &sealed[..len], &opener).is_err(), "{len} bytes");
         }
     }
 
     #[test]
-    fn a_pepper_makes_other_digests_and_no_digest_opens_anything() {
+    fn peppered_digest_differs_from_plain_digest_and_secret() {
         let pepper = Pepper::new([7; 16]).unwrap();
         assert_ne!(pepper.digest("WDJB"), digest("WDJB"));
         assert_ne!(pepper.digest("WDJB").0[..], RecordSecret::peppered(&pepper, "WDJB").0[..16]);
@@ -239,17 +239,17 @@ mod tests {
 
     /// Checks the independently generated test vector in `docs/reference/records.md`.
     #[test]
-    fn the_documented_vector_is_what_is_made() {
+    fn seal_matches_the_documented_test_vector() {
         let page = include_str!("../../../../docs/reference/records.md");
         let (_, from) = page.split_once("<!-- envelope vector -->").unwrap();
         let block = from.split("```").nth(1).unwrap();
         let hex: String = block.split_whitespace().collect();
-        let place = place("acme", "device", "device code");
+        let aad = record_context("acme", "device", "device code");
         let random: Vec<u8> = (0..KEY_BYTES as u8 + 3 * NONCE_BYTES as u8).collect();
-        let made = seal(&place, b"grant", &openers(), &random);
-        assert_eq!(jeton_types::text::hex::encode(&made), hex);
+        let envelope = seal(&aad, b"grant", &openers(), &random);
+        assert_eq!(jeton_types::text::hex::encode(&envelope), hex);
         for opener in &openers() {
-            assert_eq!(open(&place, &made, opener).unwrap()[..], b"grant"[..]);
+            assert_eq!(open(&aad, &envelope, opener).unwrap()[..], b"grant"[..]);
         }
     }
 }

@@ -16,9 +16,9 @@ use zeroize::Zeroizing;
 
 use crate::answer::{Read, Revoked, Rotation, Updated, Validation};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, positioned, read, revoked, split, updated};
+use crate::client::tenant::{Tenant, into_position, into_revoked, into_updated, read, split};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 use crate::operations::families::types::{Check, FamilyUpdate, NewFamily, RotateContext};
 use crate::operations::opaque::Token;
 use crate::token::{Issued, RefreshToken};
@@ -35,21 +35,26 @@ impl Tenant {
         new: NewFamily,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued, Error> {
-        let (create, secret) = self.native_family(new)?;
-        let answered = self.change(self.header(None)?, &create, deadline).await?;
-        Issued::first(create.family, answered, |it, at| Issued::new(self.id(), secret, it, at))
+        let (create, secret) = self.prepare_native_family(new)?;
+        let response = self.mutate(self.header(None)?, &create, deadline).await?;
+        Issued::from_creation(create.family, response, |issued, position| {
+            Issued::new(self.id(), secret, issued, position)
+        })
     }
 
     /// Builds the command that creates a family of native tokens, and the secret of its first
     /// token.
-    pub(crate) fn native_family(&self, new: NewFamily) -> Result<(CreateFamily, Secret), Error> {
+    pub(crate) fn prepare_native_family(
+        &self,
+        new: NewFamily,
+    ) -> Result<(CreateFamily, Secret), Error> {
         let mut random = Zeroizing::new([0; SECRET_BYTES + 16]);
-        match &self.repeated {
+        match &self.repeatable_write {
             Some(write) => random.copy_from_slice(&write.family[..]),
-            None => self.client.fill(&mut random[..])?,
+            None => self.client.fill_random(&mut random[..])?,
         }
-        let (secret, random) = mint(&random[..]);
-        let create = new.command(FamilyId(split(random).0), secret.digest(), false)?;
+        let (secret, random) = split_secret(&random[..]);
+        let create = new.into_command(FamilyId(split(random).0), secret.digest(), false)?;
         Ok((create, secret))
     }
 
@@ -65,31 +70,32 @@ impl Tenant {
         context: RotateContext,
         deadline: impl Into<Deadline>,
     ) -> Result<Rotation, Error> {
-        let asked = self.native_rotation(token, context)?;
-        let header = self.header(Some(asked.request))?.mac(Some(&asked.mac));
-        let answered = self.change(header, &asked.rotate, deadline).await?;
-        self.rotation(asked.minted, answered)
+        let prepared = self.prepare_native_rotation(token, context)?;
+        let header = self.header(Some(prepared.request))?.mac(Some(&prepared.mac));
+        let response = self.mutate(header, &prepared.rotate, deadline).await?;
+        self.finish_rotation(prepared.parts, response)
     }
 
     /// Builds a rotation command, with its successor.
-    pub(crate) fn native_rotation(
+    pub(crate) fn prepare_native_rotation(
         &self,
         token: &RefreshToken,
         context: RotateContext,
     ) -> Result<NativeRotation, Error> {
-        let client = context.checked()?.clone();
+        let client = context.validate()?.clone();
         if context.losers == Losers::Adopt {
             let problem = "adopt: the losers of a native token get the winner's successor";
             return Err(Error::violation("losers", problem.to_owned()));
         }
         let native = token.native();
-        let place = self.seal_place(native, &client);
+        let sealing = self.seal_context(native, &client);
         let mut random = Zeroizing::new([0; SECRET_BYTES + NONCE_BYTES + 16]);
-        self.client.fill(&mut random[..])?;
-        let (successor, random) = mint(&random[..]);
+        self.client.fill_random(&mut random[..])?;
+        let (successor, random) = split_secret(&random[..]);
         let (nonce, random) = split(random);
-        let seal = seal::seal(&native.secret, place, &successor, &nonce);
-        let request = self.chosen_id(context.request)?.unwrap_or(RequestId(split(random).0));
+        let seal = seal::seal(&native.secret, sealing, &successor, &nonce);
+        let request =
+            self.preset_request_id(context.request)?.unwrap_or(RequestId(split(random).0));
 
         let (presented, mac) = native.presented();
         let rotate = Rotate {
@@ -101,26 +107,26 @@ impl Tenant {
             binding: context.binding,
             origin: context.origin,
         };
-        let minted = NativeRotationParts { token: token.clone(), client, successor };
-        Ok(NativeRotation { rotate, mac, request, minted })
+        let parts = NativeRotationParts { token: token.clone(), client, successor };
+        Ok(NativeRotation { rotate, mac, request, parts })
     }
 
-    fn seal_place<'a>(&'a self, token: &NativeToken, client: &'a ClientId) -> SealContext<'a> {
+    fn seal_context<'a>(&'a self, token: &NativeToken, client: &'a ClientId) -> SealContext<'a> {
         let NativeToken { family, generation, .. } = *token;
         SealContext { tenant: &self.tenant, family, generation, client }
     }
 
     /// Builds the result of a rotation from the response.
-    pub(crate) fn rotation(
+    pub(crate) fn finish_rotation(
         &self,
-        minted: NativeRotationParts,
-        answered: WriteOutcome<rotate::Rotated>,
+        parts: NativeRotationParts,
+        response: WriteOutcome<rotate::Rotated>,
     ) -> Result<Rotation, Error> {
-        let WriteOutcome { position, outcome } = answered;
-        let NativeRotationParts { token, client, successor } = minted;
+        let WriteOutcome { position, outcome } = response;
+        let NativeRotationParts { token, client, successor } = parts;
         let native = token.native();
-        let place = self.seal_place(native, &client);
-        let issued = |secret: Secret, issued: &answer::Issued| {
+        let sealing = self.seal_context(native, &client);
+        let issued = |secret: Secret, issued: &answer::IssuedTokenParts| {
             if (issued.family, issued.generation) != (native.family, native.generation.next()) {
                 return Err(Error::protocol("the successor is not of the next generation"));
             }
@@ -129,12 +135,16 @@ impl Tenant {
         Ok(match outcome {
             Ok(rotate::Rotated::Rotated(token)) => Rotation::Rotated(issued(successor, &token)?),
             Ok(rotate::Rotated::Replayed { token, seal }) => {
-                let opened = seal::open(&native.secret, place, &seal)?;
+                let opened = seal::open(&native.secret, sealing, &seal)?;
                 // An earlier attempt of this very call may have rotated: that counts as this call's
                 // rotation.
-                let own = opened == successor;
+                let is_own_successor = opened == successor;
                 let issued = issued(opened, &token)?;
-                if own { Rotation::Rotated(issued) } else { Rotation::Replayed(issued) }
+                if is_own_successor {
+                    Rotation::Rotated(issued)
+                } else {
+                    Rotation::Replayed(issued)
+                }
             }
             Ok(rotate::Rotated::Superseded { head }) => Rotation::Superseded { head, position },
             Ok(rotate::Rotated::Adopted(_)) => {
@@ -156,13 +166,13 @@ impl Tenant {
         check: Check,
         deadline: impl Into<Deadline>,
     ) -> Result<Validation, Error> {
-        check.checks.done()?;
-        let (token, mac) = token.shown();
+        check.checks.finish()?;
+        let (token, mac) = token.to_presented();
         let token = || encode::presented(&token, mac.as_ref());
         let client = check.client.as_ref();
         let binding = &check.binding;
-        let fresh = check.consistency;
-        match read!(self, Validate by validate(token(), client, binding, fresh), deadline) {
+        let consistency = check.consistency;
+        match read!(self, Validate by validate(token(), client, binding, consistency), deadline) {
             Ok(read) => Ok(Validation::Active(Box::new(read))),
             Err(Error::Refused(refusal)) => Ok(Validation::Refused(refusal)),
             Err(error) => Err(error),
@@ -181,9 +191,9 @@ impl Tenant {
         token: &impl Token,
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
-        let (token, mac) = token.shown();
+        let (token, mac) = token.to_presented();
         let header = self.header(None)?.mac(mac.as_ref());
-        positioned(self.change(header, &Touch { token }, deadline).await?)
+        into_position(self.mutate(header, &Touch { token }, deadline).await?)
     }
 
     /// Returns a family, whether it is active, revoked or expired. The response never contains a
@@ -213,7 +223,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Updated, Error> {
         let header = self.header(update.request)?;
-        updated(self.change(header, &update.of(family), deadline).await?)
+        into_updated(self.mutate(header, &update.into_command(family), deadline).await?)
     }
 
     /// Revokes the family of a token (RFC 7009). Any authentic token of the family works, even a
@@ -228,10 +238,10 @@ impl Tenant {
         client: impl IntoId<ClientId>,
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
-        let client = checked("client", client)?;
-        let (token, mac) = token.shown();
+        let client = validate_id("client", client)?;
+        let (token, mac) = token.to_presented();
         let header = self.header(None)?.mac(mac.as_ref());
-        revoked(self.change(header, &RevokeToken { token, client }, deadline).await?)
+        into_revoked(self.mutate(header, &RevokeToken { token, client }, deadline).await?)
     }
 
     /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
@@ -245,7 +255,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Revoked, Error> {
         let revoke = RevokeFamily { family, reason: reason.map(Into::into) };
-        revoked(self.change(self.header(None)?, &revoke, deadline).await?)
+        into_revoked(self.mutate(self.header(None)?, &revoke, deadline).await?)
     }
 }
 
@@ -254,7 +264,7 @@ pub(crate) struct NativeRotation {
     pub(crate) rotate: Rotate,
     pub(crate) mac: Mac,
     pub(crate) request: RequestId,
-    pub(crate) minted: NativeRotationParts,
+    pub(crate) parts: NativeRotationParts,
 }
 
 /// The state that the client needs to build the successor token from a rotation's response.
@@ -265,7 +275,7 @@ pub(crate) struct NativeRotationParts {
 }
 
 /// Splits off a secret. Returns it with the remaining random bytes.
-fn mint(random: &[u8]) -> (Secret, &[u8]) {
+fn split_secret(random: &[u8]) -> (Secret, &[u8]) {
     let (bytes, rest) = split::<SECRET_BYTES>(random);
     (Secret::new(bytes), rest)
 }

@@ -27,12 +27,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::client::Deadline;
-use crate::client::hold::Hold;
+use crate::client::lease_state::LeaseState;
 use crate::client::tenant::Tenant;
 use crate::error::Error;
 
 /// The timeout for releasing the lock of a dropped lease.
-const DROP_DEADLINE: Duration = Duration::from_secs(5);
+const DROP_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lease was lost before the work was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -42,20 +42,20 @@ pub struct LeaseLost;
 /// A lease on a lock. The client renews the lease in the background, and releases the lock when the
 /// lease is dropped. Use [`Lease::release`] to learn whether the release succeeded.
 pub struct Lease {
-    hold: Arc<Hold>,
+    state: Arc<LeaseState>,
     /// Whether dropping the lease releases the lock.
-    releases: AtomicBool,
+    release_on_drop: AtomicBool,
 }
 
 impl std::fmt::Debug for Lease {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let LeaseName { lock, holder, fence } = &self.hold.name;
-        let left = self.hold.until().saturating_duration_since(Instant::now());
+        let LeaseName { lock, holder, fence } = &self.state.name;
+        let remaining = self.state.deadline().saturating_duration_since(Instant::now());
         f.debug_struct("Lease")
             .field("lock", lock)
             .field("holder", holder)
             .field("fence", fence)
-            .field("left", &left)
+            .field("left", &remaining)
             .finish()
     }
 }
@@ -63,36 +63,36 @@ impl std::fmt::Debug for Lease {
 impl Lease {
     /// Creates a lease that was requested at `sent_at`. [`Lease::start_renewing`] starts its
     /// renewals.
-    pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent: Instant) -> Self {
-        let hold = Hold::new(tenant, name, ttl, sent);
-        Self { hold: Arc::new(hold), releases: AtomicBool::new(true) }
+    pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent_at: Instant) -> Self {
+        let state = LeaseState::new(tenant, name, ttl, sent_at);
+        Self { state: Arc::new(state), release_on_drop: AtomicBool::new(true) }
     }
 
     /// Renews the lease now. Returns `false` if it is lost.
     pub(crate) async fn renew(&self, deadline: Deadline) -> Result<bool, Error> {
-        let hold = &self.hold;
-        let sent = Instant::now();
-        let names = std::slice::from_ref(&hold.name);
-        let lost = hold.tenant.renew_leases(names, deadline).await?;
+        let state = &self.state;
+        let sent_at = Instant::now();
+        let names = std::slice::from_ref(&state.name);
+        let lost = state.tenant.renew_leases(names, deadline).await?;
         if !lost.is_empty() {
-            self.releases.store(false, Ordering::Release);
-            hold.lose();
+            self.release_on_drop.store(false, Ordering::Release);
+            state.mark_lost();
             return Ok(false);
         }
         // A renewal resets the deadline, regardless of how much time was left.
-        hold.restart(sent);
+        state.restart(sent_at);
         Ok(self.is_held())
     }
 
     /// Registers the lease for background renewal.
-    pub(crate) fn keep(&self) {
-        self.hold.tenant.client.renewer.take_in(&self.hold);
+    pub(crate) fn start_renewing(&self) {
+        self.state.tenant.client.renewer.register(&self.state);
     }
 
     /// Returns the lease's name: lock, holder and fence.
     #[must_use]
     pub fn name(&self) -> &LeaseName {
-        &self.hold.name
+        &self.state.name
     }
 
     /// Returns the fence, which is larger than that of every earlier grant of this lock. Send it
@@ -100,19 +100,19 @@ impl Lease {
     /// it has seen a larger fence.
     #[must_use]
     pub fn fence(&self) -> Fence {
-        self.hold.name.fence
+        self.state.name.fence
     }
 
     /// Returns the lease's deadline on this process's clock. Each renewal extends the deadline.
     #[must_use]
     pub fn until(&self) -> Instant {
-        self.hold.until()
+        self.state.deadline()
     }
 
     /// Returns whether the holder may act on the lease now.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        Instant::now() < self.hold.until()
+        Instant::now() < self.state.deadline()
     }
 
     /// Waits until the holder must stop acting on the lease: its deadline has passed, or the
@@ -124,7 +124,7 @@ impl Lease {
     /// Returns a watch on this lease for other tasks.
     #[must_use]
     pub fn watch(&self) -> LeaseWatch {
-        LeaseWatch { until: self.hold.until.subscribe() }
+        LeaseWatch { deadline: self.state.deadline.subscribe() }
     }
 
     /// Runs `work` as long as the lease is held. If the lease is lost first, the work is dropped at
@@ -136,7 +136,7 @@ impl Lease {
         tokio::select! {
             biased;
             () = self.lost() => Err(LeaseLost),
-            done = work => Ok(done),
+            output = work => Ok(output),
         }
     }
 
@@ -146,10 +146,10 @@ impl Lease {
     /// Fails with the [common errors](Error#common-errors). The lease then expires.
     pub async fn release(self, deadline: impl Into<Deadline>) -> Result<bool, Error> {
         // From here on nobody may act on the lease, however long the release takes.
-        self.hold.lose();
-        let released = self.hold.tenant.release_lease(self.hold.name.clone(), deadline).await;
+        self.state.mark_lost();
+        let released = self.state.tenant.release_lease(self.state.name.clone(), deadline).await;
         // Clear the flag last, so that `Drop` still releases the lock if this future is cancelled.
-        self.releases.store(false, Ordering::Release);
+        self.release_on_drop.store(false, Ordering::Release);
         released
     }
 
@@ -157,9 +157,9 @@ impl Lease {
     /// expires unless the caller renews it by that name.
     #[must_use]
     pub fn into_name(self) -> LeaseName {
-        self.releases.store(false, Ordering::Release);
-        self.hold.lose();
-        self.hold.name.clone()
+        self.release_on_drop.store(false, Ordering::Release);
+        self.state.mark_lost();
+        self.state.name.clone()
     }
 }
 
@@ -167,14 +167,15 @@ impl Drop for Lease {
     /// Tries to release the lock. If there is no runtime or the cluster is unreachable, the lease
     /// expires.
     fn drop(&mut self) {
-        self.hold.lose();
+        self.state.mark_lost();
         let Ok(runtime) = Handle::try_current() else { return };
-        if !self.releases.load(Ordering::Acquire) {
+        if !self.release_on_drop.load(Ordering::Acquire) {
             return;
         }
-        let hold = Arc::clone(&self.hold);
+        let state = Arc::clone(&self.state);
         runtime.spawn(async move {
-            let released = hold.tenant.release_lease(hold.name.clone(), DROP_DEADLINE).await;
+            let released =
+                state.tenant.release_lease(state.name.clone(), DROP_RELEASE_TIMEOUT).await;
             if let Err(error) = released {
                 tracing::debug!(%error, "a dropped lease was not released");
             }
@@ -185,24 +186,24 @@ impl Drop for Lease {
 /// Reports when a lease ends. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LeaseWatch {
-    until: watch::Receiver<Instant>,
+    deadline: watch::Receiver<Instant>,
 }
 
 impl LeaseWatch {
     /// Returns whether the holder may act on the lease now.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        Instant::now() < *self.until.borrow()
+        Instant::now() < *self.deadline.borrow()
     }
 
     /// Waits until the holder must stop acting on the lease.
     pub async fn lost(&mut self) {
         loop {
-            let until = *self.until.borrow_and_update();
+            let deadline = *self.deadline.borrow_and_update();
             tokio::select! {
                 biased;
-                changed = self.until.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep_until(until) => {
+                changed = self.deadline.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep_until(deadline) => {
                     // A renewal may have arrived at the same moment.
                     if !self.is_held() {
                         return;

@@ -2,12 +2,12 @@
 
 use jeton_types::ids::{ClientId, DeviceId, GrantId, SessionId, SubjectId};
 use jeton_types::read::{FamilyQuery, FamilyView};
-use jeton_wire::decode::{Consistency, PAGE_DEFAULT};
+use jeton_wire::decode::{Consistency, PAGE_SIZE_DEFAULT};
 use jeton_wire::token::count_families::{self, Count};
 use jeton_wire::token::list_families;
 
 use crate::answer::Read;
-use crate::builder::{Checks, setters};
+use crate::builder::{Validator, setters};
 use crate::client::Deadline;
 use crate::client::tenant::{Tenant, read};
 use crate::error::Error;
@@ -17,7 +17,7 @@ use crate::id::IntoId;
 /// [`Families::include_dead`] is set.
 #[derive(Debug, Clone)]
 pub struct Families {
-    checks: Checks,
+    checks: Validator,
     query: FamilyQuery,
     page_size: u32,
     consistency: Consistency,
@@ -26,9 +26,9 @@ pub struct Families {
 impl Families {
     fn new() -> Self {
         Self {
-            checks: Checks::default(),
+            checks: Validator::default(),
             query: FamilyQuery::default(),
-            page_size: PAGE_DEFAULT,
+            page_size: PAGE_SIZE_DEFAULT,
             consistency: Consistency::Linearizable,
         }
     }
@@ -129,7 +129,7 @@ impl Tenant {
         page: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyPage>, Error> {
-        families.checks.done()?;
+        families.checks.finish()?;
         let page = page.unwrap_or_default();
         if families.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 families"));
@@ -154,7 +154,7 @@ impl Tenant {
         families: &Families,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyCount>, Error> {
-        families.checks.done()?;
+        families.checks.finish()?;
         let Families { query, consistency, .. } = families;
         let count = read!(self, CountFamilies by count_families(query, *consistency), deadline)?;
         Ok(count.map(|Count { families, at_least }| FamilyCount { families, at_least }))

@@ -17,25 +17,25 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::answer::Read;
-use crate::builder::{Checks, millis, setters};
+use crate::builder::{Validator, millis, setters};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, answer_to, decoded, read, unless_refused};
+use crate::client::tenant::{Tenant, decode_response, decoded, into_value, read};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 use crate::operations::lease::Lease;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// Default duration of a lease.
-const TTL_DEFAULT: Duration = Duration::from_secs(15);
+const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(15);
 /// The timeout for withdrawing a cancelled acquisition.
-const WITHDRAW_DEADLINE: Duration = Duration::from_secs(5);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 /// If a grant took longer than this fraction (1/n) of its lease, it is renewed before it is used.
-const OLD_PART: u32 = 10;
+const STALE_GRANT_DIVISOR: u32 = 10;
 
 /// A request for a lock.
 #[derive(Debug, Clone)]
 pub struct NewLease {
-    checks: Checks,
+    checks: Validator,
     pub(crate) lock: LockName,
     holder: Option<HolderId>,
     ttl: Duration,
@@ -46,9 +46,9 @@ impl NewLease {
     /// Creates a request for a lock. The lock's name has 1 to 256 bytes, and is chosen by the
     /// callers.
     pub fn new(lock: impl IntoId<LockName>) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let lock = checks.required("lock", lock);
-        Self { checks, lock, holder: None, ttl: TTL_DEFAULT, wait: Duration::ZERO }
+        Self { checks, lock, holder: None, ttl: LEASE_TTL_DEFAULT, wait: Duration::ZERO }
     }
 }
 
@@ -99,11 +99,11 @@ pub enum Awaited {
 }
 
 /// A drop guard that withdraws an acquisition if its call is cancelled.
-struct Withdrawal {
+struct WithdrawGuard {
     armed: Option<(Tenant, LockName, RequestId)>,
 }
 
-impl Drop for Withdrawal {
+impl Drop for WithdrawGuard {
     /// Tries to withdraw the acquisition. If that fails, the wait times out or the lease expires.
     fn drop(&mut self) {
         let Some((tenant, lock, acquire)) = self.armed.take() else { return };
@@ -132,67 +132,69 @@ impl Tenant {
         new: NewLease,
         deadline: impl Into<Deadline>,
     ) -> Result<Acquisition, Error> {
-        new.checks.done()?;
+        new.checks.finish()?;
         let lock = new.lock;
         let holder = match new.holder {
             Some(holder) => holder,
-            None => checked("holder", self.client.new_request_id()?.to_string())?,
+            None => validate_id("holder", self.client.new_request_id()?.to_string())?,
         };
-        let ends = Instant::now() + new.wait;
+        let wait_deadline = Instant::now() + new.wait;
         let deadline = Deadline::from(deadline.into().at() + new.wait);
         loop {
-            let asked = Instant::now();
-            let wait = ends.saturating_duration_since(asked);
+            let sent_at = Instant::now();
+            let wait = wait_deadline.saturating_duration_since(sent_at);
             let acquire = Acquire {
                 lock: lock.clone(),
                 holder: holder.clone(),
                 ttl: millis(new.ttl),
                 wait: millis(wait),
             };
-            let answered = self.ask_for_lock(&acquire, wait, deadline).await?;
-            let granted = match answered.outcome {
+            let response = self.send_acquire(&acquire, wait, deadline).await?;
+            let granted = match response.outcome {
                 Ok(granted) => granted,
                 Err(Refusal::Held { holder, remaining }) => {
                     let remaining = Duration::from_millis(remaining.0);
                     return Ok(Acquisition::Held { holder, remaining });
                 }
-                Err(Refusal::Lost) if Instant::now() < ends => continue,
+                Err(Refusal::Lost) if Instant::now() < wait_deadline => continue,
                 Err(refusal) => return Err(Error::Refused(refusal)),
             };
             let name =
                 LeaseName { lock: lock.clone(), holder: holder.clone(), fence: granted.fence };
             let ttl = Duration::from_millis(granted.ttl.0);
-            let lease = Lease::new(self.clone(), name, ttl, asked);
+            let lease = Lease::new(self.clone(), name, ttl, sent_at);
             // After a wait, the client doesn't know how much of the lease is left.
-            let old = granted.waited || asked.elapsed() > ttl / OLD_PART;
-            if !old || lease.renew(deadline).await? {
-                lease.keep();
+            let needs_renewal = granted.waited || sent_at.elapsed() > ttl / STALE_GRANT_DIVISOR;
+            if !needs_renewal || lease.renew(deadline).await? {
+                lease.start_renewing();
                 return Ok(Acquisition::Granted(lease));
             }
-            if Instant::now() >= ends {
+            if Instant::now() >= wait_deadline {
                 return Err(Error::Refused(Refusal::Lost));
             }
         }
     }
 
-    async fn ask_for_lock(
+    async fn send_acquire(
         &self,
         acquire: &Acquire,
         wait: Duration,
         deadline: Deadline,
     ) -> Result<WriteOutcome<jeton_types::reply::Granted>, Error> {
-        let name = self.name(None)?;
+        let name = self.request_name(None)?;
         let armed = Some((self.clone(), acquire.lock.clone(), name.id));
-        let mut withdrawal = Withdrawal { armed };
-        let make = Box::new(|| acquire.request(Header::new(self.id(), name)));
+        let mut withdrawal = WithdrawGuard { armed };
+        let build_request = Box::new(|| acquire.encode_request(Header::new(self.id(), name)));
         // One attempt covers the whole wait, because a retry would only rejoin the same queue
         // entry.
-        let pace = wait + self.client.config().attempt_timeout;
-        let response = self.call_paced(Repeat::Named, pace, deadline, make).await;
+        let attempt_timeout = wait + self.client.config().attempt_timeout;
+        let response = self
+            .call_with_timeout(RetryPolicy::Idempotent, attempt_timeout, deadline, build_request)
+            .await;
         if !response.as_ref().is_err_and(Error::outcome_unknown) {
             withdrawal.armed = None;
         }
-        answer_to::<Acquire>(response?)
+        decode_response::<Acquire>(response?)
     }
 
     /// Renews leases for another full duration from now, at most 256 at once. Returns the indexes
@@ -205,8 +207,8 @@ impl Tenant {
         leases: &[LeaseName],
         deadline: impl Into<Deadline>,
     ) -> Result<Vec<usize>, Error> {
-        let pace = self.client.config().attempt_timeout;
-        self.renew_paced(leases, pace, deadline.into()).await
+        let attempt_timeout = self.client.config().attempt_timeout;
+        self.renew_with_timeout(leases, attempt_timeout, deadline.into()).await
     }
 
     /// Releases a lock. Returns `false` if its lease had ended before; then nothing changed.
@@ -218,13 +220,13 @@ impl Tenant {
         lease: LeaseName,
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
-        unless_lost(self.change(self.new_header()?, &Release { lease }, deadline).await?)
+        was_still_held(self.mutate(self.new_header()?, &Release { lease }, deadline).await?)
     }
 
     /// Withdraws an acquisition by its request id.
     async fn withdraw(&self, lock: LockName, acquire: RequestId) -> Result<(), Error> {
         let withdraw = Withdraw { lock, acquire, asked: None };
-        unless_refused(self.change(self.new_header()?, &withdraw, WITHDRAW_DEADLINE).await?)
+        into_value(self.mutate(self.new_header()?, &withdraw, WITHDRAW_TIMEOUT).await?)
     }
 
     /// Publishes a sealed result, at most 64 KiB, to all callers that wait for it, for `ttl` (at
@@ -242,7 +244,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
         let publish = Publish { lease, sealed, ttl: millis(ttl), release };
-        unless_lost(self.change(self.new_header()?, &publish, deadline).await?)
+        was_still_held(self.mutate(self.new_header()?, &publish, deadline).await?)
     }
 
     /// Waits up to `wait` for the result of a grant later than `after`, as long as a caller holds
@@ -257,18 +259,25 @@ impl Tenant {
         wait: Duration,
         deadline: impl Into<Deadline>,
     ) -> Result<Awaited, Error> {
-        let lock = checked("lock", lock)?;
-        let ends = Instant::now() + wait;
+        let lock = validate_id("lock", lock)?;
+        let wait_deadline = Instant::now() + wait;
         let deadline = Deadline::from(deadline.into().at() + wait);
-        let make = || {
-            let wait = millis(ends.saturating_duration_since(Instant::now()));
-            let asked = FlightQuery { lock: lock.clone(), after, wait };
-            Request::Await(r#await::encode(self.id(), &asked, Consistency::Linearizable))
+        let build_request = || {
+            let wait = millis(wait_deadline.saturating_duration_since(Instant::now()));
+            let query = FlightQuery { lock: lock.clone(), after, wait };
+            Request::Await(r#await::encode_request(self.id(), &query, Consistency::Linearizable))
         };
-        let pace = wait + self.client.config().attempt_timeout;
-        let response = self.call_paced(Repeat::Read, pace, deadline, Box::new(make)).await?;
-        let seen = decoded!(response, Await, r#await::answer)?;
-        Ok(match seen.outcome.map_err(Error::Refused)? {
+        let attempt_timeout = wait + self.client.config().attempt_timeout;
+        let response = self
+            .call_with_timeout(
+                RetryPolicy::Read,
+                attempt_timeout,
+                deadline,
+                Box::new(build_request),
+            )
+            .await?;
+        let read = decoded!(response, Await, r#await::decode_response)?;
+        Ok(match read.outcome.map_err(Error::Refused)? {
             Flight::Landed { fence, sealed } => Awaited::Landed { fence, sealed },
             Flight::Flying(held) => Awaited::Flying { holder: held.holder },
             Flight::Grounded => Awaited::Grounded,
@@ -285,14 +294,14 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<LockView>, Error> {
-        let lock = checked("lock", lock)?;
+        let lock = validate_id("lock", lock)?;
         read!(self, GetLock by get_lock(&lock, consistency), deadline)
     }
 }
 
 /// Converts a response to whether the lease was still held.
-fn unless_lost(answered: WriteOutcome<()>) -> Result<bool, Error> {
-    match answered.outcome {
+fn was_still_held(response: WriteOutcome<()>) -> Result<bool, Error> {
+    match response.outcome {
         Ok(()) => Ok(true),
         Err(Refusal::Lost) => Ok(false),
         Err(refusal) => Err(Error::Refused(refusal)),

@@ -24,7 +24,7 @@ use crate::client::tenant::{Tenant, decoded};
 use crate::error::Error;
 use crate::operations::families::types::{NewFamily, RotateContext};
 use crate::token::{Issued, RefreshToken};
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 pub use jeton_types::token::{OPAQUE_BYTES_MAX, OPAQUE_BYTES_MIN};
 
@@ -102,11 +102,15 @@ impl OpaqueToken {
     }
 
     /// Combines the token with the cluster's response.
-    pub(crate) fn issued(&self, it: &answer::Issued, at: Position) -> Result<Issued<Self>, Error> {
-        if it.key.is_some() {
+    pub(crate) fn to_issued(
+        &self,
+        metadata: &answer::IssuedTokenParts,
+        position: Position,
+    ) -> Result<Issued<Self>, Error> {
+        if metadata.key.is_some() {
             return Err(Error::protocol("an opaque token has a mac"));
         }
-        Ok(Issued::of(self.clone(), it, at))
+        Ok(Issued::from_parts(self.clone(), metadata, position))
     }
 }
 
@@ -118,7 +122,7 @@ impl PartialEq for OpaqueToken {
 
 impl Eq for OpaqueToken {}
 
-crate::debug::debug_shows!(OpaqueToken: nothing);
+crate::debug::redacted_debug!(OpaqueToken: nothing);
 
 /// The digest by which the cluster finds an opaque token: the first 16 bytes of the SHA-256 of its
 /// text. Use it to import a token of which another store kept only the hash. It can't be printed.
@@ -157,23 +161,23 @@ pub(crate) mod sealed {
     use super::{Mac, Presented};
 
     /// Converts a token to the form in which requests carry it.
-    pub trait Shown {
-        fn shown(&self) -> (Presented, Option<Mac>);
+    pub trait Presentable {
+        fn to_presented(&self) -> (Presented, Option<Mac>);
     }
 }
 
 /// A native or an opaque token.
-pub trait Token: sealed::Shown {}
+pub trait Token: sealed::Presentable {}
 
-impl sealed::Shown for RefreshToken {
-    fn shown(&self) -> (Presented, Option<Mac>) {
+impl sealed::Presentable for RefreshToken {
+    fn to_presented(&self) -> (Presented, Option<Mac>) {
         let (token, mac) = self.native().presented();
         (token.into(), Some(mac))
     }
 }
 
-impl sealed::Shown for OpaqueToken {
-    fn shown(&self) -> (Presented, Option<Mac>) {
+impl sealed::Presentable for OpaqueToken {
+    fn to_presented(&self) -> (Presented, Option<Mac>) {
         (Presented::Opaque(self.digest()), None)
     }
 }
@@ -218,9 +222,11 @@ impl Tenant {
         first: &OpaqueToken,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<OpaqueToken>, Error> {
-        let create = self.opaque_family(new, first.into())?;
-        let answered = self.change(self.header(None)?, &create, deadline).await?;
-        Issued::first(create.family, answered, |it, at| first.issued(it, at))
+        let create = self.prepare_opaque_family(new, first.into())?;
+        let response = self.mutate(self.header(None)?, &create, deadline).await?;
+        Issued::from_creation(create.family, response, |metadata, position| {
+            first.to_issued(metadata, position)
+        })
     }
 
     /// Creates a family of opaque tokens whose first token another store has issued. The OAuth
@@ -238,20 +244,23 @@ impl Tenant {
         first: OpaqueDigest,
         deadline: impl Into<Deadline>,
     ) -> Result<Issued<()>, Error> {
-        let create = self.opaque_family(new, first)?;
-        let answered = self.change(self.header(None)?, &create, deadline).await?;
-        Issued::first(create.family, answered, |it, at| Ok(Issued::of((), it, at)))
+        let create = self.prepare_opaque_family(new, first)?;
+        let response = self.mutate(self.header(None)?, &create, deadline).await?;
+        Issued::from_creation(create.family, response, |metadata, position| {
+            Ok(Issued::from_parts((), metadata, position))
+        })
     }
 
     /// Builds the command that creates a family of opaque tokens.
-    pub(crate) fn opaque_family(
+    pub(crate) fn prepare_opaque_family(
         &self,
         new: NewFamily,
         first: OpaqueDigest,
     ) -> Result<CreateFamily, Error> {
-        let repeated = self.repeated.as_ref().and_then(|write| write.family.last_chunk().copied());
-        let id: [u8; 16] = repeated.map_or_else(|| self.client.random(), Ok)?;
-        new.command(FamilyId(id), first.0, true)
+        let preset_id =
+            self.repeatable_write.as_ref().and_then(|write| write.family.last_chunk().copied());
+        let id: [u8; 16] = preset_id.map_or_else(|| self.client.random(), Ok)?;
+        new.into_command(FamilyId(id), first.0, true)
     }
 
     /// Exchanges an opaque token for `successor`, which the caller has minted. If several callers
@@ -269,21 +278,21 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<OpaqueRotation, Error> {
         let header = self.header(context.request)?;
-        let (rotate, brought) = self.opaque_rotation_asked(token, successor, context)?;
-        self.opaque_rotation(&brought, self.change(header, &rotate, deadline).await?)
+        let (rotate, parts) = self.prepare_opaque_rotation(token, successor, context)?;
+        self.finish_opaque_rotation(&parts, self.mutate(header, &rotate, deadline).await?)
     }
 
     /// Builds the rotation command, and the state needed to decode its response.
-    pub(crate) fn opaque_rotation_asked(
+    pub(crate) fn prepare_opaque_rotation(
         &self,
         token: &OpaqueToken,
         successor: &OpaqueToken,
         context: RotateContext,
     ) -> Result<(Rotate, OpaqueRotationParts), Error> {
-        let client = context.checked()?.clone();
+        let client = context.validate()?.clone();
         let nonce: [u8; NONCE_BYTES] = self.client.random()?;
         let text = successor.expose().as_bytes();
-        let seal: Bytes = seal::seal_text(self.text_place(token, &client), text, &nonce);
+        let seal: Bytes = seal::seal_text(self.text_seal_context(token, &client), text, &nonce);
         let rotate = Rotate {
             token: Presented::Opaque(token.digest()),
             successor: successor.digest(),
@@ -300,30 +309,36 @@ impl Tenant {
     }
 
     /// Builds the result of a rotation from the response.
-    pub(crate) fn opaque_rotation(
+    pub(crate) fn finish_opaque_rotation(
         &self,
-        brought: &OpaqueRotationParts,
-        answered: WriteOutcome<rotate::Rotated>,
+        parts: &OpaqueRotationParts,
+        response: WriteOutcome<rotate::Rotated>,
     ) -> Result<OpaqueRotation, Error> {
-        let WriteOutcome { position, outcome } = answered;
-        let OpaqueRotationParts { token, successor, client, losers } = brought;
-        let issued = |token: &OpaqueToken, issued| token.issued(issued, position);
+        let WriteOutcome { position, outcome } = response;
+        let OpaqueRotationParts { token, successor, client, losers } = parts;
+        let issued = |token: &OpaqueToken, issued| token.to_issued(issued, position);
         Ok(match outcome {
-            Ok(rotate::Rotated::Rotated(it)) => OpaqueRotation::Rotated(issued(successor, &it)?),
-            Ok(rotate::Rotated::Adopted(it)) if *losers == Losers::Adopt => {
-                OpaqueRotation::Adopted(issued(successor, &it)?)
+            Ok(rotate::Rotated::Rotated(metadata)) => {
+                OpaqueRotation::Rotated(issued(successor, &metadata)?)
+            }
+            Ok(rotate::Rotated::Adopted(metadata)) if *losers == Losers::Adopt => {
+                OpaqueRotation::Adopted(issued(successor, &metadata)?)
             }
             Ok(rotate::Rotated::Adopted(_)) => {
                 return Err(Error::protocol("the node adopted a successor without a request"));
             }
-            Ok(rotate::Rotated::Replayed { token: it, seal }) => {
-                let opened = seal::open_text(self.text_place(token, client), &seal)?;
+            Ok(rotate::Rotated::Replayed { token: metadata, seal }) => {
+                let opened = seal::open_text(self.text_seal_context(token, client), &seal)?;
                 let opened = OpaqueToken::new(&opened).map_err(Error::protocol)?;
                 // An earlier attempt of this very call may have rotated: that counts as this call's
                 // rotation.
-                let own = opened == *successor;
-                let issued = issued(&opened, &it)?;
-                if own { OpaqueRotation::Rotated(issued) } else { OpaqueRotation::Replayed(issued) }
+                let is_own_successor = opened == *successor;
+                let issued = issued(&opened, &metadata)?;
+                if is_own_successor {
+                    OpaqueRotation::Rotated(issued)
+                } else {
+                    OpaqueRotation::Replayed(issued)
+                }
             }
             Ok(rotate::Rotated::Superseded { head }) => {
                 OpaqueRotation::Superseded { head, position }
@@ -344,16 +359,16 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<FamilyView>, Error> {
-        let (token, mac) = token.shown();
-        let make = || {
+        let (token, mac) = token.to_presented();
+        let build_request = || {
             let token = encode::presented(&token, mac.as_ref());
-            Request::GetFamily(get_family::encode_of(self.id(), token, consistency))
+            Request::GetFamily(get_family::encode_request_by_token(self.id(), token, consistency))
         };
-        let response = self.call(Repeat::Read, deadline.into(), make).await?;
-        Read::of(decoded!(response, GetFamily, get_family::answer)?)
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await?;
+        Read::from_outcome(decoded!(response, GetFamily, get_family::decode_response)?)
     }
 
-    fn text_place<'a>(
+    fn text_seal_context<'a>(
         &'a self,
         token: &'a OpaqueToken,
         client: &'a ClientId,
@@ -368,19 +383,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_of_the_wrong_length_is_none_and_not_repeated() {
-        for (len, good) in [(0, false), (21, false), (22, true), (4_096, true), (4_097, false)] {
+    fn invalid_token_is_rejected_without_leaking_its_text() {
+        for (len, is_valid) in [(0, false), (21, false), (22, true), (4_096, true), (4_097, false)]
+        {
             let text = "x".repeat(len);
-            let made = OpaqueToken::new(&text);
-            assert_eq!(made.is_ok(), good, "{len}");
-            assert!(made.err().is_none_or(|error| !error.to_string().contains("xx")));
+            let result = OpaqueToken::new(&text);
+            assert_eq!(result.is_ok(), is_valid, "{len}");
+            assert!(result.err().is_none_or(|error| !error.to_string().contains("xx")));
         }
         let native = format!("{PREFIX}{}", "x".repeat(40));
         assert_eq!(OpaqueToken::new(&native), Err(OpaqueTokenError::Native));
     }
 
     #[test]
-    fn debugging_shows_nothing_of_it_and_equal_texts_are_equal() {
+    fn debug_output_is_redacted_and_equality_compares_texts() {
         let token = OpaqueToken::new("secret-secret-secret-secret").unwrap();
         assert!(!format!("{token:?}").contains("secret"));
         assert_eq!(token, OpaqueToken::new("secret-secret-secret-secret").unwrap());

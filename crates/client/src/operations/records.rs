@@ -13,9 +13,9 @@ use jeton_wire::record::{find_records, get_record};
 
 use crate::answer::{Read, Updated};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, positioned, read, unless_refused, updated};
+use crate::client::tenant::{Tenant, into_position, into_updated, into_value, read};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 use crate::operations::records::types::{
     Collected, Consumed, Consumption, NewRecord, RecordPage, RecordUpdate, Seen, digest,
 };
@@ -33,7 +33,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Updated, Error> {
         let header = self.header(new.request)?;
-        updated(self.change(header, &new.checked()?, deadline).await?)
+        into_updated(self.mutate(header, &new.into_command()?, deadline).await?)
     }
 
     /// Returns a record.
@@ -44,12 +44,12 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn get_record(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         key: KeyDigest,
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
@@ -63,12 +63,12 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn get_record_including_suspended(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         key: KeyDigest,
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let by = RecordName::Key(key);
         read!(self, GetRecord by get_record(&kind, &by, true, consistency), deadline)
     }
@@ -82,12 +82,12 @@ impl Tenant {
     /// records have the key.
     pub async fn newest_record(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         index_key: KeyDigest,
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordView>, Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let by = RecordName::Index(index_key);
         read!(self, GetRecord by get_record(&kind, &by, false, consistency), deadline)
     }
@@ -104,7 +104,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Updated, Error> {
         let header = self.header(update.request)?;
-        updated(self.change(header, &update.checked()?, deadline).await?)
+        into_updated(self.mutate(header, &update.into_command()?, deadline).await?)
     }
 
     /// Returns a page of at most `records_max` records (1 to 1,000) that have an index key. `page`
@@ -116,18 +116,18 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn find_records(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         index_key: KeyDigest,
         page: Option<&str>,
         records_max: u32,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordPage>, Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let page = page.unwrap_or_default();
-        let fresh = Consistency::Linearizable;
+        let consistency = Consistency::Linearizable;
         let found = read!(
             self,
-            FindRecords by find_records(&kind, &index_key, records_max, page, false, fresh),
+            FindRecords by find_records(&kind, &index_key, records_max, page, false, consistency),
             deadline
         )?;
         Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
@@ -141,18 +141,18 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn find_records_including_suspended(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         index_key: KeyDigest,
         page: Option<&str>,
         records_max: u32,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<RecordPage>, Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let page = page.unwrap_or_default();
-        let fresh = Consistency::Linearizable;
+        let consistency = Consistency::Linearizable;
         let found = read!(
             self,
-            FindRecords by find_records(&kind, &index_key, records_max, page, true, fresh),
+            FindRecords by find_records(&kind, &index_key, records_max, page, true, consistency),
             deadline
         )?;
         Ok(found.map(|page| RecordPage { records: page.rows, next: page.next }))
@@ -167,14 +167,14 @@ impl Tenant {
     /// [common errors](Error#common-errors).
     pub async fn look_up_record(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         by: RecordName,
         guesser: impl AsRef<[u8]>,
         deadline: impl Into<Deadline>,
     ) -> Result<RecordView, Error> {
         let look_up =
-            LookUpRecord { kind: checked("kind", kind_of)?, by, guesser: digest(guesser) };
-        unless_refused(self.change(self.header(None)?, &look_up, deadline).await?)
+            LookUpRecord { kind: validate_id("kind", kind)?, by, guesser: digest(guesser) };
+        into_value(self.mutate(self.header(None)?, &look_up, deadline).await?)
     }
 
     /// Deletes a record. Returns whether it existed. The cluster still remembers that a record was
@@ -185,13 +185,13 @@ impl Tenant {
     /// [common errors](Error#common-errors).
     pub async fn delete_record(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         key: KeyDigest,
         version: Option<u64>,
         deadline: impl Into<Deadline>,
     ) -> Result<bool, Error> {
-        let delete = DeleteRecord { kind: checked("kind", kind_of)?, key, version, created: None };
-        unless_refused(self.change(self.header(None)?, &delete, deadline).await?)
+        let delete = DeleteRecord { kind: validate_id("kind", kind)?, key, version, created: None };
+        into_value(self.mutate(self.header(None)?, &delete, deadline).await?)
     }
 
     /// Deletes the record that was created at this position (see [`RecordView::created`]). A later
@@ -203,16 +203,16 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn delete_record_created_at(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         key: KeyDigest,
         created: Position,
         deadline: impl Into<Deadline>,
     ) -> Result<(), Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let version = None;
         let created = Some(created);
         let delete = DeleteRecord { kind, key, version, created };
-        unless_refused(self.change(self.header(None)?, &delete, deadline).await?).map(drop)
+        into_value(self.mutate(self.header(None)?, &delete, deadline).await?).map(drop)
     }
 
     /// Deletes all records that have an index key, however many there are. They are gone from the
@@ -222,12 +222,12 @@ impl Tenant {
     /// Fails with the [common errors](Error#common-errors).
     pub async fn delete_records(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         index_key: KeyDigest,
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
-        let delete = DeleteRecords { kind: checked("kind", kind_of)?, index: index_key };
-        positioned(self.change(self.header(None)?, &delete, deadline).await?)
+        let delete = DeleteRecords { kind: validate_id("kind", kind)?, index: index_key };
+        into_position(self.mutate(self.header(None)?, &delete, deadline).await?)
     }
 
     /// Deletes expired records that their kind retains. If `before` is given, deletes only records
@@ -238,22 +238,22 @@ impl Tenant {
     /// yet.
     pub async fn collect_expired(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         before: Option<UnixMs>,
         deadline: impl Into<Deadline>,
     ) -> Result<Collected, Error> {
-        let kind = checked("kind", kind_of)?;
+        let kind = validate_id("kind", kind)?;
         let deadline = deadline.into();
         let before = before.unwrap_or(UnixMs(u64::MAX));
         let collect = CollectExpired { kind, before, rows_max: limits::COLLECT_ROWS_MAX };
         let mut count = 0;
         loop {
-            let some = match self.change(self.new_header()?, &collect, deadline).await {
+            let batch = match self.mutate(self.new_header()?, &collect, deadline).await {
                 Err(_) if count > 0 => return Ok(Collected { count, more: true }),
-                answered => unless_refused(answered?)?,
+                response => into_value(response?)?,
             };
-            count += u64::from(some.count);
-            if !some.more {
+            count += u64::from(batch.count);
+            if !batch.more {
                 return Ok(Collected { count, more: false });
             }
         }
@@ -271,9 +271,9 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Consumed, Error> {
         let header = self.header(consumption.request)?;
-        let answered = self.change(header, &consumption.checked()?, deadline).await?;
-        let position = answered.position;
-        Ok(match answered.outcome {
+        let response = self.mutate(header, &consumption.into_command()?, deadline).await?;
+        let position = response.position;
+        Ok(match response.outcome {
             Ok(record) => Consumed::First { record: Box::new(record), position },
             Err(refusal) => Consumed::Refused(refusal),
         })
@@ -288,14 +288,14 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn seen_once(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
         id: impl AsRef<[u8]>,
         expires_at: UnixMs,
         deadline: impl Into<Deadline>,
     ) -> Result<Seen, Error> {
-        let issuer = checked("issuer", issuer)?;
-        let kind = checked("kind", kind_of)?;
+        let issuer = validate_id("issuer", issuer)?;
+        let kind = validate_id("kind", kind)?;
         let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at: None };
         self.present_proof(&proof, deadline.into()).await
     }
@@ -309,22 +309,22 @@ impl Tenant {
     /// errors](Error#common-errors).
     pub async fn seen_once_issued(
         &self,
-        kind_of: impl IntoId<RecordKind>,
+        kind: impl IntoId<RecordKind>,
         issuer: impl IntoId<IssuerId>,
         id: impl AsRef<[u8]>,
         issued_at: UnixMs,
         expires_at: UnixMs,
         deadline: impl Into<Deadline>,
     ) -> Result<Seen, Error> {
-        let issuer = checked("issuer", issuer)?;
-        let kind = checked("kind", kind_of)?;
+        let issuer = validate_id("issuer", issuer)?;
+        let kind = validate_id("kind", kind)?;
         let issued_at = Some(issued_at);
         let proof = SeenOnce { kind, issuer, key: digest(id), expires_at, issued_at };
         self.present_proof(&proof, deadline.into()).await
     }
 
     async fn present_proof(&self, proof: &SeenOnce, deadline: Deadline) -> Result<Seen, Error> {
-        match self.change(self.header(None)?, proof, deadline).await?.outcome {
+        match self.mutate(self.header(None)?, proof, deadline).await?.outcome {
             Ok(()) => Ok(Seen::Fresh),
             Err(Refusal::Replay) => Ok(Seen::Replay),
             Err(Refusal::Expired { .. }) => Ok(Seen::Expired),

@@ -14,25 +14,25 @@ use jeton_wire::Violation;
 use jeton_wire::decode::Consistency;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::revocation::get_revocation;
-use jeton_wire::revocation::revoke_where::{self, Hit};
+use jeton_wire::revocation::revoke_where::{self, RevokeWhereResult};
 
 use crate::answer::Read;
-use crate::builder::{Checks, request_id, setters};
+use crate::builder::{Validator, request_id_setter, setters};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, answer_to, done, read, unless_refused};
+use crate::client::tenant::{Tenant, decode_response, into_result, into_value, read};
 use crate::error::Error;
 use crate::id::IntoId;
-use crate::transport::retry::Repeat;
+use crate::transport::retry::RetryPolicy;
 
 /// The start of 2001. An earlier timestamp is assumed to be in the wrong unit.
-pub(crate) const TIME_MIN: UnixMs = UnixMs(978_307_200_000);
+pub(crate) const TIMESTAMP_MIN: UnixMs = UnixMs(978_307_200_000);
 
 /// Records whether a criterion was overwritten. The caller then probably meant to revoke both
 /// values.
 #[derive(Debug, Clone)]
-struct Replaced(bool);
+struct OverwriteFlag(bool);
 
-impl Replaced {
+impl OverwriteFlag {
     fn set<T: PartialEq>(&mut self, criterion: &mut Option<T>, value: Option<T>) {
         self.0 |= criterion.is_some() && *criterion != value;
         *criterion = value;
@@ -43,18 +43,18 @@ impl Replaced {
 /// revocation is in force at once, however much matches.
 #[derive(Debug, Clone)]
 pub struct Cut {
-    checks: Checks,
+    checks: Validator,
     pub(crate) revoke: RevokeWhere,
     grant: Option<GrantId>,
-    replaced: Replaced,
+    replaced: OverwriteFlag,
     pub(crate) request: Option<RequestId>,
 }
 
 impl Cut {
     fn new() -> Self {
-        let checks = Checks::default();
+        let checks = Validator::default();
         let revoke = RevokeWhere::default();
-        Self { checks, revoke, grant: None, replaced: Replaced(false), request: None }
+        Self { checks, revoke, grant: None, replaced: OverwriteFlag(false), request: None }
     }
 
     /// Selects everything that belongs to a subject, to log the user out everywhere.
@@ -103,14 +103,14 @@ impl Cut {
 
     fn check(&self, tenant: &Tenant) -> Result<(), Error> {
         static LOGGED: Once = Once::new();
-        self.checks.done()?;
+        self.checks.finish()?;
         if self.revoke.all_users && self.revoke.matching.names_any() {
             let problem = "can't be combined with criteria";
             return Err(Error::violation("all_users", problem.to_owned()));
         }
         let problem = match self.revoke.matching.created_before {
             _ if self.replaced.0 => "has two values for one criterion: revoke once for each",
-            Some(before) if before < TIME_MIN => "has a time before 2001: give milliseconds",
+            Some(before) if before < TIMESTAMP_MIN => "has a time before 2001: give milliseconds",
             _ => return Ok(()),
         };
         tenant.fail_if_strict(Error::violation("cut", problem.to_owned()), &LOGGED)
@@ -118,7 +118,7 @@ impl Cut {
 
     /// Replaces the error of a node that doesn't know `all_users`. Such a node advises
     /// `whole_tenant`, which would destroy the records that the caller wants to keep.
-    fn explain(&self, error: Error) -> Error {
+    fn map_old_node_error(&self, error: Error) -> Error {
         if self.revoke.all_users
             && let Error::InvalidArgument { violations } = &error
             && violations.iter().any(|violation| violation.field == "whole_tenant")
@@ -129,7 +129,7 @@ impl Cut {
     }
 
     /// Returns the revocation of a grant, if the cut names one.
-    fn of_grant_alone(&self) -> Result<Option<RevokeGrant>, Error> {
+    fn grant_revocation(&self) -> Result<Option<RevokeGrant>, Error> {
         let Some(grant) = &self.grant else { return Ok(None) };
         let RevokeWhere { matching, except, reason, .. } = &self.revoke;
         if matching.names_any() || *except != Except::default() {
@@ -201,7 +201,7 @@ setters!(self: Cut {
     };
 });
 
-request_id!(Cut, "cut");
+request_id_setter!(Cut, "cut");
 
 /// How many families and sessions a revocation matches. [`FullMatchCount`] also has records and
 /// Redis keys.
@@ -309,16 +309,17 @@ impl Tenant {
     ) -> Result<(RevokedMatching, Option<FullMatchCount>), Error> {
         cut.check(self)?;
         let header = self.header(cut.request)?;
-        let of_grant = cut.of_grant_alone()?;
-        let make = || {
-            Request::RevokeWhere(match &of_grant {
+        let revoke_grant = cut.grant_revocation()?;
+        let build_request = || {
+            Request::RevokeWhere(match &revoke_grant {
                 Some(revoke) => revoke_where::encode_grant(header, revoke),
-                None => revoke_where::encode(header, &cut.revoke),
+                None => revoke_where::encode_request(header, &cut.revoke),
             })
         };
-        let response = self.call(Repeat::Named, deadline.into(), make).await;
-        let response = response.map_err(|error| cut.explain(error))?;
-        let (Hit { revoked, matched }, revocation) = done(answer_to::<RevokeWhere>(response)?)?;
+        let response = self.call(RetryPolicy::Idempotent, deadline.into(), build_request).await;
+        let response = response.map_err(|error| cut.map_old_node_error(error))?;
+        let (RevokeWhereResult { revoked, matched }, revocation) =
+            into_result(decode_response::<RevokeWhere>(response)?)?;
         let RevokedWhere { predicate, kept } = revoked;
         let logins = matched.map(MatchCount::from);
         Ok((RevokedMatching { revocation, predicate, kept, matched: logins }, matched))
@@ -351,10 +352,11 @@ impl Tenant {
             let problem = "can't be counted before it is revoked: list its families";
             return Err(Error::violation("grant", problem.to_owned()));
         }
-        let make = || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), &cut.revoke));
-        let response = self.call(Repeat::Read, deadline.into(), make).await;
-        let response = response.map_err(|error| cut.explain(error))?;
-        let hit = unless_refused(answer_to::<RevokeWhere>(response)?)?;
+        let build_request =
+            || Request::RevokeWhere(revoke_where::encode_dry_run(self.id(), &cut.revoke));
+        let response = self.call(RetryPolicy::Read, deadline.into(), build_request).await;
+        let response = response.map_err(|error| cut.map_old_node_error(error))?;
+        let hit = into_value(decode_response::<RevokeWhere>(response)?)?;
         hit.matched.ok_or_else(|| Error::protocol("a dry run was answered without a count"))
     }
 

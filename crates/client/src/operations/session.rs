@@ -9,20 +9,22 @@ use jeton_types::ids::{ClientId, DeviceId, Position, RequestId, SessionId, Subje
 use jeton_types::limits;
 use jeton_types::reply::{SessionCreated, SessionTouched, SessionView};
 use jeton_wire::answer::{Page, WriteOutcome};
-use jeton_wire::decode::{Consistency, PAGE_DEFAULT};
+use jeton_wire::decode::{Consistency, PAGE_SIZE_DEFAULT};
 use jeton_wire::session::{end_session, get_session, list_session_clients, list_sessions};
 
 use crate::answer::{Read, Revocation};
-use crate::builder::{Checks, carries, millis, replaces, request_id, setters};
+use crate::builder::{
+    Validator, create_data_setters, millis, request_id_setter, setters, update_data_setters,
+};
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, done, read};
+use crate::client::tenant::{Tenant, into_result, read};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 
 /// A session to create.
 #[derive(Debug, Clone)]
 pub struct NewSession {
-    checks: Checks,
+    checks: Validator,
     create: CreateSession,
     pub(crate) request: Option<RequestId>,
 }
@@ -32,7 +34,7 @@ impl NewSession {
     /// (`sid`), which must be unguessable. The id can't be reused until one day after the session's
     /// absolute expiry.
     pub fn new(session: impl IntoId<SessionId>, subject: impl IntoId<SubjectId>) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let create = CreateSession {
             session: checks.required("session", session),
             subject: checks.required("subject", subject),
@@ -47,8 +49,8 @@ impl NewSession {
         Self { checks, create, request: None }
     }
 
-    pub(crate) fn checked(self) -> Result<CreateSession, Error> {
-        self.checks.done().map(|()| self.create)
+    pub(crate) fn into_command(self) -> Result<CreateSession, Error> {
+        self.checks.finish().map(|()| self.create)
     }
 }
 
@@ -74,8 +76,8 @@ setters!(self: NewSession {
     pub fn proof(proof: Proof) => self.create.proof = Some(proof);
 });
 
-carries!(NewSession);
-request_id!(NewSession, "creation");
+create_data_setters!(NewSession);
+request_id_setter!(NewSession, "creation");
 
 /// The changes that [`Tenant::touch_session`] applies, optionally only at a given version.
 #[derive(Debug, Clone, Default)]
@@ -111,33 +113,35 @@ setters!(self: SessionChange {
     pub fn proof(proof: Proof) => self.proof = Some(proof);
 });
 
-replaces!(SessionChange);
-request_id!(SessionChange, "touch");
+update_data_setters!(SessionChange);
+request_id_setter!(SessionChange, "touch");
 
 impl SessionChange {
-    pub(crate) fn of(self, session: SessionId) -> TouchSession {
+    pub(crate) fn into_command(self, session: SessionId) -> TouchSession {
         let Self { version, attributes, payload, client, proof, request: _ } = self;
         TouchSession { session, version, attributes, payload, client, proof }
     }
 }
 
 impl SessionMade {
-    pub(crate) fn of(answered: WriteOutcome<SessionCreated>) -> Result<Self, Error> {
-        let (SessionCreated { expires_at, idle_expires_at }, position) = done(answered)?;
+    pub(crate) fn from_outcome(response: WriteOutcome<SessionCreated>) -> Result<Self, Error> {
+        let (SessionCreated { expires_at, idle_expires_at }, position) = into_result(response)?;
         Ok(Self { position, expires_at, idle_expires_at })
     }
 }
 
 impl SessionUsed {
-    pub(crate) fn of(answered: WriteOutcome<SessionTouched>) -> Result<Self, Error> {
-        let (SessionTouched { version, idle_expires_at }, position) = done(answered)?;
+    pub(crate) fn from_outcome(response: WriteOutcome<SessionTouched>) -> Result<Self, Error> {
+        let (SessionTouched { version, idle_expires_at }, position) = into_result(response)?;
         Ok(Self { position, version, idle_expires_at })
     }
 }
 
 impl SessionEnded {
-    pub(crate) fn of(answered: WriteOutcome<end_session::SessionEnded>) -> Result<Self, Error> {
-        let (ended, position) = done(answered)?;
+    pub(crate) fn from_outcome(
+        response: WriteOutcome<end_session::SessionEnded>,
+    ) -> Result<Self, Error> {
+        let (ended, position) = into_result(response)?;
         let end_session::SessionEnded { revocation: outcome, clients, next } = ended;
         Ok(Self { position, outcome, clients, next })
     }
@@ -186,7 +190,7 @@ pub type SessionOver = SessionEnded;
 /// A query for a subject's sessions: only active ones, unless [`Sessions::include_ended`] is set.
 #[derive(Debug, Clone)]
 pub struct Sessions {
-    checks: Checks,
+    checks: Validator,
     subject: SubjectId,
     ended: bool,
     page_size: u32,
@@ -196,10 +200,10 @@ pub struct Sessions {
 impl Sessions {
     /// Creates a query for the sessions of a subject.
     pub fn of_subject(subject: impl IntoId<SubjectId>) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let subject = checks.required("subject", subject);
         let ended = false;
-        let page_size = PAGE_DEFAULT;
+        let page_size = PAGE_SIZE_DEFAULT;
         Self { checks, subject, ended, page_size, consistency: Consistency::Linearizable }
     }
 }
@@ -228,7 +232,7 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<SessionMade, Error> {
         let header = self.header(new.request)?;
-        SessionMade::of(self.change(header, &new.checked()?, deadline).await?)
+        SessionMade::from_outcome(self.mutate(header, &new.into_command()?, deadline).await?)
     }
 
     /// Reports that a session was used, which restarts its idle lifetime. May also change its data.
@@ -243,8 +247,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<SessionUsed, Error> {
         let header = self.header(change.request)?;
-        let touch = change.of(checked("session", session)?);
-        SessionUsed::of(self.change(header, &touch, deadline).await?)
+        let touch = change.into_command(validate_id("session", session)?);
+        SessionUsed::from_outcome(self.mutate(header, &touch, deadline).await?)
     }
 
     /// Ends a session and everything bound to it in one step. Returns the clients to notify. Events
@@ -259,9 +263,11 @@ impl Tenant {
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<SessionEnded, Error> {
-        let end =
-            EndSession { session: checked("session", session)?, reason: reason.map(Into::into) };
-        SessionEnded::of(self.change(self.header(None)?, &end, deadline).await?)
+        let end = EndSession {
+            session: validate_id("session", session)?,
+            reason: reason.map(Into::into),
+        };
+        SessionEnded::from_outcome(self.mutate(self.header(None)?, &end, deadline).await?)
     }
 
     /// Returns a session, whether it is active or has ended.
@@ -275,7 +281,7 @@ impl Tenant {
         consistency: Consistency,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<SessionView>, Error> {
-        let session = checked("session", session)?;
+        let session = validate_id("session", session)?;
         read!(self, GetSession by get_session(&session, consistency), deadline)
     }
 
@@ -288,15 +294,15 @@ impl Tenant {
     pub async fn list_sessions(
         &self,
         sessions: &Sessions,
-        behind: Option<&str>,
+        cursor: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Page<SessionView>>, Error> {
-        sessions.checks.done()?;
+        sessions.checks.finish()?;
         if sessions.page_size == 0 {
             return Err(Error::violation("page_size", "is 0: ask for 1 to 1,000 sessions"));
         }
         let Sessions { ref subject, ended, page_size, consistency, .. } = *sessions;
-        let page = behind.unwrap_or_default();
+        let page = cursor.unwrap_or_default();
         read!(
             self,
             ListSessions by list_sessions(subject, ended, page_size, page, consistency),
@@ -314,16 +320,16 @@ impl Tenant {
     pub async fn list_session_clients(
         &self,
         session: impl IntoId<SessionId>,
-        behind: Option<&str>,
+        cursor: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Read<Page<ClientId>>, Error> {
-        let session = checked("session", session)?;
+        let session = validate_id("session", session)?;
         let max = limits::PAGE_ROWS_MAX;
-        let page = behind.unwrap_or_default();
-        let fresh = Consistency::Linearizable;
+        let page = cursor.unwrap_or_default();
+        let consistency = Consistency::Linearizable;
         read!(
             self,
-            ListSessionClients by list_session_clients(&session, max, page, fresh),
+            ListSessionClients by list_session_clients(&session, max, page, consistency),
             deadline
         )
     }

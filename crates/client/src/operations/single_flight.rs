@@ -14,7 +14,7 @@ use std::sync::Once;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jeton_seal::{Sealer, named};
+use jeton_seal::{Sealer, encode_names};
 use jeton_types::ids::{Fence, LockName, TenantId};
 use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
@@ -41,7 +41,7 @@ pub struct SingleFlight {
     after: Fence,
 }
 
-crate::debug::debug_shows!(SingleFlight: lease, result_ttl, after);
+crate::debug::redacted_debug!(SingleFlight: lease, result_ttl, after);
 
 impl SingleFlight {
     /// Configures a single flight that uses `lock`. `secret` must be at least 16 unguessable bytes,
@@ -57,8 +57,8 @@ impl SingleFlight {
     }
 
     fn sealer(&self, tenant: &TenantId, fence: Fence) -> Sealer {
-        let place = named(&[tenant.as_str(), self.lease.lock.as_str()]);
-        Sealer::new(&self.secret, INFO, place, &fence.0.to_be_bytes())
+        let context = encode_names(&[tenant.as_str(), self.lease.lock.as_str()]);
+        Sealer::new(&self.secret, INFO, context, &fence.0.to_be_bytes())
     }
 }
 
@@ -86,7 +86,7 @@ pub struct Landed {
     pub shared: bool,
 }
 
-crate::debug::debug_shows!(Landed: fence, shared);
+crate::debug::redacted_debug!(Landed: fence, shared);
 
 /// Why a single flight has no result.
 #[derive(Debug, thiserror::Error)]
@@ -107,9 +107,9 @@ pub enum FlightError<E> {
 }
 
 /// A caller waits at least this long for its result to be published.
-const PUBLISH_WAIT: Duration = Duration::from_secs(5);
+const PUBLISH_WAIT_MIN: Duration = Duration::from_secs(5);
 /// Publishing continues in the background for this long.
-const PUBLISH_TIME: Duration = Duration::from_secs(10 * 60);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 impl Tenant {
     /// Runs `work` once for all concurrent callers that use the same lock, in any process, and
@@ -136,22 +136,22 @@ impl Tenant {
                 Acquisition::Granted(lease) => {
                     // Another flight may have published its result between the request and the
                     // grant.
-                    let seen = self.await_result(lock, flight.after, Duration::ZERO, deadline);
-                    if let Awaited::Landed { fence, sealed } = seen.await? {
+                    let existing = self.await_result(lock, flight.after, Duration::ZERO, deadline);
+                    if let Awaited::Landed { fence, sealed } = existing.await? {
                         // Release the lock in the background, so that the result is not delayed.
                         drop(lease);
-                        return Ok(self.open(flight, fence, &sealed)?);
+                        return Ok(self.open_result(flight, fence, &sealed)?);
                     }
-                    return self.fly(flight, lease, deadline, work).await;
+                    return self.run_and_publish(flight, lease, deadline, work).await;
                 }
                 Acquisition::Held { .. } => {
-                    let left = deadline.at().saturating_duration_since(Instant::now());
+                    let remaining = deadline.at().saturating_duration_since(Instant::now());
                     // Reserve a tenth of the remaining time for the round trip.
-                    let wait = left - left / 10;
-                    let now = Deadline::after(left - wait);
-                    match self.await_result(lock, flight.after, wait, now).await? {
+                    let wait = remaining - remaining / 10;
+                    let margin = Deadline::after(remaining - wait);
+                    match self.await_result(lock, flight.after, wait, margin).await? {
                         Awaited::Landed { fence, sealed } => {
-                            return Ok(self.open(flight, fence, &sealed)?);
+                            return Ok(self.open_result(flight, fence, &sealed)?);
                         }
                         Awaited::Grounded if Instant::now() < deadline.at() => {}
                         Awaited::Grounded | Awaited::Flying { .. } => {
@@ -164,32 +164,32 @@ impl Tenant {
     }
 
     /// Does the work, and publishes its result.
-    async fn fly<E>(
+    async fn run_and_publish<E>(
         &self,
         flight: &SingleFlight,
         lease: Lease,
         deadline: Deadline,
         work: impl AsyncFnOnce(&Lease) -> Result<Vec<u8>, E>,
     ) -> Result<Landed, FlightError<E>> {
-        let done = match lease.while_held(work(&lease)).await {
+        let output = match lease.while_held(work(&lease)).await {
             Ok(Ok(result)) => Zeroizing::new(result),
             Ok(Err(error)) => return Err(FlightError::Work(error)),
             Err(_) => return Err(FlightError::Lost),
         };
         let fence = lease.fence();
         let nonce = self.client.random()?;
-        let sealed = flight.sealer(self.id(), fence).seal_as(VERSION, &nonce, &done);
+        let sealed = flight.sealer(self.id(), fence).seal_versioned(VERSION, &nonce, &output);
         let publishing = tokio::spawn(self.clone().publish(lease, sealed, flight.result_ttl));
-        let until = deadline.at().max(Instant::now() + PUBLISH_WAIT);
-        if let Ok(Ok(Err(error))) = timeout_at(until, publishing).await {
+        let publish_deadline = deadline.at().max(Instant::now() + PUBLISH_WAIT_MIN);
+        if let Ok(Ok(Err(error))) = timeout_at(publish_deadline, publishing).await {
             return Err(error.into());
         }
-        Ok(Landed { result: done, fence, shared: false })
+        Ok(Landed { result: output, fence, shared: false })
     }
 
     /// Publishes the result. Holds the lock until then, or other callers would repeat the work.
     async fn publish(self, lease: Lease, sealed: Bytes, ttl: Duration) -> Result<(), Error> {
-        match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIME).await {
+        match self.publish_result(lease.name().clone(), sealed, ttl, true, PUBLISH_TIMEOUT).await {
             Ok(true) => drop(lease.into_name()),
             // No other caller could ever get such a result.
             Err(error @ Error::InvalidArgument { .. }) => return Err(error),
@@ -200,8 +200,13 @@ impl Tenant {
         Ok(())
     }
 
-    fn open(&self, flight: &SingleFlight, fence: Fence, sealed: &[u8]) -> Result<Landed, Error> {
-        let result = flight.sealer(self.id(), fence).open_as(VERSION, .., sealed)?;
+    fn open_result(
+        &self,
+        flight: &SingleFlight,
+        fence: Fence,
+        sealed: &[u8],
+    ) -> Result<Landed, Error> {
+        let result = flight.sealer(self.id(), fence).open_versioned(VERSION, .., sealed)?;
         Ok(Landed { result, fence, shared: true })
     }
 }
@@ -213,27 +218,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_result_opens_only_for_those_who_know_the_secret_and_in_its_place() {
+    fn result_opens_only_with_the_same_secret_tenant_lock_and_fence() {
         let sealer = |secret: &str, tenant: &str, lock: &str, fence: u64| {
             let flight = SingleFlight::new(lock, secret.as_bytes());
             flight.sealer(&TenantId::new(tenant).unwrap(), Fence(fence))
         };
-        let own = sealer("secret", "acme", "refresh", 7);
-        let sealed = own.seal_as(VERSION, &[9; NONCE_BYTES], b"result");
+        let matching = sealer("secret", "acme", "refresh", 7);
+        let sealed = matching.seal_versioned(VERSION, &[9; NONCE_BYTES], b"result");
         assert_eq!(sealed.len(), b"result".len() + OVERHEAD_BYTES);
-        assert_eq!(&own.open_as(VERSION, .., &sealed).unwrap()[..], b"result");
+        assert_eq!(&matching.open_versioned(VERSION, .., &sealed).unwrap()[..], b"result");
         let others = [
-            sealer("secreT", "acme", "refresh", 7).open_as(VERSION, .., &sealed),
-            sealer("secret", "acm", "erefresh", 7).open_as(VERSION, .., &sealed),
-            sealer("secret", "acme", "refres", 7).open_as(VERSION, .., &sealed),
-            sealer("secret", "acme", "refresh", 8).open_as(VERSION, .., &sealed),
-            own.open_as(VERSION, .., &[&sealed[..], &[0]].concat()),
+            sealer("secreT", "acme", "refresh", 7).open_versioned(VERSION, .., &sealed),
+            sealer("secret", "acm", "erefresh", 7).open_versioned(VERSION, .., &sealed),
+            sealer("secret", "acme", "refres", 7).open_versioned(VERSION, .., &sealed),
+            sealer("secret", "acme", "refresh", 8).open_versioned(VERSION, .., &sealed),
+            matching.open_versioned(VERSION, .., &[&sealed[..], &[0]].concat()),
         ];
         assert!(others.iter().all(|other| *other == Err(SealError::Authentication)), "{others:?}");
         let newer = [&[2][..], &sealed[1..]].concat();
-        assert_eq!(own.open_as(VERSION, .., &newer), Err(SealError::Version { version: 2 }));
+        assert_eq!(
+            matching.open_versioned(VERSION, .., &newer),
+            Err(SealError::Version { version: 2 })
+        );
         for short in [&sealed[..0], &sealed[..40]] {
-            assert!(matches!(own.open_as(VERSION, .., short), Err(SealError::Length { .. })));
+            assert!(matches!(
+                matching.open_versioned(VERSION, .., short),
+                Err(SealError::Length { .. })
+            ));
         }
     }
 

@@ -4,9 +4,9 @@ use jeton_types::command::{RequireReauthentication, Resume, Suspend, Suspendable
 use jeton_types::ids::{Position, SubjectId};
 
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, done, positioned};
+use crate::client::tenant::{Tenant, into_position, into_result};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 
 /// The result of [`Tenant::suspend`] or [`Tenant::resume`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Held, Error> {
         let suspend = Suspend { what, reason: reason.map(Into::into) };
-        let (already, position) = done(self.change(self.header(None)?, &suspend, deadline).await?)?;
+        let (already, position) =
+            into_result(self.mutate(self.header(None)?, &suspend, deadline).await?)?;
         Ok(Held { position, already })
     }
 
@@ -46,7 +47,8 @@ impl Tenant {
         deadline: impl Into<Deadline>,
     ) -> Result<Held, Error> {
         let resume = Resume { what };
-        let (already, position) = done(self.change(self.header(None)?, &resume, deadline).await?)?;
+        let (already, position) =
+            into_result(self.mutate(self.header(None)?, &resume, deadline).await?)?;
         Ok(Held { position, already })
     }
 
@@ -62,8 +64,8 @@ impl Tenant {
         reason: Option<&str>,
         deadline: impl Into<Deadline>,
     ) -> Result<Position, Error> {
-        let subject = checked("subject", subject)?;
+        let subject = validate_id("subject", subject)?;
         let require = RequireReauthentication { subject, reason: reason.map(Into::into) };
-        positioned(self.change(self.header(None)?, &require, deadline).await?)
+        into_position(self.mutate(self.header(None)?, &require, deadline).await?)
     }
 }

@@ -23,7 +23,7 @@
 //! The client mints and seals the tokens, as for single calls. Seal the values of records with
 //! [`Tenant::seal_value`] before you give them to a [`NewRecord`].
 
-mod perform;
+mod results;
 mod step;
 
 use jeton_types::command::{Comparison, Transact};
@@ -32,15 +32,15 @@ use jeton_types::ids::{
 };
 use jeton_types::reply::Refusal;
 use jeton_wire::encode::Header;
-use jeton_wire::transaction::transact::Ran;
+use jeton_wire::transaction::transact::BranchResult;
 
-pub use perform::Performed;
+pub use results::Performed;
 pub use step::Step;
 
 use crate::client::Deadline;
-use crate::client::tenant::{Tenant, done};
+use crate::client::tenant::{Tenant, into_result};
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 use crate::operations::lease::Lease;
 use step::PreparedStep;
 
@@ -80,8 +80,8 @@ impl When {
         Self::record(kind, |kind| Comparison::RecordAbsent { kind, key })
     }
 
-    fn record(kind: impl IntoId<RecordKind>, of: impl FnOnce(RecordKind) -> Comparison) -> Self {
-        Self(checked("kind", kind).map(of))
+    fn record(kind: impl IntoId<RecordKind>, build: impl FnOnce(RecordKind) -> Comparison) -> Self {
+        Self(validate_id("kind", kind).map(build))
     }
 
     /// Requires that the family is not revoked, suspended or expired.
@@ -92,7 +92,7 @@ impl When {
 
     /// Requires that the lock is still held with `fence` when the cluster applies the transaction.
     pub fn lock_held(lock: impl IntoId<LockName>, fence: Fence) -> Self {
-        Self(checked("lock", lock).map(|lock| Comparison::LockHeld { lock, fence }))
+        Self(validate_id("lock", lock).map(|lock| Comparison::LockHeld { lock, fence }))
     }
 
     /// Requires that `lease` is still held when the cluster applies the transaction. A late write
@@ -158,7 +158,7 @@ impl Tenant {
         let compare = Vec::new();
         let then = Vec::new();
         let otherwise = Vec::new();
-        Transaction { tenant: self.unrepeated(), compare, then, otherwise, request: None }
+        Transaction { tenant: self.non_repeatable(), compare, then, otherwise, request: None }
     }
 }
 
@@ -187,14 +187,16 @@ impl Transaction {
     /// errors](Error#common-errors). A refused step is not an error: see [`Transacted`].
     pub async fn send(self, deadline: impl Into<Deadline>) -> Result<Transacted, Error> {
         let Self { tenant, compare, then, otherwise, request } = self;
-        let name = tenant.name(request)?;
+        let name = tenant.request_name(request)?;
         let compare = compare.into_iter().enumerate();
-        let compare =
-            compare.map(|(at, when)| when.0.map_err(|e| e.inside(&format!("compare[{at}]"))));
+        let compare = compare.map(|(index, when)| {
+            when.0.map_err(|e| e.with_field_prefix(&format!("compare[{index}]")))
+        });
         let compare = compare.collect::<Result<Vec<_>, _>>()?;
         let prepare = |branch: &str, steps: Vec<Step>| {
-            let steps = steps.into_iter().enumerate().map(|(at, step)| {
-                step.prepare(&tenant).map_err(|e| e.inside(&format!("{branch}[{at}]")))
+            let steps = steps.into_iter().enumerate().map(|(index, step)| {
+                step.prepare(&tenant)
+                    .map_err(|e| e.with_field_prefix(&format!("{branch}[{index}]")))
             });
             steps.collect::<Result<Vec<PreparedStep>, _>>()
         };
@@ -202,19 +204,22 @@ impl Transaction {
         let otherwise = prepare("otherwise", otherwise)?;
         let parts = |steps: &[PreparedStep]| steps.iter().map(|step| step.part.clone()).collect();
         let command = Transact { compare, then: parts(&then), otherwise: parts(&otherwise) };
-        if let Err(wrong) = command.check() {
-            return Err(Error::InvalidArgument { violations: vec![wrong] });
+        if let Err(violation) = command.check() {
+            return Err(Error::InvalidArgument { violations: vec![violation] });
         }
         let macs: Vec<_> = then.iter().chain(&otherwise).map(|step| step.mac).collect();
         let header = Header::new(tenant.id(), name).part_macs(&macs);
-        let (done, position) = done(tenant.change(header, &command, deadline).await?)?;
-        let unmet = done.unmet.map(|at| at as usize);
+        let (result, position) = into_result(tenant.mutate(header, &command, deadline).await?)?;
+        let unmet = result.unmet.map(|index| index as usize);
         let steps = if unmet.is_none() { then } else { otherwise };
-        let outcome = match done.ran {
-            Ran::Through(answers) => Ok(perform::all(&tenant, steps, answers)?),
-            Ran::Stopped { operation, answer } => {
-                Err(Stopped { operation: operation as usize, why: perform::stopped(*answer)? })
+        let outcome = match result.ran {
+            BranchResult::Committed(responses) => {
+                Ok(results::decode_steps(&tenant, steps, responses)?)
             }
+            BranchResult::Aborted { operation, answer } => Err(Stopped {
+                operation: operation as usize,
+                why: results::decode_stop_reason(*answer)?,
+            }),
         };
         Ok(Transacted { position, unmet, outcome })
     }

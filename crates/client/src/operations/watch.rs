@@ -35,17 +35,17 @@ use crate::transport::headers::KeyedChannel;
 use crate::transport::node;
 
 /// The initial bound of the reconnect backoff. It doubles after each round through all nodes.
-const PAUSE: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum number of times that the backoff doubles while all nodes are down or refuse the
 /// watch.
-const DOUBLINGS_MAX: u32 = 4;
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 /// How long the watch must fail before the first warning. Further warnings follow at an interval.
-const WARN_AFTER: Duration = Duration::from_secs(3);
-const WARN_EVERY: Duration = Duration::from_secs(60);
+const WARNING_DELAY: Duration = Duration::from_secs(3);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout for a whole snapshot.
-const SNAPSHOT_TIME: Duration = Duration::from_secs(60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of unacknowledged probes. At this limit the watcher stops probing.
-const PROBES_MAX: usize = 32;
+const PENDING_PROBES_MAX: usize = 32;
 
 /// The starting point of a watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,21 +87,21 @@ pub struct Watcher {
     tenant: Tenant,
     /// The cursor from which to resume, or `None` to start with a snapshot or the next event.
     place: Option<FeedPlace>,
-    snapshot: bool,
-    probe_every: Duration,
-    silence_max: Duration,
+    needs_snapshot: bool,
+    probe_interval: Duration,
+    read_timeout: Duration,
     /// The endpoint that the watcher tried last.
     uri: Arc<str>,
     /// The endpoint to try next.
-    next: usize,
+    next_endpoint: usize,
     /// The number of failed nodes since the last message.
-    left: u32,
+    failures: u32,
     /// When to log that no node can be watched.
     warn_at: Option<Instant>,
-    open: Option<OpenStream>,
-    why: Option<String>,
+    stream: Option<OpenStream>,
+    last_error: Option<String>,
     /// The send time of the latest acknowledged probe, on [`crate::Config::clock`].
-    pub(crate) confirmed: Duration,
+    pub(crate) confirmed_at: Duration,
     /// The horizon in the newest echo.
     pub(crate) horizon: Horizon,
     /// When the cluster was formed, from the latest echo. Tokens with an earlier `iat` have
@@ -116,7 +116,7 @@ struct OpenStream {
     responses: Streaming<v1::WatchResponse>,
     /// The unacknowledged probes: each nonce, and its send time on tokio's and the configured
     /// clock.
-    sent: VecDeque<(u64, Instant, Duration)>,
+    pending_probes: VecDeque<(u64, Instant, Duration)>,
     nonce: u64,
     probe_at: Instant,
     /// When the node last sent anything.
@@ -127,7 +127,7 @@ impl Tenant {
     /// Watches revocations, starting at `begin`. The client sends a probe every `probe_every`. If a
     /// node sends nothing for `silence_max`, the client switches to another one.
     #[must_use]
-    pub fn watch(&self, begin: Begin, probe_every: Duration, silence_max: Duration) -> Watcher {
+    pub fn watch(&self, begin: Begin, probe_interval: Duration, read_timeout: Duration) -> Watcher {
         let place = match begin {
             Begin::At(place) => Some(place),
             Begin::Snapshot | Begin::Now => None,
@@ -135,16 +135,16 @@ impl Tenant {
         Watcher {
             tenant: self.clone(),
             place,
-            snapshot: begin == Begin::Snapshot,
-            probe_every,
-            silence_max,
+            needs_snapshot: begin == Begin::Snapshot,
+            probe_interval,
+            read_timeout,
             uri: Arc::default(),
-            next: 0,
-            left: 0,
+            next_endpoint: 0,
+            failures: 0,
             warn_at: None,
-            open: None,
-            why: None,
-            confirmed: Duration::ZERO,
+            stream: None,
+            last_error: None,
+            confirmed_at: Duration::ZERO,
             horizon: Horizon::default(),
             formed_at: UnixMs(0),
             is_incomplete: false,
@@ -162,7 +162,7 @@ impl Watcher {
     /// Returns the error that last made the watcher switch nodes, if any.
     #[must_use]
     pub fn why_left(&self) -> Option<&str> {
-        self.why.as_deref()
+        self.last_error.as_deref()
     }
 
     /// Waits for the next notice. Unlike [`Self::try_next`], this logs a warning and keeps retrying
@@ -193,50 +193,51 @@ impl Watcher {
     /// Returns the next notice, including a [`Notice::Fresh`] for an incomplete echo.
     pub(crate) async fn receive(&mut self) -> Result<Notice, Error> {
         loop {
-            let reached = match self.open {
+            let result = match self.stream {
                 None => self.reopen().await,
                 Some(_) => self.listen().await,
             };
-            match reached {
+            match result {
                 Ok(Some(notice)) => {
                     if !matches!(notice, Notice::Snapshot { .. }) {
-                        self.left = 0;
+                        self.failures = 0;
                         self.warn_at = None;
                     }
                     return Ok(notice);
                 }
                 Ok(None) => {}
-                Err(status) => self.leave(status.into()).await?,
+                Err(status) => self.handle_failure(status.into()).await?,
             }
         }
     }
 
     /// Closes the failed stream and backs off. Returns an error if every node would fail the same
     /// way.
-    async fn leave(&mut self, failure: Failure) -> Result<(), Error> {
+    async fn handle_failure(&mut self, failure: Failure) -> Result<(), Error> {
         let router = &self.tenant.client.router;
-        if self.open.take().is_some() {
-            router.log_leaving(&self.uri, &failure.message);
+        if self.stream.take().is_some() {
+            router.log_failover(&self.uri, &failure.message);
         }
         // If the node can't resume from the cursor, the next stream starts with a snapshot.
-        self.snapshot |= [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
-        let node = self.tenant.client.config().with_true_scheme(&self.uri);
+        self.needs_snapshot |=
+            [reason::COMPACTED, reason::WRONG_CLUSTER].contains(&&*failure.reason);
+        let node = self.tenant.client.config().with_actual_scheme(&self.uri);
         let why = format!("{node}: {}", failure.message);
         tracing::debug!(?why, "the watch moves to another node");
         let now = Instant::now();
-        if now >= *self.warn_at.get_or_insert(now + WARN_AFTER) {
+        if now >= *self.warn_at.get_or_insert(now + WARNING_DELAY) {
             tracing::warn!(?why, "no node can be watched for revocations: trying on");
-            self.warn_at = Some(now + WARN_EVERY);
+            self.warn_at = Some(now + WARNING_INTERVAL);
         }
-        self.why = Some(why);
-        let rounds = self.left / router.hints.endpoints().len() as u32;
-        self.left = self.left.saturating_add(1);
-        let bound = PAUSE * (1 << rounds.min(DOUBLINGS_MAX));
+        self.last_error = Some(why);
+        let rounds = self.failures / router.hints.endpoints().len() as u32;
+        self.failures = self.failures.saturating_add(1);
+        let bound = RECONNECT_BACKOFF * (1 << rounds.min(BACKOFF_DOUBLINGS_MAX));
         // Add jitter, so that the watchers of a failed node don't reconnect all at once.
-        let part = entropy::below(&*router.config().entropy, bound.as_micros() as u64 / 2);
-        tokio::time::sleep(bound / 2 + Duration::from_micros(part)).await;
+        let jitter = entropy::random_below(&*router.config().entropy, bound.as_micros() as u64 / 2);
+        tokio::time::sleep(bound / 2 + Duration::from_micros(jitter)).await;
         match failure.code {
-            Code::NotFound => Err(Error::own_trouble("TENANT_UNKNOWN", failure.message.into())),
+            Code::NotFound => Err(Error::caller_fault("TENANT_UNKNOWN", failure.message.into())),
             _ if is_denied(&failure) => Err(Error::Denied { message: failure.message.into() }),
             _ => Ok(()),
         }
@@ -248,25 +249,24 @@ impl Watcher {
         let router = Arc::clone(&self.tenant.client.router);
         let config = router.config();
         let endpoints = router.hints.endpoints();
-        let this = self.next % endpoints.len();
-        self.uri = Arc::clone(&endpoints[this]);
-        self.next = this + 1;
+        let index = self.next_endpoint % endpoints.len();
+        self.uri = Arc::clone(&endpoints[index]);
+        self.next_endpoint = index + 1;
         let channel = timeout(config.connect_timeout, node::channel(&self.uri, config)).await;
         let channel = channel.map_err(|_| Status::unavailable("it did not answer in time"))?;
         let mut client = WatchServiceClient::new(channel.map_err(Status::unavailable)?);
-        if self.snapshot {
-            let (entries, place) =
-                timeout(SNAPSHOT_TIME, self.take_snapshot(&mut client))
-                    .await
-                    .map_err(|_| Status::unavailable("the snapshot did not come in time"))??;
+        if self.needs_snapshot {
+            let (entries, place) = timeout(SNAPSHOT_TIMEOUT, self.take_snapshot(&mut client))
+                .await
+                .map_err(|_| Status::unavailable("the snapshot did not come in time"))??;
             self.place = Some(place);
-            self.snapshot = false;
-            self.next = this;
+            self.needs_snapshot = false;
+            self.next_endpoint = index;
             return Ok(Some(Notice::Snapshot { entries, place }));
         }
-        let open = timeout(self.silence_max, self.start(&mut client)).await;
-        self.open = Some(open.map_err(|_| Status::unavailable("it did not begin in time"))??);
-        router.start_scout();
+        let stream = timeout(self.read_timeout, self.start(&mut client)).await;
+        self.stream = Some(stream.map_err(|_| Status::unavailable("it did not begin in time"))??);
+        router.start_discovery();
         Ok(None)
     }
 
@@ -280,10 +280,13 @@ impl Watcher {
         let mut entries = Vec::new();
         while let Some(part) = parts.message().await? {
             for event in part.events {
-                entries.push(wire::event_from(event).map_err(garbled)?.1);
+                entries.push(wire::decode_event(event).map_err(protocol_error)?.1);
             }
             if let Some(place) = part.complete_at {
-                return Ok((entries, wire::place_from("complete_at", &place).map_err(garbled)?));
+                return Ok((
+                    entries,
+                    wire::decode_cursor("complete_at", &place).map_err(protocol_error)?,
+                ));
             }
         }
         Err(Status::unavailable("the snapshot was cut off"))
@@ -293,9 +296,9 @@ impl Watcher {
         &mut self,
         client: &mut WatchServiceClient<KeyedChannel>,
     ) -> Result<OpenStream, Status> {
-        let (requests, queued) = mpsc::channel(PROBES_MAX + 1);
+        let (requests, queued) = mpsc::channel(PENDING_PROBES_MAX + 1);
         let tenant = self.tenant.tenant.as_str().to_owned();
-        let from = self.place.as_ref().map(wire::place);
+        let from = self.place.as_ref().map(wire::encode_cursor);
         let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from });
         // This can't fail: the channel is empty, and its receiver still exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
@@ -304,43 +307,52 @@ impl Watcher {
         let Some(Response::Started(place)) = first else {
             return Err(Status::internal("the node began with something else than a place"));
         };
-        self.place = Some(wire::place_from("started", &place).map_err(garbled)?);
+        self.place = Some(wire::decode_cursor("started", &place).map_err(protocol_error)?);
         let now = Instant::now();
-        let sent = VecDeque::new();
-        Ok(OpenStream { requests, responses, sent, nonce: 0, probe_at: now, last_message_at: now })
+        let pending_probes = VecDeque::new();
+        Ok(OpenStream {
+            requests,
+            responses,
+            pending_probes,
+            nonce: 0,
+            probe_at: now,
+            last_message_at: now,
+        })
     }
 
     /// Waits for the next message, and sends probes meanwhile.
     async fn listen(&mut self) -> Result<Option<Notice>, Status> {
-        let probe_every = self.probe_every;
-        let silence_max = self.silence_max;
-        let Some(open) = self.open.as_mut() else { return Ok(None) };
-        if Instant::now() >= open.probe_at {
-            open.probe(probe_every, (self.tenant.client.config().clock)());
+        let probe_interval = self.probe_interval;
+        let read_timeout = self.read_timeout;
+        let Some(stream) = self.stream.as_mut() else { return Ok(None) };
+        if Instant::now() >= stream.probe_at {
+            stream.probe(probe_interval, (self.tenant.client.config().clock)());
         }
-        let silent_at = open.last_message_at + silence_max;
+        let read_deadline = stream.last_message_at + read_timeout;
         let message = tokio::select! {
             biased;
-            message = timeout_at(silent_at, open.responses.message()) => message,
-            () = sleep_until(open.probe_at) => return Ok(None),
+            message = timeout_at(read_deadline, stream.responses.message()) => message,
+            () = sleep_until(stream.probe_at) => return Ok(None),
         };
-        let silent = |_| Status::unavailable(format!("it sent nothing for {silence_max:?}"));
+        let silent = |_| Status::unavailable(format!("it sent nothing for {read_timeout:?}"));
         let message = message.map_err(silent)??;
         match message.ok_or_else(|| Status::unavailable("it ended the stream"))?.response {
             Some(Response::Event(event)) => {
-                let (cluster, entry) = wire::event_from(event).map_err(garbled)?;
+                let (cluster, entry) = wire::decode_event(event).map_err(protocol_error)?;
                 let position = entry.position;
                 let at = entry.at;
-                open.last_message_at = Instant::now();
+                stream.last_message_at = Instant::now();
                 self.place = Some(FeedPlace { cluster, position, at });
                 Ok(Some(Notice::Changed(entry)))
             }
             Some(Response::Echo(echo)) => {
                 let place = echo.at.ok_or_else(|| Status::internal("an echo without a place"))?;
-                let place = wire::place_from("echo.at", &place).map_err(garbled)?;
+                let place = wire::decode_cursor("echo.at", &place).map_err(protocol_error)?;
                 self.place = Some(place);
-                let Some((_, sent, clock)) = open.echoed(echo.nonce) else { return Ok(None) };
-                self.confirmed = clock;
+                let Some((_, sent, clock)) = stream.acknowledge_probe(echo.nonce) else {
+                    return Ok(None);
+                };
+                self.confirmed_at = clock;
                 self.is_incomplete = echo.incomplete;
                 self.formed_at = UnixMs(echo.formed_unix_ms);
                 self.horizon = Horizon {
@@ -354,31 +366,31 @@ impl Watcher {
     }
 }
 
-fn garbled(wrong: Violation) -> Status {
-    Status::internal(wrong.to_string())
+fn protocol_error(violation: Violation) -> Status {
+    Status::internal(violation.to_string())
 }
 
 impl OpenStream {
     /// Sends a probe, unless too many are unacknowledged.
-    fn probe(&mut self, every: Duration, clock: Duration) {
+    fn probe(&mut self, interval: Duration, clock: Duration) {
         let now = Instant::now();
-        self.probe_at = now + every;
-        if self.sent.len() >= PROBES_MAX {
+        self.probe_at = now + interval;
+        if self.pending_probes.len() >= PENDING_PROBES_MAX {
             return;
         }
         self.nonce += 1;
         let probe = v1::watch_request::Request::Probe(v1::WatchProbe { nonce: self.nonce });
         if self.requests.try_send(v1::WatchRequest { request: Some(probe) }).is_ok() {
-            self.sent.push_back((self.nonce, now, clock));
+            self.pending_probes.push_back((self.nonce, now, clock));
         }
     }
 
     /// Removes the probe with `nonce` and all earlier probes. Returns the acknowledged probe.
-    fn echoed(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
+    fn acknowledge_probe(&mut self, nonce: u64) -> Option<(u64, Instant, Duration)> {
         self.last_message_at = Instant::now();
-        let found = self.sent.iter().position(|(sent, ..)| *sent == nonce)?;
-        self.sent.drain(..=found).next_back()
+        let found = self.pending_probes.iter().position(|(sent, ..)| *sent == nonce)?;
+        self.pending_probes.drain(..=found).next_back()
     }
 }
 
-crate::debug::debug_shows!(Watcher: place);
+crate::debug::redacted_debug!(Watcher: place);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempt {
     /// Start of the first attempt. The operation's age counts from it.
-    pub first: Instant,
+    pub started_at: Instant,
     /// End of this attempt.
     pub deadline: Instant,
 }
@@ -20,13 +20,16 @@ pub(crate) struct Attempt {
 impl Attempt {
     /// Returns the operation's age in milliseconds at `now`.
     pub fn age_ms(&self, now: Instant) -> u64 {
-        millis(now.saturating_duration_since(self.first))
+        millis(now.saturating_duration_since(self.started_at))
     }
 
     /// Returns the operation's current age and remaining time.
-    pub fn stamp_now(&self) -> Stamp {
+    pub fn timing(&self) -> AttemptTiming {
         let now = Instant::now();
-        Stamp { age_ms: self.age_ms(now), left: self.deadline.saturating_duration_since(now) }
+        AttemptTiming {
+            age_ms: self.age_ms(now),
+            remaining: self.deadline.saturating_duration_since(now),
+        }
     }
 
     /// Writes the age into the request, if it has a request id. Returns the remaining milliseconds,
@@ -38,18 +41,18 @@ impl Attempt {
         if let Some(Some(name)) = operation::name(request) {
             name.age_ms = self.age_ms(now);
         }
-        let left = self.deadline.saturating_duration_since(now).as_millis();
-        Some(u64::try_from(left).unwrap_or(u64::MAX).max(1))
+        let remaining = self.deadline.saturating_duration_since(now).as_millis();
+        Some(u64::try_from(remaining).unwrap_or(u64::MAX).max(1))
     }
 }
 
 /// The age and remaining time of a unary call, which change with each attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stamp {
+pub(crate) struct AttemptTiming {
     /// Time since the first attempt began.
     pub age_ms: u64,
     /// Time until this attempt ends.
-    pub left: Duration,
+    pub remaining: Duration,
 }
 
 /// The error of a single attempt.
@@ -60,7 +63,7 @@ pub(crate) enum CallError {
     NotSent(Arc<str>),
     /// The operation was sent, and then its connection broke.
     #[error("{0}")]
-    Lost(Arc<str>),
+    ConnectionLost(Arc<str>),
     /// The attempt timed out.
     #[error("no answer in time")]
     TimedOut {
@@ -78,5 +81,5 @@ pub(crate) enum CallError {
     Failed(Failure),
     /// The response can't be decoded.
     #[error("{0}")]
-    Garbled(String),
+    Malformed(String),
 }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use jeton_tls::{Dial, addresses};
+use jeton_tls::{Dialer, addresses};
 use jeton_types::text::error_chain;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -21,7 +21,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::call::{Attempt, CallError};
 use super::headers::{Headers, KeyedChannel};
-use super::pipe::{End, Inbox, Pipe};
+use super::pipe::{CloseCause, Inbox, Pipe};
 use super::unary;
 use crate::config::Config;
 
@@ -29,9 +29,9 @@ use crate::config::Config;
 const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The text by which a TLS-only port's response to a plaintext request is recognised.
-const SAYS_TLS_ONLY: &str = "speaks TLS only";
+const TLS_ONLY_MARKER: &str = "speaks TLS only";
 /// The error message for a plaintext connection to a TLS-only port.
-const TLS_ONLY: &str = "it speaks TLS only: turn TLS on here, too";
+const TLS_REQUIRED_MESSAGE: &str = "it speaks TLS only: turn TLS on here, too";
 
 /// A connection to one node. Dropping it closes the connection.
 pub(crate) struct Node {
@@ -39,7 +39,7 @@ pub(crate) struct Node {
     pub uri: Arc<str>,
     /// For operations that are sent as separate calls.
     pub channel: KeyedChannel,
-    way: Route,
+    route: Route,
 }
 
 /// How operations reach the node.
@@ -47,18 +47,18 @@ enum Route {
     /// Each operation is a separate call.
     Unary,
     /// All operations share one stream.
-    Piped(Piped),
+    Piped(PipeConnection),
     /// The node accepts no operations: it waits for its cluster, has its maximum number of clients,
     /// or rejects this client. It still responds to administration calls.
     Closed(Failure),
 }
 
-struct Piped {
+struct PipeConnection {
     pipe: Pipe,
     reader: AbortHandle,
 }
 
-impl Drop for Piped {
+impl Drop for PipeConnection {
     fn drop(&mut self) {
         self.reader.abort();
     }
@@ -70,50 +70,54 @@ impl Node {
     /// # Errors
     /// Fails if the node is unreachable, doesn't speak the protocol, or times out.
     pub async fn connect(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
-        let connecting = Self::connect_unhurried(uri, config);
+        let connecting = Self::connect_without_timeout(uri, config);
         let connected = tokio::time::timeout(config.connect_timeout, connecting).await;
         connected.map_err(|_| format!("no answer within {:?}", config.connect_timeout))?
     }
 
-    async fn connect_unhurried(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
+    async fn connect_without_timeout(uri: &Arc<str>, config: &Config) -> Result<Self, String> {
         let channel = channel(uri, config).await?;
-        let way = if config.unary {
+        let route = if config.unary {
             Route::Unary
         } else {
-            match Piped::open(channel.clone()).await {
+            match PipeConnection::open(channel.clone()).await {
                 Ok(piped) => Route::Piped(piped),
                 // If the port closes the connection before the stream starts, the status has no
                 // cause.
-                Err(status) if status.code() == Code::Cancelled && wants_tls(uri, config).await => {
-                    return Err(TLS_ONLY.to_owned());
+                Err(status)
+                    if status.code() == Code::Cancelled && requires_tls(uri, config).await =>
+                {
+                    return Err(TLS_REQUIRED_MESSAGE.to_owned());
                 }
-                Err(status) => match closed(&status) {
+                Err(status) => match handle_rejection(&status) {
                     Ok(closed) => closed,
-                    Err(why) => return Err(refused_certificate(uri, config).await.unwrap_or(why)),
+                    Err(message) => {
+                        return Err(certificate_rejection(uri, config).await.unwrap_or(message));
+                    }
                 },
             }
         };
-        Ok(Self { uri: Arc::clone(uri), channel, way })
+        Ok(Self { uri: Arc::clone(uri), channel, route })
     }
 
     /// Returns why the connection is closed, or `None` if it is usable. Unary channels reconnect
     /// automatically.
-    pub fn why_closed(&self) -> Option<Arc<str>> {
-        match &self.way {
+    pub fn close_reason(&self) -> Option<Arc<str>> {
+        match &self.route {
             Route::Unary => None,
-            Route::Piped(piped) => piped.pipe.why_broken(),
+            Route::Piped(piped) => piped.pipe.close_reason(),
             Route::Closed(failure) => Some(failure.message.as_ref().into()),
         }
     }
 
     /// Returns whether the node accepted no operations when the client connected.
-    pub fn waits(&self) -> bool {
-        matches!(self.way, Route::Closed(_))
+    pub fn rejects_operations(&self) -> bool {
+        matches!(self.route, Route::Closed(_))
     }
 
     /// Returns whether the node had its maximum number of clients when the client connected.
     pub fn is_full(&self) -> bool {
-        matches!(&self.way, Route::Closed(failure) if failure.reason == reason::OVERLOADED)
+        matches!(&self.route, Route::Closed(failure) if failure.reason == reason::OVERLOADED)
     }
 
     /// Makes one attempt at an operation.
@@ -121,7 +125,7 @@ impl Node {
     /// # Errors
     /// [`CallError`] if the attempt fails.
     pub async fn call(&self, request: Request, attempt: Attempt) -> Result<Response, CallError> {
-        match &self.way {
+        match &self.route {
             Route::Piped(piped) => piped.pipe.call(request, attempt).await,
             Route::Unary => unary::call(&self.channel, request, attempt).await,
             Route::Closed(failure) => Err(CallError::Failed(failure.clone())),
@@ -129,24 +133,24 @@ impl Node {
     }
 }
 
-impl Piped {
+impl PipeConnection {
     /// Opens the stream, and waits until the node has accepted it: a stopped process accepts
     /// connections, too.
     async fn open(channel: KeyedChannel) -> Result<Self, Status> {
         let (pipe, outbox, inbox) = Pipe::new();
-        let answers = PipelineServiceClient::new(channel)
+        let responses = PipelineServiceClient::new(channel)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .pipeline(outbox)
             .await?
             .into_inner();
-        let reader = tokio::spawn(read(inbox, answers)).abort_handle();
+        let reader = tokio::spawn(read_responses(inbox, responses)).abort_handle();
         Ok(Self { pipe, reader })
     }
 }
 
 /// Handles a rejected stream. If the node gave a known reason, the connection is kept for
 /// administration calls.
-fn closed(status: &Status) -> Result<Route, String> {
+fn handle_rejection(status: &Status) -> Result<Route, String> {
     let failure = Failure::from(status);
     match &*failure.reason {
         reason::NOT_STARTED
@@ -154,54 +158,54 @@ fn closed(status: &Status) -> Result<Route, String> {
         | reason::PERMISSION_DENIED
         | reason::OVERLOADED => Ok(Route::Closed(failure)),
         // The port's response to callers without TLS.
-        _ if error_chain(status).contains(SAYS_TLS_ONLY) => Err(TLS_ONLY.to_owned()),
+        _ if error_chain(status).contains(TLS_ONLY_MARKER) => Err(TLS_REQUIRED_MESSAGE.to_owned()),
         _ => Err(format!("{:?}: {}", status.code(), status.message())),
     }
 }
 
 /// Returns whether a port requires TLS, by sending it a plaintext HTTP request.
-async fn wants_tls(uri: &str, config: &Config) -> bool {
+async fn requires_tls(uri: &str, config: &Config) -> bool {
     let Ok(uri) = uri.parse::<Uri>() else { return false };
-    let (Some(host), Some(port), None) = (uri.host(), uri.port_u16(), &config.secured) else {
+    let (Some(host), Some(port), None) = (uri.host(), uri.port_u16(), &config.client_tls) else {
         return false;
     };
     if config.network.is_some() {
         return false;
     }
-    let ask = async {
+    let probe = async {
         let mut port = addresses::connect(host.trim_matches(['[', ']']), port).await?;
         port.write_all(b"GET / HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
-        let mut answer = Vec::new();
-        port.take(1_024).read_to_end(&mut answer).await?;
-        std::io::Result::Ok(answer)
+        let mut response = Vec::new();
+        port.take(1_024).read_to_end(&mut response).await?;
+        std::io::Result::Ok(response)
     };
-    let answer = ask.await.unwrap_or_default();
-    String::from_utf8_lossy(&answer).contains(SAYS_TLS_ONLY)
+    let response = probe.await.unwrap_or_default();
+    String::from_utf8_lossy(&response).contains(TLS_ONLY_MARKER)
 }
 
 /// Repeats the TLS handshake to learn why the client certificate was rejected. HTTP/2 hides the
 /// reason.
-async fn refused_certificate(uri: &str, config: &Config) -> Option<String> {
-    let tls = config.secured.clone().filter(|_| config.network.is_none())?;
-    let mut port = Dial::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
+async fn certificate_rejection(uri: &str, config: &Config) -> Option<String> {
+    let tls = config.client_tls.clone().filter(|_| config.network.is_none())?;
+    let mut port = Dialer::servers(tls).call(uri.parse().ok()?).await.ok()?.into_inner();
     // A port that accepts the certificate then closes the connection, too.
     let _ = port.shutdown().await;
     let error = port.read_u8().await.err()?;
     (error.kind() == std::io::ErrorKind::PermissionDenied).then(|| error.to_string())
 }
 
-async fn read(inbox: Inbox, mut answers: Streaming<PipelineResponse>) {
+async fn read_responses(inbox: Inbox, mut responses: Streaming<PipelineResponse>) {
     let end = loop {
-        match answers.message().await {
+        match responses.message().await {
             Ok(Some(message)) => inbox.deliver(message),
-            Ok(None) => break End::Broken("the node ended the stream".into()),
+            Ok(None) => break CloseCause::Broken("the node ended the stream".into()),
             Err(status) if status.code() == Code::OutOfRange => {
-                let words = format!("it is larger than a node accepts: {}", status.message());
-                let failure = Failure::new(Code::OutOfRange, reason::TOO_LARGE, words);
-                break End::TooLarge(failure.not_executed());
+                let message = format!("it is larger than a node accepts: {}", status.message());
+                let failure = Failure::new(Code::OutOfRange, reason::TOO_LARGE, message);
+                break CloseCause::TooLarge(failure.not_executed());
             }
             Err(status) => {
-                break End::Broken(format!("the stream broke: {}", status.message()).into());
+                break CloseCause::Broken(format!("the stream broke: {}", status.message()).into());
             }
         }
     };
@@ -213,7 +217,7 @@ async fn read(inbox: Inbox, mut answers: Streaming<PipelineResponse>) {
 /// # Errors
 /// The reason why the node can't be reached.
 pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, String> {
-    let key = config.key.show()?;
+    let key = config.key.authorization_header()?;
     let endpoint = Endpoint::from_shared(uri.to_owned())
         .map_err(|error| error_chain(&error))?
         .tcp_nodelay(true)
@@ -223,27 +227,27 @@ pub(crate) async fn channel(uri: &str, config: &Config) -> Result<KeyedChannel, 
     let dial = dial(endpoint.uri(), config, key.is_some())?;
     let connected = endpoint.connect_with_connector(dial).await;
     let channel = connected.map_err(|error| error_chain(&error))?;
-    let cluster = (!config.names(uri)).then(|| Arc::clone(&config.cluster));
+    let cluster = (!config.has_endpoint(uri)).then(|| Arc::clone(&config.cluster));
     Ok(InterceptedService::new(channel, Headers { key, cluster }))
 }
 
 /// Returns the connector for a node. Fails if the API key would cross the network unencrypted.
-pub(crate) fn dial(uri: &Uri, config: &Config, with_key: bool) -> Result<Dial, String> {
-    if with_key && config.secured.is_none() && !is_near(uri) {
+pub(crate) fn dial(uri: &Uri, config: &Config, with_key: bool) -> Result<Dialer, String> {
+    if with_key && config.client_tls.is_none() && !is_loopback(uri) {
         return Err(
             "the API key was not sent, since others could read it without TLS: turn on TLS"
                 .to_owned(),
         );
     }
-    Ok(match (&config.network, &config.secured) {
-        (Some(network), _) => Dial::simulated(Arc::clone(network)),
-        (None, Some(tls)) => Dial::servers(Arc::clone(tls)),
-        (None, None) => Dial::plain(),
+    Ok(match (&config.network, &config.client_tls) {
+        (Some(network), _) => Dialer::simulated(Arc::clone(network)),
+        (None, Some(tls)) => Dialer::servers(Arc::clone(tls)),
+        (None, None) => Dialer::plain(),
     })
 }
 
 /// Returns whether the host of `uri` is a loopback address.
-fn is_near(uri: &Uri) -> bool {
+fn is_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let ip = host.parse::<IpAddr>().map(|ip| ip.to_canonical().is_loopback());
     ip.unwrap_or_else(|_| host.eq_ignore_ascii_case("localhost"))
@@ -254,8 +258,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_port_that_speaks_tls_only_is_known_by_its_answer() {
-        for (answer, expected) in [
+    async fn tls_only_port_is_detected_by_its_response() {
+        for (response, expected) in [
             ("HTTP/1.1 400 Bad Request\r\n\r\nthis port speaks TLS only\n", true),
             ("HTTP/1.1 404 Not Found\r\n\r\n", false),
         ] {
@@ -264,24 +268,25 @@ mod tests {
             let serving = tokio::spawn(async move {
                 let (mut caller, _) = listener.accept().await.unwrap();
                 caller.read_buf(&mut Vec::with_capacity(256)).await.unwrap();
-                caller.write_all(answer.as_bytes()).await.unwrap();
+                caller.write_all(response.as_bytes()).await.unwrap();
             });
-            assert_eq!(wants_tls(&uri, &Config::new([&*uri])).await, expected);
+            assert_eq!(requires_tls(&uri, &Config::new([&*uri])).await, expected);
             serving.await.unwrap();
         }
     }
 
     #[tokio::test]
-    async fn a_key_is_not_shown_where_others_can_read_it() {
+    async fn api_key_is_not_sent_in_plaintext_to_remote_hosts() {
         let key = crate::ApiKey::new("jkey_abc").unwrap();
         let config = Config::new(["near"]).api_key(key);
-        for far in ["http://auth.example:7400", "http://[2001:db8::1]:7400", "http://10.0.0.1:1"] {
-            let error = channel(far, &config).await.map(drop).unwrap_err();
-            assert!(error.contains("was not sent"), "{far}: {error}");
+        for remote in ["http://auth.example:7400", "http://[2001:db8::1]:7400", "http://10.0.0.1:1"]
+        {
+            let error = channel(remote, &config).await.map(drop).unwrap_err();
+            assert!(error.contains("was not sent"), "{remote}: {error}");
         }
-        for near in ["http://localhost:1", "http://127.9.9.9:1", "http://[::1]:1"] {
-            let error = channel(near, &config).await.map(drop).unwrap_err();
-            assert!(!error.contains("TLS"), "{near}: {error}");
+        for local in ["http://localhost:1", "http://127.9.9.9:1", "http://[::1]:1"] {
+            let error = channel(local, &config).await.map(drop).unwrap_err();
+            assert!(!error.contains("TLS"), "{local}: {error}");
         }
     }
 }

@@ -40,9 +40,9 @@ use super::trace;
 pub(crate) const OUTSTANDING_MAX: usize = 65_536;
 
 /// The message size that every node accepts.
-const TAKEN_BYTES: usize = 128 * 1024;
+const SAFE_MESSAGE_BYTES: usize = 128 * 1024;
 /// The size above which the client validates an operation before sending it.
-const LARGE_BYTES: usize = 64 * 1024;
+const VALIDATION_THRESHOLD_BYTES: usize = 64 * 1024;
 
 type PipeResult = Result<Response, CallError>;
 
@@ -59,9 +59,9 @@ struct State {
     queue: VecDeque<OutgoingRequest>,
     slots: HashMap<u64, Slot>,
     /// Wakes the outbox after it found nothing to send.
-    outbox: Option<Waker>,
+    outbox_waker: Option<Waker>,
     /// The reason why the stream is closed, or `None` while it is open.
-    broken: Option<Arc<str>>,
+    close_reason: Option<Arc<str>>,
 }
 
 struct OutgoingRequest {
@@ -73,13 +73,13 @@ struct OutgoingRequest {
 }
 
 struct Slot {
-    answer: oneshot::Sender<PipeResult>,
+    response_tx: oneshot::Sender<PipeResult>,
     /// The operation's size in bytes, once it was sent.
-    sent: Option<usize>,
+    sent_bytes: Option<usize>,
 }
 
 /// Why a pipe accepts no more operations.
-pub(crate) enum End {
+pub(crate) enum CloseCause {
     /// The stream ended for a reason unrelated to its messages.
     Broken(Arc<str>),
     /// The node rejected a message because of its size.
@@ -93,16 +93,16 @@ impl Pipe {
             next_tag: 1,
             queue: VecDeque::new(),
             slots: HashMap::new(),
-            outbox: None,
-            broken: None,
+            outbox_waker: None,
+            close_reason: None,
         })));
-        let outbox = Outbox { shared: Arc::clone(&shared), let_others_run: true };
+        let outbox = Outbox { shared: Arc::clone(&shared), should_yield: true };
         (Self { shared: Arc::clone(&shared) }, outbox, Inbox { shared })
     }
 
     /// Returns why the pipe is closed, or `None` if it is open.
-    pub fn why_broken(&self) -> Option<Arc<str>> {
-        self.shared.0.lock().broken.clone()
+    pub fn close_reason(&self) -> Option<Arc<str>> {
+        self.shared.0.lock().close_reason.clone()
     }
 
     /// Sends one operation and waits for its response, until the attempt's deadline.
@@ -110,15 +110,15 @@ impl Pipe {
     /// # Errors
     /// [`CallError`] if the attempt fails. The error reports whether the operation was sent.
     pub async fn call(&self, request: Request, attempt: Attempt) -> PipeResult {
-        let (ticket, mut answer) = self.shared.submit(request, attempt)?;
-        match tokio::time::timeout_at(attempt.deadline, &mut answer).await {
-            Ok(Ok(answered)) => answered,
+        let (guard, mut receiver) = self.shared.submit(request, attempt)?;
+        match tokio::time::timeout_at(attempt.deadline, &mut receiver).await {
+            Ok(Ok(result)) => result,
             // Every removed slot gets a result, so the sender is dropped only at runtime shutdown.
-            Ok(Err(_)) => Err(CallError::Lost("the runtime is shutting down".into())),
-            Err(_) => match ticket.give_up() {
+            Ok(Err(_)) => Err(CallError::ConnectionLost("the runtime is shutting down".into())),
+            Err(_) => match guard.cancel() {
                 Some(sent) => Err(CallError::TimedOut { sent }),
                 // The response arrived just when the time ran out.
-                None => answer.try_recv().unwrap_or(Err(CallError::TimedOut { sent: true })),
+                None => receiver.try_recv().unwrap_or(Err(CallError::TimedOut { sent: true })),
             },
         }
     }
@@ -126,7 +126,7 @@ impl Pipe {
 
 impl Drop for Pipe {
     fn drop(&mut self) {
-        self.shared.close(&End::Broken("the client was closed".into()));
+        self.shared.close(&CloseCause::Broken("the client was closed".into()));
     }
 }
 
@@ -135,55 +135,58 @@ impl Shared {
         self: &Arc<Self>,
         request: Request,
         attempt: Attempt,
-    ) -> Result<(Ticket, oneshot::Receiver<PipeResult>), CallError> {
+    ) -> Result<(SlotGuard, oneshot::Receiver<PipeResult>), CallError> {
         let (sender, receiver) = oneshot::channel();
         let traceparent = trace::parent();
         let mut state = self.0.lock();
-        if let Some(why) = &state.broken {
-            return Err(CallError::NotSent(Arc::clone(why)));
+        if let Some(reason) = &state.close_reason {
+            return Err(CallError::NotSent(Arc::clone(reason)));
         }
         if state.slots.len() >= OUTSTANDING_MAX {
             return Err(CallError::Full { max: OUTSTANDING_MAX });
         }
         let tag = state.next_tag;
         state.next_tag += 1;
-        state.slots.insert(tag, Slot { answer: sender, sent: None });
+        state.slots.insert(tag, Slot { response_tx: sender, sent_bytes: None });
         state.queue.push_back(OutgoingRequest { tag, request, attempt, traceparent });
-        let outbox = state.outbox.take();
+        let outbox = state.outbox_waker.take();
         drop(state);
         if let Some(outbox) = outbox {
             outbox.wake();
         }
-        Ok((Ticket { shared: Arc::clone(self), tag }, receiver))
+        Ok((SlotGuard { shared: Arc::clone(self), tag }, receiver))
     }
 
     /// Closes the pipe, and fails all outstanding operations.
-    fn close(&self, end: &End) {
-        let why: Arc<str> = match end {
-            End::Broken(why) => Arc::clone(why),
-            End::TooLarge(failure) => failure.message.as_ref().into(),
+    fn close(&self, cause: &CloseCause) {
+        let reason: Arc<str> = match cause {
+            CloseCause::Broken(reason) => Arc::clone(reason),
+            CloseCause::TooLarge(failure) => failure.message.as_ref().into(),
         };
         let mut state = self.0.lock();
-        if state.broken.is_some() {
+        if state.close_reason.is_some() {
             return;
         }
-        state.broken = Some(Arc::clone(&why));
+        state.close_reason = Some(Arc::clone(&reason));
         state.queue.clear();
         let slots = std::mem::take(&mut state.slots);
-        let outbox = state.outbox.take();
+        let outbox = state.outbox_waker.take();
         drop(state);
-        let largest =
-            slots.values().filter_map(|slot| slot.sent).filter(|bytes| *bytes > TAKEN_BYTES).max();
+        let largest = slots
+            .values()
+            .filter_map(|slot| slot.sent_bytes)
+            .filter(|bytes| *bytes > SAFE_MESSAGE_BYTES)
+            .max();
         for slot in slots.into_values() {
-            let error = match (slot.sent, end) {
-                (None, _) => CallError::NotSent(Arc::clone(&why)),
-                (Some(bytes), End::TooLarge(failure)) if Some(bytes) == largest => {
+            let error = match (slot.sent_bytes, cause) {
+                (None, _) => CallError::NotSent(Arc::clone(&reason)),
+                (Some(bytes), CloseCause::TooLarge(failure)) if Some(bytes) == largest => {
                     CallError::Failed(failure.clone())
                 }
-                (Some(_), _) => CallError::Lost(Arc::clone(&why)),
+                (Some(_), _) => CallError::ConnectionLost(Arc::clone(&reason)),
             };
             // The call may have been cancelled.
-            let _ = slot.answer.send(Err(error));
+            let _ = slot.response_tx.send(Err(error));
         }
         if let Some(outbox) = outbox {
             outbox.wake();
@@ -192,29 +195,29 @@ impl Shared {
 }
 
 /// A guard that frees an operation's slot when the call ends or is cancelled.
-struct Ticket {
+struct SlotGuard {
     shared: Arc<Shared>,
     tag: u64,
 }
 
-impl Ticket {
+impl SlotGuard {
     /// Frees the slot. Returns whether the operation was sent, or `None` if it has already
     /// completed.
-    fn give_up(&self) -> Option<bool> {
-        self.shared.0.lock().slots.remove(&self.tag).map(|slot| slot.sent.is_some())
+    fn cancel(&self) -> Option<bool> {
+        self.shared.0.lock().slots.remove(&self.tag).map(|slot| slot.sent_bytes.is_some())
     }
 }
 
-impl Drop for Ticket {
+impl Drop for SlotGuard {
     fn drop(&mut self) {
-        self.give_up();
+        self.cancel();
     }
 }
 
 /// The messages to send, in order. Ends when the pipe is closed.
 pub(crate) struct Outbox {
     shared: Arc<Shared>,
-    let_others_run: bool,
+    should_yield: bool,
 }
 
 impl Stream for Outbox {
@@ -223,23 +226,23 @@ impl Stream for Outbox {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<PipelineRequest>> {
         let shared = Arc::clone(&self.shared);
         let mut state = shared.0.lock();
-        if state.broken.is_some() {
+        if state.close_reason.is_some() {
             return Poll::Ready(None);
         }
         if state.queue.is_empty() {
-            self.let_others_run = true;
-            state.outbox = Some(cx.waker().clone());
+            self.should_yield = true;
+            state.outbox_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        if self.let_others_run {
-            self.let_others_run = false;
+        if self.should_yield {
+            self.should_yield = false;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let operations = state.take_message(Instant::now());
+        let operations = state.take_batch(Instant::now());
         if operations.is_empty() {
-            self.let_others_run = true;
-            state.outbox = Some(cx.waker().clone());
+            self.should_yield = true;
+            state.outbox_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(Some(PipelineRequest { operations }))
@@ -249,7 +252,7 @@ impl Stream for Outbox {
 impl State {
     /// Dequeues as many operations as fit into one message, skipping cancelled calls. The message
     /// exceeds the batch size by at most one operation, which is far below the nodes' limit.
-    fn take_message(&mut self, now: Instant) -> Vec<Operation> {
+    fn take_batch(&mut self, now: Instant) -> Vec<Operation> {
         let mut operations = Vec::with_capacity(self.queue.len().min(limits::BATCH_COMMANDS_MAX));
         let mut bytes = 0;
         while operations.len() < limits::BATCH_COMMANDS_MAX && bytes < limits::BATCH_BYTES_MAX {
@@ -262,16 +265,16 @@ impl State {
             let OutgoingRequest { tag, request, traceparent, .. } = outgoing;
             let operation = Operation { tag, deadline_ms, traceparent, request: Some(request) };
             let size = encoded_len(&operation);
-            if size > LARGE_BYTES
-                && let Err(wrong) = operation::decode(operation.request.clone())
+            if size > VALIDATION_THRESHOLD_BYTES
+                && let Err(violation) = operation::decode(operation.request.clone())
             {
                 if let Some(slot) = self.slots.remove(&tag) {
                     // The call may have been cancelled.
-                    let _ = slot.answer.send(Err(CallError::Failed(wrong.into())));
+                    let _ = slot.response_tx.send(Err(CallError::Failed(violation.into())));
                 }
                 continue;
             }
-            slot.sent = Some(size);
+            slot.sent_bytes = Some(size);
             bytes += size;
             operations.push(operation);
         }
@@ -287,33 +290,33 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Delivers each response to its caller, and drops the responses to cancelled calls.
     pub fn deliver(&self, message: PipelineResponse) {
-        let mut answers = Vec::with_capacity(message.results.len());
+        let mut completed = Vec::with_capacity(message.results.len());
         let mut state = self.shared.0.lock();
         for OperationResult { tag, response } in message.results {
             if let Some(slot) = state.slots.remove(&tag) {
-                answers.push((slot.answer, response));
+                completed.push((slot.response_tx, response));
             }
         }
         drop(state);
-        for (caller, response) in answers {
-            let answer = match response {
+        for (caller, response) in completed {
+            let result = match response {
                 Some(Response::Failure(failure)) => Err(CallError::Failed(failure.into())),
                 Some(response) => Ok(response),
-                None => Err(CallError::Garbled("the node sent an empty answer".into())),
+                None => Err(CallError::Malformed("the node sent an empty answer".into())),
             };
             // The call may have been cancelled.
-            let _ = caller.send(answer);
+            let _ = caller.send(result);
         }
     }
 
     /// Closes the pipe.
-    pub fn close(&self, end: &End) {
-        self.shared.close(end);
+    pub fn close(&self, cause: &CloseCause) {
+        self.shared.close(cause);
     }
 }
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        self.shared.close(&End::Broken("the connection's task ended".into()));
+        self.shared.close(&CloseCause::Broken("the connection's task ended".into()));
     }
 }

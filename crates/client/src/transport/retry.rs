@@ -35,226 +35,258 @@ use crate::error::Error;
 
 /// Whether an operation is safe to retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
+pub(crate) enum RetryPolicy {
     /// The operation changes nothing.
     Read,
     /// Retries are safe, usually because the cluster deduplicates them by request id.
-    Named,
+    Idempotent,
     /// A retry could apply the operation twice, so it is allowed only if no attempt had an effect.
     Never,
 }
 
 /// The maximum number of leader redirects that one operation follows.
-pub(crate) const HOPS_MAX: u32 = 3;
+pub(crate) const REDIRECTS_MAX: u32 = 3;
 /// The minimum time that must remain for a retry after the cluster has returned an error.
-const LAST_TRY: Duration = Duration::from_millis(50);
+const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
 
 /// The action to take after a failed attempt.
 #[derive(Debug)]
 pub(crate) struct RetryDecision {
     /// The leader to try next, if the client may go there.
-    pub hop: Option<Hop>,
+    pub redirect: Option<Redirect>,
     /// The action to take if no redirect is followed.
-    pub next: Next,
+    pub next: RetryAction,
     /// Whether to fail over if no redirect is followed. After the last attempt, this helps the next
     /// call.
-    pub leave: bool,
+    pub fail_over: bool,
 }
 
 /// A redirect to the leader that a failure named.
 #[derive(Debug)]
-pub(crate) struct Hop {
+pub(crate) struct Redirect {
     /// The leader's client address, as the failure names it.
     pub address: String,
     /// The delay before following the redirect.
-    pub pause: Duration,
+    pub delay: Duration,
     /// Whether other operations should also switch away from the failed node.
-    pub leave: bool,
+    pub fail_over: bool,
 }
 
 /// The action to take after a failed attempt if there is no redirect.
 #[derive(Debug)]
-pub(crate) enum Next {
+pub(crate) enum RetryAction {
     /// Retry after this delay.
-    Again(Duration),
+    RetryAfter(Duration),
     /// Give up with this error.
     Stop(Error),
 }
 
 /// The retry state of one operation.
-pub(crate) struct Retry<'a> {
+pub(crate) struct RetryState<'a> {
     config: &'a Config,
-    repeat: Repeat,
+    policy: RetryPolicy,
     deadline: Instant,
     /// The timeout of the first attempt.
-    pace: Duration,
+    attempt_timeout: Duration,
     attempts: u32,
     /// The number of attempts that timed out.
     timeouts: u32,
     /// The deadline of the latest attempt.
-    end: Instant,
+    attempt_deadline: Instant,
     /// The number of redirects followed so far.
-    hops: u32,
+    redirects: u32,
     /// Whether any attempt reached a node.
-    reached: bool,
+    reached_node: bool,
     /// Whether any attempt may have taken effect.
-    unknown: bool,
+    outcome_unknown: bool,
     /// The latest error message from the cluster.
-    said: Option<String>,
+    last_server_error: Option<String>,
 }
 
-impl<'a> Retry<'a> {
+impl<'a> RetryState<'a> {
     /// Creates the retry state. `attempt_timeout` limits the first attempt.
-    pub fn new(config: &'a Config, repeat: Repeat, pace: Duration, deadline: Instant) -> Self {
+    pub fn new(
+        config: &'a Config,
+        policy: RetryPolicy,
+        attempt_timeout: Duration,
+        deadline: Instant,
+    ) -> Self {
         Self {
             config,
-            repeat,
+            policy,
             deadline,
-            pace,
+            attempt_timeout,
             attempts: 0,
             timeouts: 0,
-            end: deadline,
-            hops: 0,
-            reached: false,
-            unknown: false,
-            said: None,
+            attempt_deadline: deadline,
+            redirects: 0,
+            reached_node: false,
+            outcome_unknown: false,
+            last_server_error: None,
         }
     }
 
     /// Starts an attempt, and returns its deadline.
-    pub fn begin(&mut self, now: Instant) -> Instant {
+    pub fn start_attempt(&mut self, now: Instant) -> Instant {
         // Double the timeout only after a timeout. If quick failures raised it, an unresponsive
         // node could use up the time in which another node would respond.
-        let limit = self.pace.saturating_mul(1 << self.timeouts.min(16));
+        let limit = self.attempt_timeout.saturating_mul(1 << self.timeouts.min(16));
         self.attempts += 1;
-        self.end = now.checked_add(limit).map_or(self.deadline, |end| end.min(self.deadline));
-        self.end
+        self.attempt_deadline =
+            now.checked_add(limit).map_or(self.deadline, |end| end.min(self.deadline));
+        self.attempt_deadline
     }
 
     /// Records that the next attempt follows a redirect.
-    pub fn followed(&mut self) {
-        self.hops += 1;
+    pub fn record_redirect(&mut self) {
+        self.redirects += 1;
     }
 
     /// Decides whether and how to retry an attempt that failed at `now`.
     pub fn decide_retry(&mut self, error: CallError, now: Instant) -> RetryDecision {
         // A node reports a timeout slightly before the attempt's deadline.
-        let late = matches!(&error, CallError::Failed(it) if it.code == Code::DeadlineExceeded);
-        self.timeouts += u32::from(late || now >= self.end);
-        let why = error.to_string();
-        let leave = !matches!(error, CallError::Full { .. });
+        let timed_out =
+            matches!(&error, CallError::Failed(failure) if failure.code == Code::DeadlineExceeded);
+        self.timeouts += u32::from(timed_out || now >= self.attempt_deadline);
+        let message = error.to_string();
+        let fail_over = !matches!(error, CallError::Full { .. });
         let next = match error {
-            CallError::NotSent(_) => self.again(None, why, now),
-            CallError::Lost(_) | CallError::TimedOut { sent: true } => {
-                self.may_have_happened();
-                self.again(None, why, now)
+            CallError::NotSent(_) => self.schedule_retry(None, message, now),
+            CallError::ConnectionLost(_) | CallError::TimedOut { sent: true } => {
+                self.mark_outcome_unknown();
+                self.schedule_retry(None, message, now)
             }
             CallError::TimedOut { sent: false } => {
-                self.reached = true;
-                self.again(None, why, now)
+                self.reached_node = true;
+                self.schedule_retry(None, message, now)
             }
-            CallError::Full { max } if !self.unknown => {
-                Next::Stop(Error::TooManyOutstanding { max })
+            CallError::Full { max } if !self.outcome_unknown => {
+                RetryAction::Stop(Error::TooManyOutstanding { max })
             }
-            CallError::Full { .. } => self.again(None, why, now),
-            CallError::Garbled(what) => Next::Stop(Error::Protocol { what }),
-            CallError::Failed(failure) => return self.judge_failure(failure, now),
+            CallError::Full { .. } => self.schedule_retry(None, message, now),
+            CallError::Malformed(what) => RetryAction::Stop(Error::Protocol { what }),
+            CallError::Failed(failure) => return self.evaluate_failure(failure, now),
         };
-        RetryDecision { hop: None, next, leave }
+        RetryDecision { redirect: None, next, fail_over }
     }
 
-    fn judge_failure(&mut self, mut failure: Failure, now: Instant) -> RetryDecision {
-        self.reached = true;
+    fn evaluate_failure(&mut self, mut failure: Failure, now: Instant) -> RetryDecision {
+        self.reached_node = true;
         let overloaded =
             failure.code == Code::ResourceExhausted && failure.reason != reason::RATE_LIMITED;
-        let passing =
+        let is_transient =
             matches!(failure.code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled);
-        if !failure.not_executed && (passing || overloaded || failure.code == Code::Internal) {
-            self.may_have_happened();
+        if !failure.not_executed && (is_transient || overloaded || failure.code == Code::Internal) {
+            self.mark_outcome_unknown();
         }
         let limited = failure.reason == reason::RATE_LIMITED;
-        if passing || overloaded || (limited && self.unknown) {
-            let leader = failure.metadata.remove(LEADER).filter(|_| passing);
-            let leave = failure.reason != reason::NOT_LEADER;
+        if is_transient || overloaded || (limited && self.outcome_unknown) {
+            let leader = failure.metadata.remove(LEADER).filter(|_| is_transient);
+            let fail_over = failure.reason != reason::NOT_LEADER;
             // Another node may succeed where this node failed, but limits are the same on all
             // nodes.
-            let words = failure.message.into_owned();
+            let message = failure.message.into_owned();
             // Keep the earlier message if this attempt merely started too late.
-            let late = failure.not_executed && failure.code == Code::DeadlineExceeded;
-            if !late || self.said.is_none() {
-                self.said = Some(words.clone());
+            let timed_out = failure.not_executed && failure.code == Code::DeadlineExceeded;
+            if !timed_out || self.last_server_error.is_none() {
+                self.last_server_error = Some(message.clone());
             }
-            let next = self.again(failure.retry_after, words, now);
-            let hop = leader.and_then(|address| self.hop(address, leave, &next, now));
-            return RetryDecision { hop, next, leave: passing };
+            let next = self.schedule_retry(failure.retry_after, message, now);
+            let redirect = leader.and_then(|address| self.redirect(address, fail_over, &next, now));
+            return RetryDecision { redirect, next, fail_over: is_transient };
         }
-        RetryDecision { hop: None, next: Next::Stop(self.error_of(failure)), leave: false }
+        RetryDecision {
+            redirect: None,
+            next: RetryAction::Stop(self.convert_failure(failure)),
+            fail_over: false,
+        }
     }
 
     /// Returns a redirect to the leader, if the policy and the deadline allow one.
-    fn hop(&self, address: String, leave: bool, next: &Next, now: Instant) -> Option<Hop> {
-        let repeatable = self.repeat != Repeat::Never || !self.unknown;
-        if !repeatable || self.hops >= HOPS_MAX || now >= self.deadline {
+    fn redirect(
+        &self,
+        address: String,
+        fail_over: bool,
+        next: &RetryAction,
+        now: Instant,
+    ) -> Option<Redirect> {
+        let repeatable = self.policy != RetryPolicy::Never || !self.outcome_unknown;
+        if !repeatable || self.redirects >= REDIRECTS_MAX || now >= self.deadline {
             return None;
         }
-        let pause = match next {
-            _ if self.hops == 0 => Duration::ZERO,
-            Next::Again(pause) => *pause,
-            Next::Stop(_) => return None,
+        let delay = match next {
+            _ if self.redirects == 0 => Duration::ZERO,
+            RetryAction::RetryAfter(delay) => *delay,
+            RetryAction::Stop(_) => return None,
         };
-        Some(Hop { address, pause, leave })
+        Some(Redirect { address, delay, fail_over })
     }
 
-    fn again(&self, at_least: Option<Duration>, why: String, now: Instant) -> Next {
-        if self.repeat == Repeat::Never && self.unknown {
-            return Next::Stop(self.give_up(Some(why)));
+    fn schedule_retry(
+        &self,
+        min_delay: Option<Duration>,
+        message: String,
+        now: Instant,
+    ) -> RetryAction {
+        if self.policy == RetryPolicy::Never && self.outcome_unknown {
+            return RetryAction::Stop(self.final_error(Some(message)));
         }
-        let pause = self.pause(at_least);
+        let delay = self.backoff(min_delay);
         // The cluster's own message helps the caller more than a last attempt without enough time.
-        let spare = if self.said.is_some() && !self.unknown { LAST_TRY } else { Duration::ZERO };
-        match now.checked_add(pause + spare) {
-            Some(next) if next < self.deadline => Next::Again(pause),
-            _ => Next::Stop(self.give_up(Some(self.with_before(why)))),
+        let spare = if self.last_server_error.is_some() && !self.outcome_unknown {
+            RETRY_TIME_MIN
+        } else {
+            Duration::ZERO
+        };
+        match now.checked_add(delay + spare) {
+            Some(next) if next < self.deadline => RetryAction::RetryAfter(delay),
+            _ => RetryAction::Stop(self.final_error(Some(self.with_previous_error(message)))),
         }
     }
 
     /// Adds the cluster's earlier message, so that a last attempt that was too short doesn't hide
     /// it.
-    fn with_before(&self, why: String) -> String {
-        match &self.said {
-            Some(said) if *said != why => format!("{why}; the previous attempt: {said}"),
-            _ => why,
+    fn with_previous_error(&self, message: String) -> String {
+        match &self.last_server_error {
+            Some(last_server_error) if *last_server_error != message => {
+                format!("{message}; the previous attempt: {last_server_error}")
+            }
+            _ => message,
         }
     }
 
-    fn pause(&self, at_least: Option<Duration>) -> Duration {
+    fn backoff(&self, min_delay: Option<Duration>) -> Duration {
         let doublings = self.attempts.saturating_sub(1).min(16);
         let bound =
             self.config.backoff_first.saturating_mul(1 << doublings).min(self.config.backoff_max);
         let bound = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX);
-        let jitter = Duration::from_micros(entropy::below(&*self.config.entropy, bound));
-        at_least.unwrap_or_default().saturating_add(jitter)
+        let jitter = Duration::from_micros(entropy::random_below(&*self.config.entropy, bound));
+        min_delay.unwrap_or_default().saturating_add(jitter)
     }
 
-    fn may_have_happened(&mut self) {
-        self.reached = true;
-        self.unknown |= self.repeat != Repeat::Read;
+    fn mark_outcome_unknown(&mut self) {
+        self.reached_node = true;
+        self.outcome_unknown |= self.policy != RetryPolicy::Read;
     }
 
     /// Returns the error of an operation that got no response in time.
-    fn give_up(&self, last: Option<String>) -> Error {
-        if !self.reached {
+    fn final_error(&self, last: Option<String>) -> Error {
+        if !self.reached_node {
             return Error::Unavailable { why: last.unwrap_or_default() };
         }
-        Error::DeadlineExceeded { outcome_unknown: self.unknown, attempts: self.attempts, last }
+        Error::DeadlineExceeded {
+            outcome_unknown: self.outcome_unknown,
+            attempts: self.attempts,
+            last,
+        }
     }
 
-    fn error_of(&self, failure: Failure) -> Error {
+    fn convert_failure(&self, failure: Failure) -> Error {
         let message = failure.message.into_owned();
         let code = failure.code;
         match code {
             // An earlier attempt may have taken effect, so "nothing happened" could be wrong.
-            _ if self.unknown => {}
+            _ if self.outcome_unknown => {}
             Code::InvalidArgument if !failure.violations.is_empty() => {
                 return Error::InvalidArgument { violations: failure.violations };
             }
@@ -265,16 +297,16 @@ impl<'a> Retry<'a> {
             _ => {}
         }
         Error::Failed {
-            code: name_of(code),
+            code: code_name(code),
             reason: failure.reason.into_owned(),
             message,
-            outcome_unknown: self.unknown,
+            outcome_unknown: self.outcome_unknown,
         }
     }
 }
 
 /// Returns a code's name as in the gRPC documentation.
-fn name_of(code: Code) -> &'static str {
+fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",

@@ -23,23 +23,23 @@ use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::distances::Distances;
-use super::hints::{HintDecision, Hints};
+use super::hints::{HintDecision, LeaderHints};
+use super::latency::Latencies;
 use super::node::Node;
 use crate::config::{Config, Reach, uri};
 use crate::entropy;
 use crate::error::Error;
 
 /// The interval at which the discovery task re-evaluates the current node.
-const SCOUT_INTERVAL: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum interval between refreshes of the member list, unless the leader is preferred.
-const MEMBERS_INTERVAL: Duration = Duration::from_secs(30);
+const MEMBER_REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The minimum interval between failover warnings for the same node.
-const LOG_INTERVAL: Duration = Duration::from_secs(5);
+const FAILOVER_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The destination of an operation's first attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Toward {
+pub(crate) enum Target {
     /// The current node.
     Any,
     /// The leader, if it is known: other nodes reject the call.
@@ -49,15 +49,15 @@ pub(crate) enum Toward {
 /// The endpoints of one cluster, and the connections to them.
 pub(crate) struct Router {
     config: Config,
-    pub hints: Hints,
-    distances: Distances,
+    pub hints: LeaderHints,
+    latencies: Latencies,
     current: RwLock<Option<Arc<Node>>>,
     /// The connection pool. It stays locked while connecting, so that waiting tasks share one
     /// attempt.
     pool: Mutex<Pool>,
-    scout: Once,
+    discovery: Once,
     /// The time of the last failover warning for each node.
-    logged: parking_lot::Mutex<BTreeMap<Arc<str>, Instant>>,
+    warned_at: parking_lot::Mutex<BTreeMap<Arc<str>, Instant>>,
 }
 
 struct Pool {
@@ -74,28 +74,28 @@ impl Router {
     pub async fn connect(mut config: Config) -> Result<Arc<Self>, String> {
         // Other clients may have a clone of this configuration.
         config.cluster = Arc::default();
-        let next = entropy::below(&*config.entropy, config.endpoints.len() as u64) as usize;
+        let next = entropy::random_below(&*config.entropy, config.endpoints.len() as u64) as usize;
         let router = Arc::new(Self {
-            hints: Hints::new(&config),
-            distances: Distances::default(),
+            hints: LeaderHints::new(&config),
+            latencies: Latencies::default(),
             config,
             current: RwLock::default(),
             pool: Mutex::new(Pool { nodes: BTreeMap::new(), next }),
-            scout: Once::new(),
-            logged: parking_lot::Mutex::default(),
+            discovery: Once::new(),
+            warned_at: parking_lot::Mutex::default(),
         });
         router.switch().await?;
         if router.config.prefer_leader {
-            router.start_scout();
+            router.start_discovery();
         }
         Ok(router)
     }
 
     /// Starts the discovery task, unless it is running or the configuration allows only one node.
-    pub fn start_scout(self: &Arc<Self>) {
+    pub fn start_discovery(self: &Arc<Self>) {
         let config = &self.config;
         if config.prefer_leader || config.reach == Reach::Members || config.endpoints.len() > 1 {
-            self.scout.call_once(|| drop(tokio::spawn(scout(Arc::downgrade(self)))));
+            self.discovery.call_once(|| drop(tokio::spawn(run_discovery(Arc::downgrade(self)))));
         }
     }
 
@@ -108,7 +108,7 @@ impl Router {
     /// # Errors
     /// Fails if no endpoint is reachable before the deadline.
     pub async fn node(&self, deadline: Instant) -> Result<Arc<Node>, String> {
-        if let Some(node) = self.open_current() {
+        if let Some(node) = self.usable_current() {
             return Ok(node);
         }
         let switched = tokio::time::timeout_at(deadline, self.switch()).await;
@@ -116,10 +116,10 @@ impl Router {
     }
 
     /// Returns the leader's address, if the first attempt should go there and it is known.
-    pub fn first(&self, toward: Toward) -> Option<Arc<str>> {
-        match toward {
-            Toward::Any => None,
-            Toward::Leader => self.hints.leader(Instant::now()),
+    pub fn initial_endpoint(&self, target: Target) -> Option<Arc<str>> {
+        match target {
+            Target::Any => None,
+            Target::Leader => self.hints.leader(Instant::now()),
         }
     }
 
@@ -130,8 +130,8 @@ impl Router {
     /// Fails if no endpoint is reachable before the deadline.
     pub async fn node_at(&self, leader: &Arc<str>, deadline: Instant) -> Result<Arc<Node>, String> {
         let now = Instant::now();
-        let half = now + deadline.saturating_duration_since(now) / 2;
-        match tokio::time::timeout_at(half, self.open_leader(leader)).await {
+        let leader_deadline = now + deadline.saturating_duration_since(now) / 2;
+        match tokio::time::timeout_at(leader_deadline, self.open_leader(leader)).await {
             Ok(Some(node)) => return Ok(node),
             Ok(None) => {}
             // A timeout says nothing about the leader: the pool records real failures.
@@ -142,15 +142,20 @@ impl Router {
 
     /// Validates a leader hint that the node `from` sent. Returns the leader's URI if it may be
     /// followed.
-    pub async fn follow(&self, address: &str, from: &Node, deadline: Instant) -> Option<Arc<str>> {
+    pub async fn follow_hint(
+        &self,
+        address: &str,
+        from: &Node,
+        deadline: Instant,
+    ) -> Option<Arc<str>> {
         let leader: Arc<str> = uri(address).ok()?.into();
         // A node that names itself may be about to step down: wait before asking it again.
         if leader == from.uri {
             return None;
         }
         let mut decision = self.hints.check_hint(&leader, Instant::now());
-        if decision == HintDecision::Ask {
-            self.status_of(from, deadline).await?;
+        if decision == HintDecision::Verify {
+            self.fetch_status(from, deadline).await?;
             decision = self.hints.check_hint(&leader, Instant::now());
         }
         if decision != HintDecision::Follow {
@@ -158,44 +163,44 @@ impl Router {
             return None;
         }
         tracing::debug!(%leader, from = %from.uri, "connecting to the leader");
-        self.hints.learn(&leader, Instant::now());
+        self.hints.set_leader(&leader, Instant::now());
         Some(leader)
     }
 
     /// Appends the reason why the leader is unreachable to an operation's final error. The leader's
     /// address alone would not help the caller.
-    pub fn explain(&self, mut error: Error) -> Error {
+    pub fn add_leader_error(&self, mut error: Error) -> Error {
         if let Error::DeadlineExceeded { last: Some(last), .. } = &mut error
-            && let Some(why) = self.hints.why_unreachable(Instant::now())
+            && let Some(reason) = self.hints.unreachable_reason(Instant::now())
         {
-            last.push_str(&format!("; {}", self.config.with_true_scheme(&why)));
+            last.push_str(&format!("; {}", self.config.with_actual_scheme(&reason)));
         }
         error
     }
 
     /// Switches to another node, if `node` is still the current one.
-    pub fn leave(&self, node: &Arc<Node>, why: &str) {
-        self.hints.forget(&node.uri);
-        self.distances.note(&node.uri, None);
+    pub fn fail_over(&self, node: &Arc<Node>, reason: &str) {
+        self.hints.clear_leader(&node.uri);
+        self.latencies.record(&node.uri, None);
         if self.current.write().take_if(|current| Arc::ptr_eq(current, node)).is_some() {
-            self.log_leaving(&node.uri, why);
+            self.log_failover(&node.uri, reason);
         }
     }
 
     /// Logs a failover from `node`, if there is another endpoint. The warning is rate limited.
-    pub fn log_leaving(&self, node: &Arc<str>, why: &str) {
-        let mut logged = self.logged.lock();
+    pub fn log_failover(&self, node: &Arc<str>, why: &str) {
+        let mut warned_at = self.warned_at.lock();
         let now = Instant::now();
-        logged.retain(|_, at| now < *at + LOG_INTERVAL);
-        if !logged.contains_key(node) && self.hints.endpoints().len() > 1 {
-            logged.insert(Arc::clone(node), now);
-            let node = self.config.with_true_scheme(node);
+        warned_at.retain(|_, at| now < *at + FAILOVER_LOG_INTERVAL);
+        if !warned_at.contains_key(node) && self.hints.endpoints().len() > 1 {
+            warned_at.insert(Arc::clone(node), now);
+            let node = self.config.with_actual_scheme(node);
             tracing::warn!(%node, ?why, "the client leaves a node, and tries another one");
         }
     }
 
-    fn open_current(&self) -> Option<Arc<Node>> {
-        self.current.read().as_ref().filter(|node| node.why_closed().is_none()).cloned()
+    fn usable_current(&self) -> Option<Arc<Node>> {
+        self.current.read().as_ref().filter(|node| node.close_reason().is_none()).cloned()
     }
 
     /// Makes the next endpoint that responds the current one. A node that waits for its cluster is
@@ -203,39 +208,39 @@ impl Router {
     async fn switch(&self) -> Result<Arc<Node>, String> {
         let mut pool = self.pool.lock().await;
         // The task that held the lock before may have switched already.
-        if let Some(node) = self.open_current() {
+        if let Some(node) = self.usable_current() {
             return Ok(node);
         }
         if let Some(broken) = self.current.write().take() {
-            self.distances.note(&broken.uri, None);
-            self.log_leaving(&broken.uri, &broken.why_closed().unwrap_or_default());
+            self.latencies.record(&broken.uri, None);
+            self.log_failover(&broken.uri, &broken.close_reason().unwrap_or_default());
         }
         if self.config.prefer_leader
             && let Some(leader) = self.hints.leader(Instant::now())
-            && let Some(node) = self.open_in(&mut pool, &leader).await
+            && let Some(node) = self.open_leader_locked(&mut pool, &leader).await
         {
             return Ok(node);
         }
         let endpoints = self.hints.endpoints();
         pool.nodes.retain(|uri, _| endpoints.contains(uri));
-        let mut whys = Vec::new();
-        let mut waiting = None;
+        let mut errors = Vec::new();
+        let mut fallback = None;
         for _ in 0..endpoints.len() {
-            let place = pool.next % endpoints.len();
-            pool.next = place + 1;
-            match pool.open(&endpoints[place], &self.config).await {
-                Ok(node) if node.waits() => waiting = Some(node),
+            let index = pool.next % endpoints.len();
+            pool.next = index + 1;
+            match pool.open(&endpoints[index], &self.config).await {
+                Ok(node) if node.rejects_operations() => fallback = Some(node),
                 Ok(node) => {
                     *self.current.write() = Some(Arc::clone(&node));
                     return Ok(node);
                 }
-                Err(why) => {
-                    let endpoint = self.config.with_true_scheme(&endpoints[place]);
-                    whys.push(format!("{endpoint}: {why}"));
+                Err(error) => {
+                    let endpoint = self.config.with_actual_scheme(&endpoints[index]);
+                    errors.push(format!("{endpoint}: {error}"));
                 }
             }
         }
-        waiting.ok_or_else(|| whys.join("; "))
+        fallback.ok_or_else(|| errors.join("; "))
     }
 
     /// Returns the node at `leader`. Makes it the current one if the client prefers leaders.
@@ -245,10 +250,10 @@ impl Router {
         if self.hints.check_hint(leader, Instant::now()) != HintDecision::Follow {
             return None;
         }
-        self.open_in(&mut pool, leader).await
+        self.open_leader_locked(&mut pool, leader).await
     }
 
-    async fn open_in(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
+    async fn open_leader_locked(&self, pool: &mut Pool, leader: &Arc<str>) -> Option<Arc<Node>> {
         let opened = pool.open(leader, &self.config).await;
         // Don't switch from a working node to a leader that is at its connection limit.
         let opened = opened.and_then(|node| {
@@ -261,7 +266,7 @@ impl Router {
         let node = opened
             .map_err(|why| {
                 tracing::debug!(%leader, ?why, "the leader that was named can't be reached");
-                self.hints.unreachable(leader, why, Instant::now());
+                self.hints.mark_unreachable(leader, why, Instant::now());
             })
             .ok()?;
         if self.config.prefer_leader {
@@ -271,55 +276,59 @@ impl Router {
     }
 
     /// Fetches a node's status, and updates the member addresses from it.
-    async fn status_of(&self, node: &Node, deadline: Instant) -> Option<GetStatusResponse> {
+    async fn fetch_status(&self, node: &Node, deadline: Instant) -> Option<GetStatusResponse> {
         let mut cluster = ClusterServiceClient::new(node.channel.clone());
-        let until = deadline.min(Instant::now() + self.config.connect_timeout);
+        let status_deadline = deadline.min(Instant::now() + self.config.connect_timeout);
         let mut request = tonic::Request::new(GetStatusRequest {});
-        request.set_timeout(until.saturating_duration_since(Instant::now()));
-        let answered = tokio::time::timeout_at(until, cluster.get_status(request)).await;
-        let status = answered.ok()?.ok()?.into_inner();
+        request.set_timeout(status_deadline.saturating_duration_since(Instant::now()));
+        let response = tokio::time::timeout_at(status_deadline, cluster.get_status(request)).await;
+        let status = response.ok()?.ok()?.into_inner();
         let cluster = jeton_types::text::hex::encode(&status.cluster_id).parse().ok();
-        if self.config.names(&node.uri) {
+        if self.config.has_endpoint(&node.uri) {
             *self.config.cluster.write() = cluster;
         } else if *self.config.cluster.read() != cluster {
             return None;
         }
-        self.hints.name_members(
+        self.hints.set_members(
             status.members.iter().filter_map(|member| uri(&member.client_address).ok()),
         );
         Some(status)
     }
 
     /// Makes the nearest endpoint the current one, if it is clearly nearer.
-    async fn approach(&self) {
+    async fn switch_to_nearest(&self) {
         let is_only = |node: &Arc<Node>| self.config.endpoints == [&*node.uri];
-        if self.open_current().is_none_or(|node| is_only(&node)) {
+        if self.usable_current().is_none_or(|node| is_only(&node)) {
             return;
         }
-        self.distances.update(&self.config).await;
-        let Some(from) = self.open_current() else { return };
-        let Some(uri) = self.distances.nearer_than(&from.uri) else { return };
+        self.latencies.update(&self.config).await;
+        let Some(from) = self.usable_current() else { return };
+        let Some(uri) = self.latencies.nearer_than(&from.uri) else { return };
         // Operations in flight on the previous node still get their responses.
         let mut pool = self.pool.lock().await;
         match pool.open(&uri, &self.config).await {
-            Ok(node) if !node.waits() => *self.current.write() = Some(node),
-            _ => self.distances.note(&uri, None),
+            Ok(node) if !node.rejects_operations() => *self.current.write() = Some(node),
+            _ => self.latencies.record(&uri, None),
         }
     }
 
     /// Asks the current node for the members. Switches to the leader if the client prefers it.
-    async fn explore(&self) {
-        let soon = || Instant::now() + self.config.connect_timeout;
+    async fn refresh_members(&self) {
+        let connect_deadline = || Instant::now() + self.config.connect_timeout;
         // A node that waits for its cluster knows no members.
-        let Some(node) = self.node(soon()).await.ok().filter(|node| !node.waits()) else { return };
-        let deadline = soon();
-        let Some(status) = self.status_of(&node, deadline).await else { return };
+        let Some(node) =
+            self.node(connect_deadline()).await.ok().filter(|node| !node.rejects_operations())
+        else {
+            return;
+        };
+        let deadline = connect_deadline();
+        let Some(status) = self.fetch_status(&node, deadline).await else { return };
         if !self.config.prefer_leader || [0, status.node_id].contains(&status.leader_id) {
             return;
         }
         let leader = status.members.iter().find(|member| member.node_id == status.leader_id);
         if let Some(leader) = leader
-            && let Some(uri) = self.follow(&leader.client_address, &node, deadline).await
+            && let Some(uri) = self.follow_hint(&leader.client_address, &node, deadline).await
         {
             // If the leader doesn't respond, the current node stays.
             self.open_leader(&uri).await;
@@ -330,7 +339,7 @@ impl Router {
 impl Pool {
     /// Returns the connection to `uri`, and makes one if necessary.
     async fn open(&mut self, uri: &Arc<str>, config: &Config) -> Result<Arc<Node>, String> {
-        if let Some(node) = self.nodes.get(uri).filter(|node| node.why_closed().is_none()) {
+        if let Some(node) = self.nodes.get(uri).filter(|node| node.close_reason().is_none()) {
             return Ok(Arc::clone(node));
         }
         self.nodes.remove(uri);
@@ -341,20 +350,20 @@ impl Pool {
 }
 
 /// Tracks the members, and the leader or the nearest endpoint, until the client is dropped.
-async fn scout(router: Weak<Router>) {
-    let mut pause = SCOUT_INTERVAL;
-    let mut explore_at = Instant::now();
+async fn run_discovery(router: Weak<Router>) {
+    let mut refresh_interval = DISCOVERY_INTERVAL;
+    let mut refresh_at = Instant::now();
     while let Some(router) = router.upgrade() {
         let Config { prefer_leader, reach, .. } = router.config;
-        if prefer_leader || reach == Reach::Members && explore_at <= Instant::now() {
-            router.explore().await;
-            explore_at = Instant::now() + pause;
-            pause = MEMBERS_INTERVAL.min(pause * 2);
+        if prefer_leader || reach == Reach::Members && refresh_at <= Instant::now() {
+            router.refresh_members().await;
+            refresh_at = Instant::now() + refresh_interval;
+            refresh_interval = MEMBER_REFRESH_INTERVAL_MAX.min(refresh_interval * 2);
         }
         if !prefer_leader {
-            router.approach().await;
+            router.switch_to_nearest().await;
         }
         drop(router);
-        tokio::time::sleep(SCOUT_INTERVAL).await;
+        tokio::time::sleep(DISCOVERY_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@ use jeton_wire::failure::reason;
 use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
-use jeton_wire::rpc::client::Calls;
+use jeton_wire::rpc::client::RpcClient;
 use tokio::time::Instant;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Status};
@@ -27,14 +27,14 @@ pub(crate) async fn call(
     mut request: Request,
     attempt: Attempt,
 ) -> Result<Response, CallError> {
-    let Some(left_ms) = attempt.stamp(&mut request, Instant::now()) else {
+    let Some(timeout_ms) = attempt.stamp(&mut request, Instant::now()) else {
         return Err(CallError::TimedOut { sent: false });
     };
-    let kind = Kind::of(&request);
-    let left = Duration::from_millis(left_ms);
+    let kind = Kind::from_request(&request);
+    let timeout = Duration::from_millis(timeout_ms);
     let message = operation::request_bytes(&request);
-    let answer = ask(channel, kind.path(), message, left, attempt).await?;
-    operation::response_from_bytes(kind, answer).map_err(CallError::Failed)
+    let response = call_raw(channel, kind.path(), message, timeout, attempt).await?;
+    operation::response_from_bytes(kind, response).map_err(CallError::Failed)
 }
 
 /// Calls a method with an encoded request, and returns the encoded response.
@@ -42,31 +42,31 @@ pub(crate) async fn call(
 /// # Errors
 /// [`CallError`] if the attempt fails. A request that was passed to the channel counts as sent,
 /// since the client can't know whether it was.
-pub(crate) async fn ask(
+pub(crate) async fn call_raw(
     channel: &KeyedChannel,
     path: &'static str,
     message: Bytes,
-    left: Duration,
+    timeout: Duration,
     attempt: Attempt,
 ) -> Result<Bytes, CallError> {
     let mut request = tonic::Request::new(message);
-    request.set_timeout(left);
+    request.set_timeout(timeout);
     let parent = trace::parent();
     if !parent.is_empty()
         && let Ok(parent) = parent.parse()
     {
         request.metadata_mut().insert("traceparent", parent);
     }
-    let answering = Calls::new(channel.clone()).send(PathAndQuery::from_static(path), request);
-    match tokio::time::timeout_at(attempt.deadline, answering).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(error_of(&status)),
+    let pending = RpcClient::new(channel.clone()).send(PathAndQuery::from_static(path), request);
+    match tokio::time::timeout_at(attempt.deadline, pending).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(convert_status(&status)),
         Err(_) => Err(CallError::TimedOut { sent: true }),
     }
 }
 
 /// Converts a status: it is either the cluster's own failure or a broken connection.
-pub(crate) fn error_of(status: &Status) -> CallError {
+pub(crate) fn convert_status(status: &Status) -> CallError {
     let failure = Failure::from(status);
     let broken = matches!(
         failure.code,
@@ -74,7 +74,7 @@ pub(crate) fn error_of(status: &Status) -> CallError {
     );
     // Statuses from the cluster carry a reason. A status without one comes from the transport.
     if broken && failure.reason == reason::TRANSPORT {
-        return CallError::Lost(status.message().into());
+        return CallError::ConnectionLost(status.message().into());
     }
     CallError::Failed(failure)
 }

@@ -20,10 +20,10 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::table::{Row, Table};
 
 /// Expired marks are pruned once they make up this fraction (1/n) of all marks.
-const FORGET_PART: usize = 8;
+const PRUNE_THRESHOLD_DIVISOR: usize = 8;
 
 /// The multiplier that makes a key depend on the order of its ids. It is odd, so no bits are lost.
-const ODD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+const HASH_MULTIPLIER: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// The type of the object that a mark is about.
 #[derive(Clone, Copy)]
@@ -50,7 +50,7 @@ pub(super) struct Marks {
     /// The kinds of all suspensions and required reauthentications so far, as bits.
     kinds: AtomicU16,
     /// The exceptions of cutoffs, by the cutoffs' keys. Few cutoffs have any.
-    spared: ArcSwap<HashMap<u128, CutoffExceptions>>,
+    exceptions: ArcSwap<HashMap<u128, CutoffExceptions>>,
     /// The cluster time. Marks that have expired by this time are ignored even before they are
     /// pruned.
     clock: AtomicU64,
@@ -67,13 +67,13 @@ const NO_HORIZON: u64 = u64::MAX;
 #[derive(Clone)]
 struct CutoffExceptions {
     position: Position,
-    until: UnixMs,
+    expires_at: UnixMs,
     except: Arc<Except>,
 }
 
 impl Marks {
     pub(super) fn new(seed: u64) -> Self {
-        Self::with_table(seed, Table::with_room(0))
+        Self::with_table(seed, Table::with_capacity(0))
     }
 
     fn with_table(seed: u64, table: Table) -> Self {
@@ -82,7 +82,7 @@ impl Marks {
             table,
             masks: AtomicU16::new(0),
             kinds: AtomicU16::new(0),
-            spared: ArcSwap::default(),
+            exceptions: ArcSwap::default(),
             clock: AtomicU64::new(0),
             horizon_unix_ms: AtomicU64::new(NO_HORIZON),
             horizon_position: AtomicU64::new(NO_HORIZON),
@@ -100,7 +100,7 @@ impl Marks {
 
     /// Returns whether the absence of a mark proves that a token is active: the marks are loaded,
     /// and the token is not older than their horizon. Call this after the lookup.
-    pub(super) fn can_judge(&self, claims: &Claims<'_>) -> bool {
+    pub(super) fn covers(&self, claims: &Claims<'_>) -> bool {
         let horizon_unix_ms = self.horizon_unix_ms.load(Ordering::Acquire);
         match (claims.issued_at, claims.position) {
             _ if horizon_unix_ms == NO_HORIZON => false,
@@ -114,55 +114,57 @@ impl Marks {
     }
 
     /// Builds the marks of a whole snapshot.
-    pub(super) fn of(seed: u64, entries: &[FeedEntry]) -> Self {
+    pub(super) fn from_snapshot(seed: u64, entries: &[FeedEntry]) -> Self {
         let changes = entries.iter().map(|entry| entry.changes.len()).sum();
-        let marks = Self::with_table(seed, Table::with_room(changes));
-        entries.iter().for_each(|entry| marks.each(entry, |row| marks.table.set(row)));
+        let marks = Self::with_table(seed, Table::with_capacity(changes));
+        entries.iter().for_each(|entry| marks.for_each_row(entry, |row| marks.table.set(row)));
         marks
     }
 
     /// Applies the changes of one command. If the table is full, returns a larger copy with the
     /// changes, which must replace `self`.
     #[must_use]
-    pub(super) fn take(&self, entry: &FeedEntry) -> Option<Self> {
+    pub(super) fn apply(&self, entry: &FeedEntry) -> Option<Self> {
         let changes = entry.changes.len();
-        if self.table.has_room(changes) {
-            self.each(entry, |row| self.table.set(row));
+        if self.table.has_capacity(changes) {
+            self.for_each_row(entry, |row| self.table.set(row));
             return None;
         }
-        let grown = self.with(self.table.anew(changes, |_| true));
-        grown.each(entry, |row| grown.table.set(row));
+        let grown = self.clone_with_table(self.table.rebuild(changes, |_| true));
+        grown.for_each_row(entry, |row| grown.table.set(row));
         Some(grown)
     }
 
     /// Returns a copy without the expired marks, or `None` if too few have expired.
     #[must_use]
-    pub(super) fn forget(&self, clock: UnixMs) -> Option<Self> {
+    pub(super) fn prune(&self, clock: UnixMs) -> Option<Self> {
         self.clock.store(clock.0, Ordering::Release);
         // An exception must outlast its mark, whose end is rounded up to a second.
-        let is_over =
-            |spared: &CutoffExceptions| spared.until.plus(DurationMs::from_secs(1)) < clock;
-        if self.spared.load().values().any(is_over) {
-            self.change_spared(|all| all.retain(|_, spared| !is_over(spared)));
+        let is_expired = |exceptions: &CutoffExceptions| {
+            exceptions.expires_at.plus(DurationMs::from_secs(1)) < clock
+        };
+        if self.exceptions.load().values().any(is_expired) {
+            self.update_exceptions(|map| map.retain(|_, exceptions| !is_expired(exceptions)));
         }
-        let over = self.table.rows().filter(|row| row.until <= clock).count();
-        let all = usize::try_from(self.len()).unwrap_or(usize::MAX);
-        let is_worth_it = over > 0 && over >= all / FORGET_PART;
-        is_worth_it.then(|| self.with(self.table.anew(0, |row| clock < row.until)))
+        let expired = self.table.rows().filter(|row| row.expires_at <= clock).count();
+        let total = usize::try_from(self.len()).unwrap_or(usize::MAX);
+        let should_rebuild = expired > 0 && expired >= total / PRUNE_THRESHOLD_DIVISOR;
+        should_rebuild
+            .then(|| self.clone_with_table(self.table.rebuild(0, |row| clock < row.expires_at)))
     }
 
-    fn with(&self, table: Table) -> Self {
+    fn clone_with_table(&self, table: Table) -> Self {
         let copy = |bits: &AtomicU16| AtomicU16::new(bits.load(Ordering::Acquire));
         let masks = copy(&self.masks);
         let kinds = copy(&self.kinds);
-        let spared = ArcSwap::new(self.spared.load_full());
+        let exceptions = ArcSwap::new(self.exceptions.load_full());
         let number = |number: &AtomicU64| AtomicU64::new(number.load(Ordering::Acquire));
         Self {
             seed: self.seed,
             table,
             masks,
             kinds,
-            spared,
+            exceptions,
             clock: number(&self.clock),
             horizon_unix_ms: number(&self.horizon_unix_ms),
             horizon_position: number(&self.horizon_position),
@@ -179,7 +181,7 @@ impl Marks {
     }
 
     /// Calls `visit` for every mark that an entry sets or removes, in order.
-    fn each(&self, entry: &FeedEntry, mut visit: impl FnMut(Row)) {
+    fn for_each_row(&self, entry: &FeedEntry, mut visit: impl FnMut(Row)) {
         for change in &entry.changes {
             let (key, cause) = match change {
                 Change::FamilyRevoked { family, cause } => {
@@ -202,12 +204,13 @@ impl Marks {
                     self.masks.fetch_or(1 << mask, Ordering::Release);
                     let key = self.key(Kind::Cutoff as u8 + mask, &names);
                     if *except != Except::default() {
-                        self.spare(key, entry, except);
+                        self.record_exceptions(key, entry, except);
                     }
                     (key, Some(RevocationCause::Cutoff))
                 }
                 Change::Reauthentication { subject } => {
-                    let key = self.of_kind(Kind::Reauthentication, Some(subject.as_str()));
+                    let key =
+                        self.register_rare_key(Kind::Reauthentication, Some(subject.as_str()));
                     (key, Some(RevocationCause::Reauthentication))
                 }
                 Change::AccessTokenRevoked { jti, client } => {
@@ -223,41 +226,44 @@ impl Marks {
             };
             // A suspension lasts until it is lifted. A family's mark can expire, because the family
             // gets no new access tokens and its existing ones have expired by `entry.until`.
-            let lasts = match change {
+            let is_indefinite = match change {
                 Change::Suspended { what } => !matches!(what, Suspendable::Family(_)),
                 _ => false,
             };
-            let until = if lasts { UnixMs(u64::MAX) } else { entry.until };
-            visit(Row { key, position: entry.position, at: entry.at, until, cause });
+            let expires_at = if is_indefinite { UnixMs(u64::MAX) } else { entry.until };
+            visit(Row { key, position: entry.position, at: entry.at, expires_at, cause });
         }
     }
 
     /// Records the exceptions of a cutoff. This must precede setting its mark, or an exempt token
     /// would briefly be denied. The exceptions don't apply to later cutoffs.
-    fn spare(&self, key: u128, entry: &FeedEntry, except: &Except) {
+    fn record_exceptions(&self, key: u128, entry: &FeedEntry, except: &Except) {
         let position = entry.position;
-        let until = entry.until;
-        let spared = CutoffExceptions { position, until, except: Arc::new(except.clone()) };
-        self.change_spared(|all| {
-            if all.get(&key).is_none_or(|known| known.position <= position) {
-                all.insert(key, spared);
+        let expires_at = entry.until;
+        let exceptions =
+            CutoffExceptions { position, expires_at, except: Arc::new(except.clone()) };
+        self.update_exceptions(|map| {
+            if map.get(&key).is_none_or(|known| known.position <= position) {
+                map.insert(key, exceptions);
             }
         });
     }
 
-    fn change_spared(&self, change: impl FnOnce(&mut HashMap<u128, CutoffExceptions>)) {
-        let mut all = HashMap::clone(&self.spared.load());
-        change(&mut all);
-        self.spared.store(Arc::new(all));
+    fn update_exceptions(&self, change: impl FnOnce(&mut HashMap<u128, CutoffExceptions>)) {
+        let mut map = HashMap::clone(&self.exceptions.load());
+        change(&mut map);
+        self.exceptions.store(Arc::new(map));
     }
 
     /// Returns whether the claims match an exception of the cutoff at `key`.
-    fn spares(&self, key: u128, mark: &Mark, claims: &Claims<'_>) -> bool {
-        let all = self.spared.load();
-        let Some(spared) = all.get(&key).filter(|spared| spared.position >= mark.position) else {
+    fn is_exempt(&self, key: u128, mark: &Mark, claims: &Claims<'_>) -> bool {
+        let map = self.exceptions.load();
+        let Some(exceptions) =
+            map.get(&key).filter(|exceptions| exceptions.position >= mark.position)
+        else {
             return false;
         };
-        let Except { families, sessions } = &*spared.except;
+        let Except { families, sessions } = &*exceptions.except;
         claims.family.is_some_and(|family| families.contains(&family))
             || claims.session.is_some_and(|name| sessions.iter().any(|id| id.as_str() == name))
     }
@@ -267,11 +273,12 @@ impl Marks {
     fn key(&self, kind: u8, names: &[Option<&str>]) -> u128 {
         let mut seed = self.seed ^ (u64::from(kind) << 32);
         // Keys of different kinds differ even without any names.
-        let mut key = u128::from(kind).wrapping_mul(ODD);
+        let mut key = u128::from(kind).wrapping_mul(HASH_MULTIPLIER);
         for name in names {
             seed = seed.wrapping_add(1);
             if let Some(name) = name {
-                key = (key ^ xxh3_128_with_seed(name.as_bytes(), seed)).wrapping_mul(ODD);
+                key =
+                    (key ^ xxh3_128_with_seed(name.as_bytes(), seed)).wrapping_mul(HASH_MULTIPLIER);
             }
         }
         key
@@ -283,16 +290,20 @@ impl Marks {
 
     /// Returns the key for a rare kind, and records that the kind is in use. Checks skip unused
     /// kinds.
-    fn of_kind(&self, kind: Kind, name: Option<&str>) -> u128 {
+    fn register_rare_key(&self, kind: Kind, name: Option<&str>) -> u128 {
         self.kinds.fetch_or(1 << kind as u16, Ordering::Release);
         self.key(kind as u8, &[name])
     }
 
-    fn root_key(&self, what: &Suspendable) -> u128 {
-        match what {
-            Suspendable::Subject(id) => self.of_kind(Kind::SubjectSuspended, Some(id.as_str())),
-            Suspendable::Client(id) => self.of_kind(Kind::ClientSuspended, Some(id.as_str())),
-            Suspendable::Tenant => self.of_kind(Kind::TenantSuspended, None),
+    fn root_key(&self, root: &Suspendable) -> u128 {
+        match root {
+            Suspendable::Subject(id) => {
+                self.register_rare_key(Kind::SubjectSuspended, Some(id.as_str()))
+            }
+            Suspendable::Client(id) => {
+                self.register_rare_key(Kind::ClientSuspended, Some(id.as_str()))
+            }
+            Suspendable::Tenant => self.register_rare_key(Kind::TenantSuspended, None),
             Suspendable::Family(family) => {
                 self.kinds.fetch_or(1 << Kind::FamilySuspended as u16, Ordering::Release);
                 self.family_key(Kind::FamilySuspended, *family)
@@ -304,12 +315,12 @@ impl Marks {
         self.table.find(key, UnixMs(self.clock.load(Ordering::Acquire)))
     }
 
-    fn has(&self, kind: Kind) -> bool {
+    fn has_kind(&self, kind: Kind) -> bool {
         self.kinds.load(Ordering::Acquire) & (1 << kind as u16) != 0
     }
 
-    fn rare(&self, kind: Kind, name: Option<&str>) -> Option<Mark> {
-        self.has(kind).then(|| self.find(self.key(kind as u8, &[name])))?
+    fn find_rare(&self, kind: Kind, name: Option<&str>) -> Option<Mark> {
+        self.has_kind(kind).then(|| self.find(self.key(kind as u8, &[name])))?
     }
 }
 
@@ -325,11 +336,11 @@ impl RevocationFacts for Marks {
         subject: Option<&str>,
         client: Option<&str>,
     ) -> Result<Option<Mark>, Infallible> {
-        let of_subject = subject.and_then(|id| self.rare(Kind::SubjectSuspended, Some(id)));
-        let of_client = client.and_then(|id| self.rare(Kind::ClientSuspended, Some(id)));
-        let of_tenant = self.rare(Kind::TenantSuspended, None);
-        let all = [of_subject, of_client, of_tenant].into_iter().flatten();
-        Ok(all.min_by_key(|mark| mark.position))
+        let subject_mark = subject.and_then(|id| self.find_rare(Kind::SubjectSuspended, Some(id)));
+        let client_mark = client.and_then(|id| self.find_rare(Kind::ClientSuspended, Some(id)));
+        let tenant_mark = self.find_rare(Kind::TenantSuspended, None);
+        let marks = [subject_mark, client_mark, tenant_mark].into_iter().flatten();
+        Ok(marks.min_by_key(|mark| mark.position))
     }
 
     fn session(&self, session: &str) -> Result<Option<Mark>, Infallible> {
@@ -337,10 +348,10 @@ impl RevocationFacts for Marks {
     }
 
     fn family(&self, family: FamilyId) -> Result<Option<Mark>, Infallible> {
-        if let Some(dead) = self.find(self.family_key(Kind::Family, family)) {
-            return Ok(Some(dead));
+        if let Some(revoked) = self.find(self.family_key(Kind::Family, family)) {
+            return Ok(Some(revoked));
         }
-        let suspended = self.has(Kind::FamilySuspended);
+        let suspended = self.has_kind(Kind::FamilySuspended);
         Ok(suspended.then(|| self.find(self.family_key(Kind::FamilySuspended, family))).flatten())
     }
 
@@ -359,11 +370,11 @@ impl RevocationFacts for Marks {
         claims: &Claims<'_>,
     ) -> Result<Option<Mark>, Infallible> {
         let key = self.key(Kind::Cutoff as u8 + mask, &names);
-        Ok(self.find(key).filter(|mark| !self.spares(key, mark, claims)))
+        Ok(self.find(key).filter(|mark| !self.is_exempt(key, mark, claims)))
     }
 
     fn reauthentication(&self, subject: &str) -> Result<Option<Mark>, Infallible> {
-        Ok(self.rare(Kind::Reauthentication, Some(subject)))
+        Ok(self.find_rare(Kind::Reauthentication, Some(subject)))
     }
 }
 
@@ -374,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_that_has_ended_counts_no_more_although_it_is_not_removed_yet() {
+    fn expired_mark_is_ignored_before_it_is_pruned() {
         let ended = |number: u64| FeedEntry {
             position: Position(number),
             at: UnixMs(0),
@@ -383,8 +394,8 @@ mod tests {
                 session: SessionId::new(&number.to_string()).unwrap(),
             }],
         };
-        let marks = Marks::of(7, &(1..=100).map(ended).collect::<Vec<_>>());
-        assert!(marks.forget(UnixMs(15_000)).is_none());
+        let marks = Marks::from_snapshot(7, &(1..=100).map(ended).collect::<Vec<_>>());
+        assert!(marks.prune(UnixMs(15_000)).is_none());
         assert_eq!(["1", "2"].map(|name| marks.session(name).unwrap().is_some()), [false, true]);
     }
 }

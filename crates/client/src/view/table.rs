@@ -17,11 +17,11 @@ use jeton_types::ids::{Position, UnixMs};
 use jeton_types::reply::RevocationCause;
 
 /// The number of slots whose tags share a word.
-const GROUP: usize = 8;
+const GROUP_SIZE: usize = 8;
 /// The denominator of the maximum load factor, which keeps probe sequences short.
-const PLACES: usize = 16;
+const LOAD_FACTOR_DENOMINATOR: usize = 16;
 /// The numerator of the maximum load factor.
-const TAKEN_MAX: usize = 13;
+const LOAD_FACTOR_NUMERATOR: usize = 13;
 /// The tag of a free slot.
 const FREE: u8 = 0;
 /// The tag of a slot whose row was replaced.
@@ -35,7 +35,7 @@ pub(super) struct Row {
     pub position: Position,
     pub at: UnixMs,
     /// When the entry expires. The stored value is rounded up to a second.
-    pub until: UnixMs,
+    pub expires_at: UnixMs,
     /// The cause of the revocation, or `None` if it was lifted.
     pub cause: Option<RevocationCause>,
 }
@@ -53,58 +53,58 @@ struct PackedRow {
     /// All 64 bits: a restored cluster continues from a far higher position.
     position: [u8; 8],
     at: [u8; 6],
-    until: Second,
+    expires_at: UnixSeconds,
 }
 
 impl PackedRow {
-    fn of(row: &Row) -> Self {
+    fn pack(row: &Row) -> Self {
         Self {
-            key: kept(row.key),
+            key: truncate_key(row.key),
             cause: row.cause,
             position: row.position.0.to_le_bytes(),
-            at: first_six(row.at.0),
-            until: Second::after(row.until),
+            at: pack_timestamp(row.at.0),
+            expires_at: UnixSeconds::round_up(row.expires_at),
         }
     }
 
-    fn row(&self) -> Row {
+    fn unpack(&self) -> Row {
         let mut key = [0; 16];
         key[..self.key.len()].copy_from_slice(&self.key);
         Row {
             key: u128::from_be_bytes(key),
             position: Position(u64::from_le_bytes(self.position)),
-            at: UnixMs(whole(self.at)),
-            until: self.until.instant(),
+            at: UnixMs(unpack_timestamp(self.at)),
+            expires_at: self.expires_at.to_unix_ms(),
             cause: self.cause,
         }
     }
 }
 
 /// Returns the 72 bits of a key that are stored and compared.
-fn kept(key: u128) -> [u8; 9] {
+fn truncate_key(key: u128) -> [u8; 9] {
     let [a, b, c, d, e, f, g, h, i, ..] = key.to_be_bytes();
     [a, b, c, d, e, f, g, h, i]
 }
 
 /// Truncates a timestamp to its low six bytes, which cover 8,900 years.
-fn first_six(ms: u64) -> [u8; 6] {
+fn pack_timestamp(ms: u64) -> [u8; 6] {
     let [a, b, c, d, e, f, ..] = ms.to_le_bytes();
     [a, b, c, d, e, f]
 }
 
-fn whole([a, b, c, d, e, f]: [u8; 6]) -> u64 {
+fn unpack_timestamp([a, b, c, d, e, f]: [u8; 6]) -> u64 {
     u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
 }
 
 /// A Unix time in seconds, which saturates in the year 2106.
-struct Second([u8; 4]);
+struct UnixSeconds([u8; 4]);
 
-impl Second {
-    fn after(at: UnixMs) -> Self {
+impl UnixSeconds {
+    fn round_up(at: UnixMs) -> Self {
         Self(u32::try_from(at.0.div_ceil(1_000)).unwrap_or(u32::MAX).to_le_bytes())
     }
 
-    fn instant(&self) -> UnixMs {
+    fn to_unix_ms(&self) -> UnixMs {
         match u32::from_le_bytes(self.0) {
             u32::MAX => UnixMs(u64::MAX),
             second => UnixMs(u64::from(second) * 1_000),
@@ -124,84 +124,87 @@ pub(super) struct Table {
     tags: Box<[AtomicU64]>,
     rows: Box<[AlignedRow]>,
     /// The number of occupied slots, including those of replaced rows.
-    taken: AtomicU64,
+    occupied: AtomicU64,
     /// The number of marks in force.
     len: AtomicU64,
 }
 
 impl Table {
     /// Creates a table with capacity for `rows`, plus 25 % headroom.
-    pub(super) fn with_room(rows: usize) -> Self {
-        let rows = rows + rows / 4 + GROUP;
-        let groups = (rows * PLACES / TAKEN_MAX).div_ceil(GROUP);
+    pub(super) fn with_capacity(rows: usize) -> Self {
+        let rows = rows + rows / 4 + GROUP_SIZE;
+        let groups = (rows * LOAD_FACTOR_DENOMINATOR / LOAD_FACTOR_NUMERATOR).div_ceil(GROUP_SIZE);
         Self {
             tags: (0..groups).map(|_| AtomicU64::new(0)).collect(),
-            rows: (0..groups * GROUP).map(|_| AlignedRow::default()).collect(),
-            taken: AtomicU64::new(0),
+            rows: (0..groups * GROUP_SIZE).map(|_| AlignedRow::default()).collect(),
+            occupied: AtomicU64::new(0),
             len: AtomicU64::new(0),
         }
     }
 
     /// Builds a new table with the rows in force that `keep` selects, and capacity for `additional`
     /// rows.
-    pub(super) fn anew(&self, more: usize, keep: impl Fn(&Row) -> bool) -> Self {
-        let kept = || self.rows().filter(|row| row.cause.is_some() && keep(row));
-        let table = Self::with_room(kept().count() + more);
-        kept().for_each(|row| table.set(row));
+    pub(super) fn rebuild(&self, additional: usize, keep: impl Fn(&Row) -> bool) -> Self {
+        let retained = || self.rows().filter(|row| row.cause.is_some() && keep(row));
+        let table = Self::with_capacity(retained().count() + additional);
+        retained().for_each(|row| table.set(row));
         table
     }
 
     /// Returns the rows that were not replaced.
     pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
-        let places = self.tags.iter().enumerate().flat_map(|(group, tags)| {
+        let slots = self.tags.iter().enumerate().flat_map(|(group, tags)| {
             let tags = tags.load(Ordering::Acquire).to_le_bytes();
-            tags.into_iter().enumerate().map(move |(nth, tag)| (group * GROUP + nth, tag))
+            tags.into_iter()
+                .enumerate()
+                .map(move |(offset, tag)| (group * GROUP_SIZE + offset, tag))
         });
-        let rows = places.filter(|(_, tag)| *tag > REPLACED);
-        rows.filter_map(|(place, _)| self.rows[place].0.get()).map(PackedRow::row)
+        let rows = slots.filter(|(_, tag)| *tag > REPLACED);
+        rows.filter_map(|(slot, _)| self.rows[slot].0.get()).map(PackedRow::unpack)
     }
 
     /// Returns whether `additional` rows fit.
-    pub(super) fn has_room(&self, more: usize) -> bool {
-        let taken = usize::try_from(self.taken.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
-        taken.saturating_add(more) <= self.rows.len() * TAKEN_MAX / PLACES
+    pub(super) fn has_capacity(&self, additional: usize) -> bool {
+        let occupied = usize::try_from(self.occupied.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
+        occupied.saturating_add(additional)
+            <= self.rows.len() * LOAD_FACTOR_NUMERATOR / LOAD_FACTOR_DENOMINATOR
     }
 
     /// Sets a key's row, unless the table has a newer one. Requires a single writer and free
     /// capacity.
     pub(super) fn set(&self, row: Row) {
-        let known = self.seek(row.key);
-        if known.is_some_and(|(_, known)| known.position > row.position) {
+        let existing = self.seek(row.key);
+        if existing.is_some_and(|(_, existing)| existing.position > row.position) {
             return;
         }
-        debug_assert!(self.has_room(1));
+        debug_assert!(self.has_capacity(1));
         let free = self.groups(row.key).find_map(|(group, tags)| {
-            let nth = tags.to_le_bytes().into_iter().position(|tag| tag == FREE)?;
-            Some(group * GROUP + nth)
+            let offset = tags.to_le_bytes().into_iter().position(|tag| tag == FREE)?;
+            Some(group * GROUP_SIZE + offset)
         });
         let Some(free) = free else { return };
         // This can't fail: there is one writer, and each slot is written once.
-        let _ = self.rows[free].0.set(PackedRow::of(&row));
+        let _ = self.rows[free].0.set(PackedRow::pack(&row));
         self.tag(free, tag(row.key));
-        self.taken.fetch_add(1, Ordering::Relaxed);
-        let was = known.is_some_and(|(_, known)| known.cause.is_some());
-        if let Some((place, _)) = known {
-            self.tag(place, REPLACED);
+        self.occupied.fetch_add(1, Ordering::Relaxed);
+        let was_in_force = existing.is_some_and(|(_, existing)| existing.cause.is_some());
+        if let Some((slot, _)) = existing {
+            self.tag(slot, REPLACED);
         }
-        let grown = u64::from(row.cause.is_some()).wrapping_sub(u64::from(was));
-        self.len.fetch_add(grown, Ordering::Relaxed);
+        let delta = u64::from(row.cause.is_some()).wrapping_sub(u64::from(was_in_force));
+        self.len.fetch_add(delta, Ordering::Relaxed);
     }
 
-    fn tag(&self, place: usize, tag: u8) {
-        let group = &self.tags[place / GROUP];
+    fn tag(&self, slot: usize, tag: u8) {
+        let group = &self.tags[slot / GROUP_SIZE];
         let mut tags = group.load(Ordering::Relaxed).to_le_bytes();
-        tags[place % GROUP] = tag;
+        tags[slot % GROUP_SIZE] = tag;
         group.store(u64::from_le_bytes(tags), Ordering::Release);
     }
 
     /// Returns the mark in force for a key at this time.
     pub(super) fn find(&self, key: u128, clock: UnixMs) -> Option<Mark> {
-        self.seek(key).filter(|(_, row)| clock < row.until).and_then(|(_, row)| row.mark())
+        self.seek(key).filter(|(_, row)| clock < row.expires_at).and_then(|(_, row)| row.mark())
     }
 
     /// Returns the groups that may contain a key, in the order in which they are filled.
@@ -215,20 +218,20 @@ impl Table {
 
     /// Returns a key's slot index and row.
     fn seek(&self, key: u128) -> Option<(usize, Row)> {
-        let kept = kept(key);
-        let wanted = EACH * u64::from(tag(key));
+        let stored_key = truncate_key(key);
+        let wanted = LOW_BITS * u64::from(tag(key));
         for (group, tags) in self.groups(key) {
-            let mut alike = zeros(tags ^ wanted);
-            while alike != 0 {
-                let place = group * GROUP + alike.trailing_zeros() as usize / 8;
-                if let Some(row) = self.rows[place].0.get()
-                    && row.key == kept
+            let mut candidates = zero_byte_mask(tags ^ wanted);
+            while candidates != 0 {
+                let slot = group * GROUP_SIZE + candidates.trailing_zeros() as usize / 8;
+                if let Some(row) = self.rows[slot].0.get()
+                    && row.key == stored_key
                 {
-                    return Some((place, row.row()));
+                    return Some((slot, row.unpack()));
                 }
-                alike &= alike - 1;
+                candidates &= candidates - 1;
             }
-            if zeros(tags) != 0 {
+            if zero_byte_mask(tags) != 0 {
                 return None;
             }
         }
@@ -247,12 +250,12 @@ impl Table {
 }
 
 /// A one in each byte of a word.
-const EACH: u64 = u64::from_le_bytes([1; GROUP]);
+const LOW_BITS: u64 = u64::from_le_bytes([1; GROUP_SIZE]);
 
 /// Returns the top bit of each byte that is zero. A byte above a zero may be reported wrongly, so
 /// callers check the row, or ask only whether there is any zero.
-fn zeros(word: u64) -> u64 {
-    word.wrapping_sub(EACH) & !word & (EACH << 7)
+fn zero_byte_mask(word: u64) -> u64 {
+    word.wrapping_sub(LOW_BITS) & !word & (LOW_BITS << 7)
 }
 
 /// Returns a key's tag, from bits that don't determine its slot. The tag is never `FREE` or
@@ -271,23 +274,23 @@ mod tests {
         let at = UnixMs(position);
         let position = Position(position);
         let cause = in_force.then_some(RevocationCause::Token);
-        Row { key, position, at, until: UnixMs(4_000_000_000_000), cause }
+        Row { key, position, at, expires_at: UnixMs(4_000_000_000_000), cause }
     }
 
     #[test]
-    fn it_holds_what_a_map_would() {
+    fn table_behaves_like_a_hash_map() {
         // Insert and remove keys with colliding slots and tags many times.
         let key = |n: u128| (n % 3) << 126 | n << 64 | (n % 5) << 56;
         let keys: Vec<u128> = (0..40).map(key).collect();
-        let mut table = Table::with_room(0);
+        let mut table = Table::with_capacity(0);
         let mut map = HashMap::new();
-        let mut drawn = 7_u64;
+        let mut random = 7_u64;
         for position in 1..5_000 {
-            drawn = drawn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let key = keys[(drawn >> 33) as usize % keys.len()];
-            let in_force = drawn >> 63 == 0;
-            if !table.has_room(1) {
-                table = table.anew(1, |_| true);
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let key = keys[(random >> 33) as usize % keys.len()];
+            let in_force = random >> 63 == 0;
+            if !table.has_capacity(1) {
+                table = table.rebuild(1, |_| true);
             }
             table.set(row(key, position, in_force));
             if in_force {
@@ -304,26 +307,29 @@ mod tests {
     }
 
     #[test]
-    fn a_row_comes_back_as_it_was() {
-        let table = Table::with_room(0);
+    fn row_round_trips_with_its_expiry_rounded_up() {
+        let table = Table::with_capacity(0);
         // As high as positions get in a cluster that was restored a few times.
         let position = Position(u64::MAX - 1);
         let at = UnixMs(1_792_000_000_123);
         let cause = Some(RevocationCause::Cutoff);
         let ends = UnixMs(1_792_000_000_999);
         let second = UnixMs(1_792_000_001_000);
-        for (key, until, kept) in
+        for (key, expires_at, expected) in
             [(1 << 56, UnixMs(u64::MAX), UnixMs(u64::MAX)), (2 << 56, ends, second)]
         {
-            table.set(Row { key, position, at, until, cause });
+            table.set(Row { key, position, at, expires_at, cause });
             let row = table.rows().find(|row| row.key == key).unwrap();
-            assert_eq!((row.position, row.at, row.until, row.cause), (position, at, kept, cause));
+            assert_eq!(
+                (row.position, row.at, row.expires_at, row.cause),
+                (position, at, expected, cause)
+            );
         }
     }
 
     #[test]
-    fn what_is_older_changes_nothing() {
-        let table = Table::with_room(0);
+    fn older_row_does_not_overwrite_a_newer_row() {
+        let table = Table::with_capacity(0);
         let key = 1 << 56;
         table.set(row(key, 9, false));
         table.set(row(key, 8, true));

@@ -18,7 +18,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree as _;
 
 use super::marks::Marks;
-use history::{Act, History, Replica, Token, tenant};
+use history::{Action, History, Replica, Token, tenant};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 /// Number of nodes that can be watched.
@@ -27,37 +27,41 @@ const NODES: usize = 3;
 /// One test step: operations in the cluster, followed by an action of each watcher.
 #[derive(Debug, Clone)]
 struct Step {
-    acts: Vec<Act>,
+    acts: Vec<Action>,
     pause_ms: u64,
     /// Each watcher's action, with a random argument.
-    watchers: Vec<(Action, u8)>,
+    watchers: Vec<(WatcherAction, u8)>,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Action {
+enum WatcherAction {
     /// The watcher loses its connection, and resumes at a random node.
-    CutOff,
+    Reconnect,
     /// The watcher's node applies a few more entries, and sends a few rows.
     Receive,
     /// The watcher receives a probe's echo, after all committed events.
     Echo,
     /// The watcher prunes expired marks.
-    Forget,
+    Prune,
     /// The watcher restarts with an empty state.
-    Anew,
+    Restart,
 }
 
-fn act() -> impl Strategy<Value = Act> {
-    (any::<u8>(), any::<u8>(), any::<u8>()).prop_map(|(what, who, pick)| Act { what, who, pick })
+fn act() -> impl Strategy<Value = Action> {
+    (any::<u8>(), any::<u8>(), any::<u8>()).prop_map(|(kind, flags, target)| Action {
+        kind,
+        flags,
+        target,
+    })
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let doing = prop_oneof![
-        3 => Just(Action::CutOff),
-        6 => Just(Action::Receive),
-        3 => Just(Action::Echo),
-        2 => Just(Action::Forget),
-        1 => Just(Action::Anew),
+    let action = prop_oneof![
+        3 => Just(WatcherAction::Reconnect),
+        6 => Just(WatcherAction::Receive),
+        3 => Just(WatcherAction::Echo),
+        2 => Just(WatcherAction::Prune),
+        1 => Just(WatcherAction::Restart),
     ];
     let pause_ms = prop_oneof![
         20 => 0_u64..2_000,
@@ -66,7 +70,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => 80_000_000_u64..100_000_000,
     ];
     let acts = prop::collection::vec(act(), 1..4);
-    let watchers = prop::collection::vec((doing, any::<u8>()), 3);
+    let watchers = prop::collection::vec((action, any::<u8>()), 3);
     (acts, pause_ms, watchers).prop_map(|(acts, pause_ms, watchers)| Step {
         acts,
         pause_ms,
@@ -84,8 +88,8 @@ fn steps(len: usize) -> impl Strategy<Value = Vec<Step>> {
 struct Viewer {
     node: usize,
     /// The cursor from which to resume, or `None` if a snapshot is needed.
-    place: Option<(Position, UnixMs)>,
-    taking: Option<PartialSnapshot>,
+    cursor: Option<(Position, UnixMs)>,
+    partial: Option<PartialSnapshot>,
     marks: Option<Marks>,
     /// The position after which the viewer must receive every event.
     from: Position,
@@ -101,41 +105,47 @@ struct PartialSnapshot {
 }
 
 /// Encodes an entry for the wire, and decodes it again.
-fn sent(entry: FeedEntry) -> FeedEntry {
-    wire::event_from(wire::event(CLUSTER, &entry)).unwrap().1
+fn wire_round_trip(entry: FeedEntry) -> FeedEntry {
+    wire::decode_event(wire::encode_event(CLUSTER, &entry)).unwrap().1
 }
 
 impl Viewer {
-    fn does(&mut self, what: Action, pick: u8, nodes: &mut [Replica], history: &History) {
+    fn perform(
+        &mut self,
+        action: WatcherAction,
+        pick: u8,
+        nodes: &mut [Replica],
+        history: &History,
+    ) {
         let rows_max = usize::from(pick % 3) + 1;
-        match what {
-            Action::CutOff => {
+        match action {
+            WatcherAction::Reconnect => {
                 self.node = usize::from(pick) % NODES;
-                self.taking = None;
+                self.partial = None;
                 // A new stream starts with a read barrier, so the node catches up.
                 nodes[self.node].apply(&history.committed, usize::MAX);
                 let clock = nodes[self.node].machine.meta().clock;
-                if !self.place.is_some_and(|(_, at)| feed::reaches_back_to(at, clock)) {
-                    self.place = None;
+                if !self.cursor.is_some_and(|(_, at)| feed::reaches_back_to(at, clock)) {
+                    self.cursor = None;
                 }
             }
-            Action::Receive => {
+            WatcherAction::Receive => {
                 nodes[self.node].apply(&history.committed, usize::from(pick % 3));
                 self.receive(&nodes[self.node], rows_max);
             }
-            Action::Echo => {
+            WatcherAction::Echo => {
                 nodes[self.node].apply(&history.committed, usize::MAX);
                 while !self.receive(&nodes[self.node], rows_max) {}
                 let missing = history.expected.last().map(|(last, _)| *last);
-                assert!(missing <= self.place.map(|(position, _)| position));
+                assert!(missing <= self.cursor.map(|(position, _)| position));
             }
-            Action::Forget => {
-                if let (Some(marks), Some((_, at))) = (&self.marks, self.place) {
-                    let fewer = marks.forget(at);
-                    self.marks = fewer.or_else(|| self.marks.take());
+            WatcherAction::Prune => {
+                if let (Some(marks), Some((_, at))) = (&self.marks, self.cursor) {
+                    let pruned = marks.prune(at);
+                    self.marks = pruned.or_else(|| self.marks.take());
                 }
             }
-            Action::Anew => {
+            WatcherAction::Restart => {
                 let node = self.node;
                 let snapshots = self.snapshots;
                 *self = Self { node, snapshots, ..Self::default() };
@@ -146,46 +156,50 @@ impl Viewer {
     /// Receives a part of the feed. Returns `true` if the node had no more.
     fn receive(&mut self, node: &Replica, rows_max: usize) -> bool {
         let meta = node.machine.meta();
-        let Some((position, at)) = self.place else {
-            return self.take_part(node, rows_max);
+        let Some((position, at)) = self.cursor else {
+            return self.receive_snapshot_part(node, rows_max);
         };
         let found = feed::entries(&node.tables, &tenant(), position, rows_max).unwrap();
         if !feed::reaches_back_to(at, meta.clock) {
-            self.place = None;
+            self.cursor = None;
             return false;
         }
-        let all = found.len() < rows_max;
+        let is_complete = found.len() < rows_max;
         for entry in found {
-            let entry = sent(entry);
-            self.place = Some((entry.position, entry.at));
-            self.received.extend(entry.changes.iter().map(|it| (entry.position, it.clone())));
-            let grown = self.marks.as_ref().unwrap().take(&entry);
+            let entry = wire_round_trip(entry);
+            self.cursor = Some((entry.position, entry.at));
+            self.received
+                .extend(entry.changes.iter().map(|change| (entry.position, change.clone())));
+            let grown = self.marks.as_ref().unwrap().apply(&entry);
             self.marks = grown.or_else(|| self.marks.take());
         }
-        if all {
-            self.place = Some((meta.position.max(position), meta.clock.max(at)));
+        if is_complete {
+            self.cursor = Some((meta.position.max(position), meta.clock.max(at)));
         }
-        all
+        is_complete
     }
 
     /// Receives the next part of a snapshot.
-    fn take_part(&mut self, node: &Replica, rows_max: usize) -> bool {
+    fn receive_snapshot_part(&mut self, node: &Replica, rows_max: usize) -> bool {
         let meta = node.machine.meta();
         // Abandon a snapshot that has taken longer than the feed's retention period.
-        self.taking = self.taking.take().filter(|it| feed::reaches_back_to(it.since, meta.clock));
-        let taking = self.taking.get_or_insert_with(|| PartialSnapshot {
+        self.partial = self
+            .partial
+            .take()
+            .filter(|snapshot| feed::reaches_back_to(snapshot.since, meta.clock));
+        let partial = self.partial.get_or_insert_with(|| PartialSnapshot {
             snapshot: feed::Snapshot::default(),
             since: meta.clock,
             entries: Vec::new(),
         });
-        let part = taking.snapshot.part(&node.tables, meta, &tenant(), rows_max);
+        let part = partial.snapshot.next_part(&node.tables, meta, &tenant(), rows_max);
         let (found, last) = part.unwrap();
-        taking.entries.extend(found.into_iter().map(sent));
+        partial.entries.extend(found.into_iter().map(wire_round_trip));
         if last {
-            let entries = std::mem::take(&mut taking.entries);
-            self.taking = None;
-            self.marks = Some(Marks::of(rows_max as u64, &entries));
-            self.place = Some((meta.position, meta.clock));
+            let entries = std::mem::take(&mut partial.entries);
+            self.partial = None;
+            self.marks = Some(Marks::from_snapshot(rows_max as u64, &entries));
+            self.cursor = Some((meta.position, meta.clock));
             self.from = meta.position;
             self.received = Vec::new();
             self.snapshots += 1;
@@ -195,55 +209,61 @@ impl Viewer {
 
     /// Returns whether the viewer received exactly the events between its start and its cursor.
     fn received_all(&self, history: &History) -> bool {
-        let Some((place, _)) = self.place else { return true };
+        let Some((cursor, _)) = self.cursor else { return true };
         let expected = history.expected.iter();
         expected
-            .filter(|(position, _)| self.from < *position && *position <= place)
+            .filter(|(position, _)| self.from < *position && *position <= cursor)
             .eq(&self.received)
     }
 
     /// Returns whether the viewer has caught up with `node`.
-    fn is_level(&self, node: &Replica) -> bool {
-        self.place.is_some_and(|(place, _)| place == node.machine.meta().position)
+    fn is_caught_up(&self, node: &Replica) -> bool {
+        self.cursor.is_some_and(|(cursor, _)| cursor == node.machine.meta().position)
     }
 }
 
 /// Returns the cluster's and the view's verdict on every issued, unexpired access token, at the
 /// same position.
-fn both(viewer: &Viewer, node: &Replica, tokens: &[Token]) -> Vec<(AccessClaims, Access, Access)> {
+fn compare_verdicts(
+    viewer: &Viewer,
+    node: &Replica,
+    tokens: &[Token],
+) -> Vec<(AccessClaims, Access, Access)> {
     let Some(marks) = &viewer.marks else { return Vec::new() };
-    if !viewer.is_level(node) {
+    if !viewer.is_caught_up(node) {
         return Vec::new();
     }
     let meta = node.machine.meta();
     let clock = meta.clock;
-    let alive = tokens.iter().filter(|it| it.made_at <= meta.position && clock < it.ends_at);
-    let asked = alive.map(|Token { claims, .. }| {
-        let of_core =
+    let unexpired = tokens
+        .iter()
+        .filter(|token| token.issued_position <= meta.position && clock < token.expires_at);
+    let verdicts = unexpired.map(|Token { claims, .. }| {
+        let cluster =
             read::check_access(&node.tables, clock, &tenant(), std::slice::from_ref(claims));
-        let Ok(of_view) = access::check_claims(marks, &claims.as_claims());
-        (claims.clone(), of_core.unwrap()[0], of_view)
+        let Ok(view) = access::check_claims(marks, &claims.as_claims());
+        (claims.clone(), cluster.unwrap()[0], view)
     });
-    asked.collect()
+    verdicts.collect()
 }
 
 /// Returns only the claims whose bit is set in `mask`.
-fn lacking(claims: &AccessClaims, kept: u8) -> AccessClaims {
-    fn keep<T: Clone>(claim: &Option<T>, kept: u8, bit: u8) -> Option<T> {
-        claim.clone().filter(|_| kept & (1 << bit) != 0)
+fn mask_claims(claims: &AccessClaims, mask: u8) -> AccessClaims {
+    fn keep<T: Clone>(claim: &Option<T>, mask: u8, bit: u8) -> Option<T> {
+        claim.clone().filter(|_| mask & (1 << bit) != 0)
     }
-    let client = keep(&claims.client, kept, 0);
+    let client = keep(&claims.client, mask, 0);
     AccessClaims {
         // A `jti` is always checked together with its client.
-        jti: keep(&claims.jti, kept, 1).filter(|_| client.is_some()),
-        subject: keep(&claims.subject, kept, 2),
+        jti: keep(&claims.jti, mask, 1).filter(|_| client.is_some()),
+        subject: keep(&claims.subject, mask, 2),
         client,
-        device: keep(&claims.device, kept, 3),
-        session: keep(&claims.session, kept, 4),
-        family: keep(&claims.family, kept, 5),
-        position: keep(&claims.position, kept, 6),
+        device: keep(&claims.device, mask, 3),
+        session: keep(&claims.session, mask, 4),
+        family: keep(&claims.family, mask, 5),
+        position: keep(&claims.position, mask, 6),
         // Keep `issued_at` if the position is dropped. Tokens with neither are not tested here.
-        issued_at: keep(&claims.issued_at, kept, 7).or(claims.issued_at.filter(|_| kept & 64 == 0)),
+        issued_at: keep(&claims.issued_at, mask, 7).or(claims.issued_at.filter(|_| mask & 64 == 0)),
     }
 }
 
@@ -265,21 +285,23 @@ impl Run {
     /// Applies a step to the cluster and to every viewer.
     fn step(&mut self, step: &Step) {
         self.history.step(&step.acts, DurationMs(step.pause_ms));
-        for (viewer, (doing, pick)) in self.viewers.iter_mut().zip(&step.watchers) {
-            viewer.does(*doing, *pick, &mut self.nodes, &self.history);
+        for (viewer, (action, pick)) in self.viewers.iter_mut().zip(&step.watchers) {
+            viewer.perform(*action, *pick, &mut self.nodes, &self.history);
         }
     }
 
-    fn answers(&self, tokens: &[Token]) -> Vec<(AccessClaims, Access, Access)> {
+    fn verdicts(&self, tokens: &[Token]) -> Vec<(AccessClaims, Access, Access)> {
         let viewers = self.viewers.iter();
-        viewers.flat_map(|viewer| both(viewer, &self.nodes[viewer.node], tokens)).collect()
+        viewers
+            .flat_map(|viewer| compare_verdicts(viewer, &self.nodes[viewer.node], tokens))
+            .collect()
     }
 }
 
 fn config() -> ProptestConfig {
-    let asked = std::env::var("PROPTEST_CASES").is_ok();
+    let is_overridden = std::env::var("PROPTEST_CASES").is_ok();
     let default = ProptestConfig::default();
-    let cases = if asked { default.cases } else { 64 };
+    let cases = if is_overridden { default.cases } else { 64 };
     ProptestConfig { cases, failure_persistence: None, ..default }
 }
 
@@ -289,12 +311,12 @@ proptest! {
     /// For access tokens with all claims, a view decides as `CheckAccess` does at the same
     /// position: the same basis, cause, position and time.
     #[test]
-    fn a_view_answers_as_the_cluster_does(steps in steps(60)) {
+    fn view_agrees_with_the_cluster(steps in steps(60)) {
         let mut run = Run::new();
         for step in &steps {
             run.step(step);
-            for (claims, of_core, of_view) in run.answers(&run.history.tokens) {
-                prop_assert_eq!(of_core, of_view, "{:?}", claims);
+            for (claims, cluster, view) in run.verdicts(&run.history.tokens) {
+                prop_assert_eq!(cluster, view, "{:?}", claims);
             }
         }
     }
@@ -302,7 +324,7 @@ proptest! {
     /// For tokens with missing claims, a view differs from `CheckAccess` only where the cluster
     /// uses the rows of families and sessions.
     #[test]
-    fn claims_that_are_missing_cost_what_the_documents_say(
+    fn missing_claims_cause_only_documented_differences(
         steps in steps(60),
         kept in prop::collection::vec(any::<u8>(), 40),
     ) {
@@ -311,24 +333,24 @@ proptest! {
             run.step(step);
             let full = run.history.tokens.iter().zip(kept.iter().cycle());
             let lacking = full.map(|(token, kept)| {
-                let claims = lacking(&token.claims, *kept);
+                let claims = mask_claims(&token.claims, *kept);
                 Token { claims, ..token.clone() }
             });
             let tokens: Vec<_> = lacking.collect();
-            for (claims, of_core, of_view) in run.answers(&tokens) {
+            for (claims, cluster, view) in run.verdicts(&tokens) {
                 let basis = |access| match access {
                     Access::Denied(denied) => Some(denied.basis),
                     Access::Active => None,
                 };
-                let by_roots = matches!(basis(of_core), Some(Basis::Family | Basis::Session))
-                    && matches!(basis(of_view), None | Some(Basis::IssuedAt));
+                let by_roots = matches!(basis(cluster), Some(Basis::Family | Basis::Session))
+                    && matches!(basis(view), None | Some(Basis::IssuedAt));
                 let by_seconds = claims.position.is_none()
-                    && of_core == Access::Active
-                    && basis(of_view) == Some(Basis::IssuedAt);
+                    && cluster == Access::Active
+                    && basis(view) == Some(Basis::IssuedAt);
                 let rows = claims.family.is_some() || claims.session.is_some();
                 prop_assert!(
-                    of_core == of_view || (rows && (by_roots || by_seconds)),
-                    "{:?}: {:?}, and the view says {:?}", claims, of_core, of_view
+                    cluster == view || (rows && (by_roots || by_seconds)),
+                    "{:?}: {:?}, and the view says {:?}", claims, cluster, view
                 );
             }
         }
@@ -344,7 +366,7 @@ proptest! {
             prop_assert!(run.viewers.iter().all(|viewer| viewer.received_all(&run.history)));
         }
         for viewer in &mut run.viewers {
-            viewer.does(Action::Echo, 2, &mut run.nodes, &run.history);
+            viewer.perform(WatcherAction::Echo, 2, &mut run.nodes, &run.history);
             prop_assert!(viewer.received_all(&run.history));
         }
     }
@@ -352,7 +374,7 @@ proptest! {
 
 /// Guards against vacuous property tests, in which nothing is denied or no watcher reconnects.
 #[test]
-fn random_histories_reach_every_answer() {
+fn random_histories_cover_every_verdict() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut snapshots = 0;
@@ -361,12 +383,12 @@ fn random_histories_reach_every_answer() {
         let mut run = Run::new();
         for step in steps(60).new_tree(&mut runner).unwrap().current() {
             run.step(&step);
-            for (_, _, answer) in run.answers(&run.history.tokens) {
-                let answer = match answer {
+            for (_, _, verdict) in run.verdicts(&run.history.tokens) {
+                let verdict = match verdict {
                     Access::Active => "active".to_owned(),
                     Access::Denied(denied) => format!("{:?} {:?}", denied.basis, denied.cause),
                 };
-                *seen.entry(answer).or_default() += 1;
+                *seen.entry(verdict).or_default() += 1;
             }
         }
         snapshots += run.viewers.iter().map(|viewer| viewer.snapshots).sum::<usize>();
@@ -384,7 +406,7 @@ fn random_histories_reach_every_answer() {
         "Suspension Suspension",
         "active",
     ];
-    let missing: Vec<_> = expected.iter().filter(|answer| !seen.contains_key(**answer)).collect();
+    let missing: Vec<_> = expected.iter().filter(|verdict| !seen.contains_key(**verdict)).collect();
     assert!(missing.is_empty(), "never answered: {missing:?} of {seen:?}");
     assert!(
         seen["active"] > 1_000 && snapshots > 300 && received > 1_000,

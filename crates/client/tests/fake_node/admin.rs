@@ -13,9 +13,9 @@ use pb::cluster_service_server::{ClusterService, ClusterServiceServer};
 use pb::tenant_service_server::{TenantService, TenantServiceServer};
 use tonic::{Code, Request, Response, Status};
 
-use super::node::{Act, FakeNode, config, failure, rotated, token};
+use super::node::{Action, FakeNode, config, failure, rotated, token};
 
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The admin services of a fake node.
 #[derive(Clone, Default)]
@@ -26,26 +26,26 @@ struct State {
     status: pb::GetStatusResponse,
     /// Failures to return, one per call, before any call succeeds.
     failures: Vec<Failure>,
-    created: Vec<pb::CreateTenantRequest>,
-    added: Vec<pb::AddMemberRequest>,
+    create_requests: Vec<pb::CreateTenantRequest>,
+    add_requests: Vec<pb::AddMemberRequest>,
     timeouts: Vec<Option<String>>,
     /// The number of status requests served.
-    asked: usize,
+    status_requests: usize,
     /// If set, membership changes fail with `NOT_LEADER` and this address as the leader hint.
     leader: Option<String>,
 }
 
 impl FakeAdmin {
-    pub fn clusters(&self) -> ClusterServiceServer<Self> {
+    pub fn cluster_service(&self) -> ClusterServiceServer<Self> {
         ClusterServiceServer::new(self.clone())
     }
 
-    pub fn tenants(&self) -> TenantServiceServer<Self> {
+    pub fn tenant_service(&self) -> TenantServiceServer<Self> {
         TenantServiceServer::new(self.clone())
     }
 
     /// Makes the status report node 2 as the leader, with the address of `leader`.
-    pub fn names_leader(&self, leader: &FakeNode) {
+    pub fn report_leader(&self, leader: &FakeNode) {
         let member = pb::Member {
             node_id: 2,
             client_address: leader.address.to_string(),
@@ -59,18 +59,18 @@ impl FakeAdmin {
     }
 
     /// Makes membership changes fail with a leader hint for this address.
-    pub fn follows(&self, leader: impl ToString) {
+    pub fn redirect_to(&self, leader: impl ToString) {
         self.0.lock().leader = Some(leader.to_string());
     }
 
     /// Returns the number of membership changes received, including refused ones.
-    pub fn changes(&self) -> usize {
-        self.0.lock().added.len()
+    pub fn membership_changes(&self) -> usize {
+        self.0.lock().add_requests.len()
     }
 
     /// Returns the number of status requests served.
-    pub fn asked(&self) -> usize {
-        self.0.lock().asked
+    pub fn status_requests(&self) -> usize {
+        self.0.lock().status_requests
     }
 
     fn fail_first(&self, failures: impl IntoIterator<Item = Failure>) {
@@ -79,13 +79,13 @@ impl FakeAdmin {
 
     fn next_failure<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let mut state = self.0.lock();
-        let timeout = request.metadata().get("grpc-timeout").and_then(|it| it.to_str().ok());
+        let timeout = request.metadata().get("grpc-timeout").and_then(|text| text.to_str().ok());
         state.timeouts.push(timeout.map(str::to_owned));
         if state.failures.is_empty() { Ok(()) } else { Err(state.failures.remove(0).into()) }
     }
 }
 
-fn not_here<T>() -> Result<Response<T>, Status> {
+fn not_implemented<T>() -> Result<Response<T>, Status> {
     Err(Status::unimplemented("not here"))
 }
 
@@ -97,7 +97,7 @@ impl ClusterService for FakeAdmin {
     ) -> Result<Response<pb::GetStatusResponse>, Status> {
         self.next_failure(&request)?;
         let mut state = self.0.lock();
-        state.asked += 1;
+        state.status_requests += 1;
         Ok(Response::new(state.status.clone()))
     }
 
@@ -105,7 +105,7 @@ impl ClusterService for FakeAdmin {
         &self,
         _: Request<pb::GetDiagnosticsRequest>,
     ) -> Result<Response<pb::GetDiagnosticsResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn add_member(
@@ -114,7 +114,7 @@ impl ClusterService for FakeAdmin {
     ) -> Result<Response<pb::AddMemberResponse>, Status> {
         let failed = self.next_failure(&request);
         let mut state = self.0.lock();
-        state.added.push(request.into_inner());
+        state.add_requests.push(request.into_inner());
         if let Some(leader) = state.leader.clone() {
             let not_leader = failure(Code::Unavailable, reason::NOT_LEADER);
             return Err(not_leader.not_executed().leader(Some(leader)).into());
@@ -126,49 +126,49 @@ impl ClusterService for FakeAdmin {
         &self,
         _: Request<pb::InitClusterRequest>,
     ) -> Result<Response<pb::InitClusterResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn promote_member(
         &self,
         _: Request<pb::PromoteMemberRequest>,
     ) -> Result<Response<pb::PromoteMemberResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn remove_member(
         &self,
         _: Request<pb::RemoveMemberRequest>,
     ) -> Result<Response<pb::RemoveMemberResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn transfer_leader(
         &self,
         _: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn set_local_checks(
         &self,
         _: Request<pb::SetLocalChecksRequest>,
     ) -> Result<Response<pb::SetLocalChecksResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn set_clock_back(
         &self,
         _: Request<pb::SetClockBackRequest>,
     ) -> Result<Response<pb::SetClockBackResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn checkpoint(
         &self,
         _: Request<pb::CheckpointRequest>,
     ) -> Result<Response<pb::CheckpointResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 }
 
@@ -186,7 +186,7 @@ impl TenantService for FakeAdmin {
             version: 1,
             ..pb::Tenant::default()
         };
-        self.0.lock().created.push(request);
+        self.0.lock().create_requests.push(request);
         failed.map(|()| Response::new(pb::CreateTenantResponse { tenant: Some(tenant) }))
     }
 
@@ -194,118 +194,118 @@ impl TenantService for FakeAdmin {
         &self,
         _: Request<pb::SetTenantRequest>,
     ) -> Result<Response<pb::SetTenantResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn get_tenant(
         &self,
         _: Request<pb::GetTenantRequest>,
     ) -> Result<Response<pb::GetTenantResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn list_tenants(
         &self,
         _: Request<pb::ListTenantsRequest>,
     ) -> Result<Response<pb::ListTenantsResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn rotate_tenant_key(
         &self,
         _: Request<pb::RotateTenantKeyRequest>,
     ) -> Result<Response<pb::RotateTenantKeyResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn delete_tenant(
         &self,
         _: Request<pb::DeleteTenantRequest>,
     ) -> Result<Response<pb::DeleteTenantResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn mark_key_compromised(
         &self,
         _: Request<pb::MarkKeyCompromisedRequest>,
     ) -> Result<Response<pb::MarkKeyCompromisedResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn set_record_kind(
         &self,
         _: Request<pb::SetRecordKindRequest>,
     ) -> Result<Response<pb::SetRecordKindResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 
     async fn list_record_kinds(
         &self,
         _: Request<pb::ListRecordKindsRequest>,
     ) -> Result<Response<pb::ListRecordKindsResponse>, Status> {
-        not_here()
+        not_implemented()
     }
 }
 
 async fn node() -> FakeNode {
-    FakeNode::start(|operation| Act::Answer(rotated(operation))).await
+    FakeNode::start(|operation| Action::Respond(rotated(operation))).await
 }
 
 #[tokio::test]
-async fn a_tenant_is_made_once_however_often_it_is_sent() {
+async fn create_tenant_is_retried_with_same_request_id() {
     let node = node().await;
-    let pause = Duration::from_millis(30);
-    let unknown = failure(Code::Unavailable, reason::OUTCOME_UNKNOWN).retry_after(pause);
+    let delay = Duration::from_millis(30);
+    let unknown = failure(Code::Unavailable, reason::OUTCOME_UNKNOWN).retry_after(delay);
     node.admin.fail_first([unknown]);
     let settings = SettingsChange::new().rotation_burst(3).grace_default(Duration::from_secs(7));
     let admin = node.client().await.admin();
-    let made = admin.create_tenant("acme", settings, SOON).await.unwrap();
-    assert_eq!(made.tenant.as_str(), "acme");
-    assert_eq!((made.settings.rotation_burst, made.settings.grace_default.0), (3, 7_000));
+    let created = admin.create_tenant("acme", settings, CALL_TIMEOUT).await.unwrap();
+    assert_eq!(created.tenant.as_str(), "acme");
+    assert_eq!((created.settings.rotation_burst, created.settings.grace_default.0), (3, 7_000));
 
     let state = node.admin.0.lock();
-    assert_eq!(state.created.len(), 2);
-    assert_eq!(state.created[0].request_id, state.created[1].request_id);
-    assert_eq!(state.created[0].request_id.len(), 16);
-    assert!(state.created[1].age_ms >= state.created[0].age_ms + 30);
+    assert_eq!(state.create_requests.len(), 2);
+    assert_eq!(state.create_requests[0].request_id, state.create_requests[1].request_id);
+    assert_eq!(state.create_requests[0].request_id.len(), 16);
+    assert!(state.create_requests[1].age_ms >= state.create_requests[0].age_ms + 30);
     assert!(state.timeouts.iter().all(Option::is_some), "every call names its deadline");
 }
 
 #[tokio::test]
-async fn a_change_of_members_is_repeated_only_if_it_did_not_happen() {
+async fn membership_change_is_retried_only_if_not_executed() {
     let node = node().await;
     let admin = node.client().await.admin();
     node.admin.fail_first([failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed()]);
-    assert_eq!(admin.add_member("10.0.0.4:7402", true, SOON).await, Ok(4));
-    assert_eq!(node.admin.0.lock().added.len(), 2);
+    assert_eq!(admin.add_member("10.0.0.4:7402", true, CALL_TIMEOUT).await, Ok(4));
+    assert_eq!(node.admin.0.lock().add_requests.len(), 2);
 
     node.admin.fail_first([failure(Code::Unavailable, reason::OUTCOME_UNKNOWN)]);
-    let error = admin.add_member("10.0.0.5:7402", true, SOON).await.unwrap_err();
+    let error = admin.add_member("10.0.0.5:7402", true, CALL_TIMEOUT).await.unwrap_err();
     assert!(error.outcome_unknown(), "{error}");
-    assert_eq!(node.admin.0.lock().added.len(), 3, "not once more");
+    assert_eq!(node.admin.0.lock().add_requests.len(), 3, "not once more");
 
     admin.add_member("10.0.0.6:7402", true, Duration::from_secs(600)).await.unwrap();
-    let given = node.admin.0.lock().timeouts.pop().flatten().unwrap();
-    let millis = given.strip_suffix('m').and_then(|it| it.parse::<u64>().ok());
-    assert!(millis > Some(500_000), "its only attempt has all the time: {given}");
+    let timeout_header = node.admin.0.lock().timeouts.pop().flatten().unwrap();
+    let millis = timeout_header.strip_suffix('m').and_then(|text| text.parse::<u64>().ok());
+    assert!(millis > Some(500_000), "its only attempt has all the time: {timeout_header}");
 }
 
 #[tokio::test]
-async fn what_exists_already_is_refused_with_its_code() {
+async fn duplicate_tenant_fails_with_already_exists() {
     let node = node().await;
     node.admin.fail_first([failure(Code::AlreadyExists, reason::ALREADY_EXISTS).not_executed()]);
     let admin = node.client().await.admin();
-    let error = admin.create_tenant("acme", SettingsChange::new(), SOON).await.unwrap_err();
+    let error = admin.create_tenant("acme", SettingsChange::new(), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(&error, Error::Failed { code: "ALREADY_EXISTS", .. }), "{error}");
     assert!(!error.outcome_unknown());
 }
 
 #[tokio::test]
-async fn a_status_says_who_leads() {
+async fn status_reports_leader() {
     let leader = node().await;
     let node = node().await;
-    node.admin.names_leader(&leader);
-    let status = node.client().await.admin().status(SOON).await.unwrap();
+    node.admin.report_leader(&leader);
+    let status = node.client().await.admin().status(CALL_TIMEOUT).await.unwrap();
     assert_eq!((status.node_id, status.leader_id), (1, Some(2)));
     assert_eq!(status.cluster, None, "there is none yet");
     assert_eq!(status.members[0].client_address, leader.address.to_string());
@@ -313,19 +313,20 @@ async fn a_status_says_who_leads() {
 }
 
 #[tokio::test]
-async fn a_client_that_prefers_the_leader_finds_it_by_itself() {
+async fn prefer_leader_discovers_unconfigured_leader() {
     let follower = node().await;
     let leader = node().await;
-    follower.admin.names_leader(&leader);
+    follower.admin.report_leader(&leader);
     // It only knows the follower.
     let config = config([&follower]).prefer_leader(true);
     let client = Client::connect(config).await.unwrap();
     let acme = client.tenant("acme").unwrap();
-    let moved = async {
+    let reach_leader = async {
         while leader.operations().is_empty() {
-            let answer = acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
-            assert!(matches!(answer, Rotation::Rotated(_)), "it works all the while");
+            let rotation =
+                acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+            assert!(matches!(rotation, Rotation::Rotated(_)), "it works all the while");
         }
     };
-    tokio::time::timeout(SOON, moved).await.unwrap();
+    tokio::time::timeout(CALL_TIMEOUT, reach_leader).await.unwrap();
 }

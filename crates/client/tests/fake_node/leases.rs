@@ -10,44 +10,45 @@ use jeton_wire::pb::v1::operation_result::Response;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::node::{Act, FakeNode};
+use super::node::{Action, FakeNode};
 
 /// A timeout far longer than any call in these tests takes.
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn grant(fence: u64, ttl_ms: u64, waited: bool) -> Act {
+fn grant(fence: u64, ttl_ms: u64, waited: bool) -> Action {
     let granted = v1::LockGrant { fence, ttl_ms, waited };
     let outcome = Some(v1::acquire_response::Outcome::Granted(granted));
-    Act::Answer(Response::Acquire(v1::AcquireResponse { position: fence, outcome }))
+    Action::Respond(Response::Acquire(v1::AcquireResponse { position: fence, outcome }))
 }
 
-fn renewed(lost: Vec<u32>) -> Act {
-    Act::Answer(Response::Renew(v1::RenewResponse { position: 9, lost, refusal: None }))
+fn renewed(lost: Vec<u32>) -> Action {
+    Action::Respond(Response::Renew(v1::RenewResponse { position: 9, lost, refusal: None }))
 }
 
-fn rest(operation: &v1::Operation) -> Act {
+fn acknowledge_release(operation: &v1::Operation) -> Action {
     match operation.request.as_ref().unwrap() {
         Request::Release(_) => {
-            Act::Answer(Response::Release(v1::ReleaseResponse { position: 9, refusal: None }))
+            Action::Respond(Response::Release(v1::ReleaseResponse { position: 9, refusal: None }))
         }
         Request::Withdraw(_) => {
-            Act::Answer(Response::Withdraw(v1::WithdrawResponse { position: 9, refusal: None }))
+            Action::Respond(Response::Withdraw(v1::WithdrawResponse { position: 9, refusal: None }))
         }
         other => panic!("not expected: {other:?}"),
     }
 }
 
-async fn held(node: &FakeNode, ttl: Duration) -> Lease {
-    let acquired = node.acme().await.acquire(NewLease::new("l").ttl(ttl), SOON).await.unwrap();
+async fn acquire_lease(node: &FakeNode, ttl: Duration) -> Lease {
+    let acquired =
+        node.acme().await.acquire(NewLease::new("l").ttl(ttl), CALL_TIMEOUT).await.unwrap();
     let Acquisition::Granted(lease) = acquired else { panic!("{acquired:?}") };
     lease
 }
 
 /// Waits until the operations that the node has received satisfy `condition`.
-async fn sent(node: &FakeNode, found: impl Fn(&[v1::Operation]) -> bool) {
-    let until = Instant::now() + SOON;
-    while !found(&node.operations()) {
-        assert!(Instant::now() < until, "it was never sent");
+async fn wait_for_operations(node: &FakeNode, condition: impl Fn(&[v1::Operation]) -> bool) {
+    let deadline = Instant::now() + CALL_TIMEOUT;
+    while !condition(&node.operations()) {
+        assert!(Instant::now() < deadline, "it was never sent");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -62,28 +63,28 @@ fn renewals(operations: &[v1::Operation]) -> Vec<&v1::RenewRequest> {
 }
 
 #[tokio::test]
-async fn a_lease_is_over_for_its_holder_before_it_is_for_the_cluster() {
+async fn lease_expires_on_client_before_it_expires_on_cluster() {
     let ttl = Duration::from_millis(600);
     // The earliest time at which the cluster's lease can start. No renewal succeeds afterwards.
     let arrived = Arc::new(Mutex::new(None));
-    let known = Arc::clone(&arrived);
+    let arrival_slot = Arc::clone(&arrived);
     let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => {
-            *known.lock() = Some(Instant::now());
+            *arrival_slot.lock() = Some(Instant::now());
             grant(7, 600, false)
         }
-        Request::Renew(_) => Act::Swallow,
-        _ => rest(operation),
+        Request::Renew(_) => Action::Ignore,
+        _ => acknowledge_release(operation),
     })
     .await;
     let before = Instant::now();
-    let lease = held(&node, ttl).await;
+    let lease = acquire_lease(&node, ttl).await;
     let arrived = arrived.lock().unwrap();
-    let short = ttl * 96 / 100;
-    assert!(lease.until() >= before + short && lease.until() <= arrived + short);
+    let client_ttl = ttl * 96 / 100;
+    assert!(lease.until() >= before + client_ttl && lease.until() <= arrived + client_ttl);
     let mut watch = lease.watch();
-    timeout(SOON, lease.lost()).await.unwrap();
-    timeout(SOON, watch.lost()).await.unwrap();
+    timeout(CALL_TIMEOUT, lease.lost()).await.unwrap();
+    timeout(CALL_TIMEOUT, watch.lost()).await.unwrap();
     assert!(Instant::now() >= lease.until() && !lease.is_held() && !watch.is_held());
     assert!(!renewals(&node.operations()).is_empty(), "it was tried");
     let late = lease.while_held(std::future::ready(())).await;
@@ -99,13 +100,14 @@ async fn all_leases_of_a_client_are_renewed_together() {
             grant(fence, 3_000, false)
         }
         Request::Renew(_) => renewed(Vec::new()),
-        _ => rest(operation),
+        _ => acknowledge_release(operation),
     })
     .await;
     let acme = node.acme().await;
     let ttl = Duration::from_secs(3);
-    let asked = (0..20).map(|n| acme.acquire(NewLease::new(format!("l{n}")).ttl(ttl), SOON));
-    let leases: Vec<Lease> = futures::future::join_all(asked)
+    let acquisitions =
+        (0..20).map(|n| acme.acquire(NewLease::new(format!("l{n}")).ttl(ttl), CALL_TIMEOUT));
+    let leases: Vec<Lease> = futures::future::join_all(acquisitions)
         .await
         .into_iter()
         .map(|acquired| match acquired.unwrap() {
@@ -114,41 +116,41 @@ async fn all_leases_of_a_client_are_renewed_together() {
         })
         .collect();
     let first: Vec<Instant> = leases.iter().map(Lease::until).collect();
-    sent(&node, |operations| renewals(operations).len() == 1).await;
+    wait_for_operations(&node, |operations| renewals(operations).len() == 1).await;
     assert_eq!(renewals(&node.operations())[0].leases.len(), 20, "one command for all");
-    let until = Instant::now() + SOON;
+    let deadline = Instant::now() + CALL_TIMEOUT;
     while leases.iter().zip(&first).any(|(lease, first)| lease.until() <= *first) {
-        assert!(Instant::now() < until, "a lease was not extended");
+        assert!(Instant::now() < deadline, "a lease was not extended");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     assert!(leases.iter().all(Lease::is_held));
 }
 
 #[tokio::test]
-async fn a_lease_that_the_cluster_calls_lost_is_lost_at_once() {
+async fn lease_reported_as_lost_ends_immediately() {
     let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => grant(7, 3_000, false),
         Request::Renew(_) => renewed(vec![0]),
-        _ => rest(operation),
+        _ => acknowledge_release(operation),
     })
     .await;
-    let lease = held(&node, Duration::from_secs(3)).await;
-    let own = lease.until();
-    timeout(SOON, lease.lost()).await.unwrap();
-    assert!(lease.until() < own, "not only by its own deadline");
+    let lease = acquire_lease(&node, Duration::from_secs(3)).await;
+    let original_expiry = lease.until();
+    timeout(CALL_TIMEOUT, lease.lost()).await.unwrap();
+    assert!(lease.until() < original_expiry, "not only by its own deadline");
     assert_eq!(renewals(&node.operations()).len(), 1);
 }
 
 #[tokio::test]
-async fn after_a_wait_a_lease_is_renewed_before_it_is_used() {
+async fn lease_granted_after_waiting_is_renewed_before_use() {
     for lost in [false, true] {
         let node = FakeNode::start(move |operation| match operation.request.as_ref().unwrap() {
             Request::Acquire(_) => grant(7, 60_000, true),
             Request::Renew(_) => renewed(if lost { vec![0] } else { Vec::new() }),
-            _ => rest(operation),
+            _ => acknowledge_release(operation),
         })
         .await;
-        let acquired = node.acme().await.acquire(NewLease::new("l"), SOON).await;
+        let acquired = node.acme().await.acquire(NewLease::new("l"), CALL_TIMEOUT).await;
         assert_eq!(renewals(&node.operations()).len(), 1);
         match acquired {
             Ok(Acquisition::Granted(lease)) if !lost => assert!(lease.is_held()),
@@ -159,18 +161,20 @@ async fn after_a_wait_a_lease_is_renewed_before_it_is_used() {
 }
 
 #[tokio::test]
-async fn a_lease_is_given_back_when_it_is_dropped_and_kept_when_it_is_let_go_of_by_name() {
+async fn drop_releases_lease_but_into_name_does_not() {
     let node = FakeNode::start(|operation| match operation.request.as_ref().unwrap() {
         Request::Acquire(_) => grant(7, 60_000, false),
-        _ => rest(operation),
+        _ => acknowledge_release(operation),
     })
     .await;
-    let name = held(&node, Duration::from_secs(60)).await.into_name();
+    let name = acquire_lease(&node, Duration::from_secs(60)).await.into_name();
     assert_eq!((name.lock.as_str(), name.fence.0), ("l", 7));
-    drop(held(&node, Duration::from_secs(60)).await);
-    sent(&node, |operations| operations.len() == 3).await;
+    drop(acquire_lease(&node, Duration::from_secs(60)).await);
+    wait_for_operations(&node, |operations| operations.len() == 3).await;
     let operations = node.operations();
     assert!(matches!(operations[2].request, Some(Request::Release(_))), "{operations:?}");
-    assert!(held(&node, Duration::from_secs(60)).await.release(SOON).await.unwrap());
+    assert!(
+        acquire_lease(&node, Duration::from_secs(60)).await.release(CALL_TIMEOUT).await.unwrap()
+    );
     assert_eq!(node.operations().len(), 5, "once");
 }

@@ -7,40 +7,40 @@ use jeton_client::{Error, FamilyId, NewFamily, NewRecord, RotateContext, Rotatio
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
 
-use super::node::{Act, FakeNode, issued, rotated, token};
+use super::node::{Action, FakeNode, issued_token, rotated, token};
 
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn a_hundred_concurrent_rotations_share_a_few_messages() {
-    let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
+    let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     // Each call runs in its own task, like a server's request handlers.
     let calls = (0..100).map(|generation| {
         let acme = acme.clone();
         tokio::spawn(async move {
-            acme.rotate(&token(generation), RotateContext::new("web"), SOON).await
+            acme.rotate(&token(generation), RotateContext::new("web"), CALL_TIMEOUT).await
         })
     });
-    for (generation, answer) in join_all(calls).await.into_iter().enumerate() {
-        let Rotation::Rotated(issued) = answer.unwrap().unwrap() else { panic!("not rotated") };
+    for (generation, result) in join_all(calls).await.into_iter().enumerate() {
+        let Rotation::Rotated(issued) = result.unwrap().unwrap() else { panic!("not rotated") };
         assert_eq!(issued.generation.0, generation as u64 + 1, "answers find their callers");
     }
-    let messages = node.messages();
+    let messages = node.batch_sizes();
     assert_eq!(messages.iter().sum::<usize>(), 100);
     assert!(messages.len() <= 3, "{messages:?}");
 }
 
 #[tokio::test]
-async fn a_message_holds_at_most_what_a_node_takes() {
-    let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
+async fn batch_respects_operation_limit() {
+    let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     let token = token(4);
-    let calls = (0..1_500).map(|_| acme.rotate(&token, RotateContext::new("web"), SOON));
-    join_all(calls).await.into_iter().for_each(|answer| {
-        answer.unwrap();
+    let calls = (0..1_500).map(|_| acme.rotate(&token, RotateContext::new("web"), CALL_TIMEOUT));
+    join_all(calls).await.into_iter().for_each(|result| {
+        result.unwrap();
     });
-    let messages = node.messages();
+    let messages = node.batch_sizes();
     assert_eq!(messages.iter().sum::<usize>(), 1_500);
     assert!(messages.iter().all(|operations| *operations <= 1_024), "{messages:?}");
 }
@@ -48,9 +48,9 @@ async fn a_message_holds_at_most_what_a_node_takes() {
 #[tokio::test]
 async fn large_payloads_are_spread_over_messages() {
     let node = FakeNode::start(|_| {
-        Act::Answer(Response::CreateFamily(v1::CreateFamilyResponse {
+        Action::Respond(Response::CreateFamily(v1::CreateFamilyResponse {
             position: 1,
-            outcome: Some(v1::create_family_response::Outcome::Created(issued(0))),
+            outcome: Some(v1::create_family_response::Outcome::Created(issued_token(0))),
             ..Default::default()
         }))
     })
@@ -60,42 +60,48 @@ async fn large_payloads_are_spread_over_messages() {
     let calls = (0..64).map(|_| {
         acme.create_family(
             NewFamily::new("alice", "web").family(FamilyId([3; 16])).payload(payload.clone()),
-            SOON,
+            CALL_TIMEOUT,
         )
     });
-    join_all(calls).await.into_iter().for_each(|answer| {
-        answer.unwrap();
+    join_all(calls).await.into_iter().for_each(|result| {
+        result.unwrap();
     });
-    assert!(node.messages().iter().all(|operations| *operations <= 17), "a megabyte and one more");
+    assert!(
+        node.batch_sizes().iter().all(|operations| *operations <= 17),
+        "a megabyte and one more"
+    );
 }
 
 #[tokio::test]
-async fn large_records_are_spread_over_messages_too() {
+async fn large_records_are_spread_over_messages() {
     let node = FakeNode::start(|_| {
         let position = 1;
         let version = 1;
         let refusal = None;
-        Act::Answer(Response::PutRecord(v1::PutRecordResponse { position, version, refusal }))
+        Action::Respond(Response::PutRecord(v1::PutRecordResponse { position, version, refusal }))
     })
     .await;
     let acme = node.acme().await;
     let value = bytes::Bytes::from(vec![7; 64 * 1024]);
     // Together, these calls exceed a node's message size limit.
     let calls = (0..128_u8).map(|key| {
-        acme.put_record(NewRecord::new("code", digest([key])).value(value.clone()), SOON)
+        acme.put_record(NewRecord::new("code", digest([key])).value(value.clone()), CALL_TIMEOUT)
     });
-    join_all(calls).await.into_iter().for_each(|answer| {
-        answer.unwrap();
+    join_all(calls).await.into_iter().for_each(|result| {
+        result.unwrap();
     });
-    assert!(node.messages().iter().all(|operations| *operations <= 17), "a megabyte and one more");
+    assert!(
+        node.batch_sizes().iter().all(|operations| *operations <= 17),
+        "a megabyte and one more"
+    );
 }
 
 #[tokio::test]
-async fn many_attributes_are_spread_over_messages_too() {
+async fn large_attribute_sets_are_spread_over_messages() {
     let node = FakeNode::start(|_| {
-        Act::Answer(Response::CreateFamily(v1::CreateFamilyResponse {
+        Action::Respond(Response::CreateFamily(v1::CreateFamilyResponse {
             position: 1,
-            outcome: Some(v1::create_family_response::Outcome::Created(issued(0))),
+            outcome: Some(v1::create_family_response::Outcome::Created(issued_token(0))),
             ..Default::default()
         }))
     })
@@ -103,69 +109,76 @@ async fn many_attributes_are_spread_over_messages_too() {
     let acme = node.acme().await;
     let value = "v".repeat(256);
     let new = (0..16)
-        .fold(NewFamily::new("alice", "web").family(FamilyId([3; 16])), |new, place| {
-            new.attribute(&format!("{place:064}"), &value)
+        .fold(NewFamily::new("alice", "web").family(FamilyId([3; 16])), |new, index| {
+            new.attribute(&format!("{index:064}"), &value)
         });
     // Together, these calls exceed a node's message size limit.
-    let calls = (0..1_000).map(|_| acme.create_family(new.clone(), SOON));
-    join_all(calls).await.into_iter().for_each(|answer| {
-        answer.unwrap();
+    let calls = (0..1_000).map(|_| acme.create_family(new.clone(), CALL_TIMEOUT));
+    join_all(calls).await.into_iter().for_each(|result| {
+        result.unwrap();
     });
-    assert!(node.messages().len() >= 5);
+    assert!(node.batch_sizes().len() >= 5);
 }
 
 #[tokio::test]
-async fn a_call_that_is_given_up_disturbs_no_other() {
+async fn cancelled_call_does_not_affect_other_calls() {
     // The first call gets no response, so it is still pending when its caller cancels it.
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
         calls += 1;
-        if calls == 1 { Act::Swallow } else { Act::Answer(rotated(operation)) }
+        if calls == 1 { Action::Ignore } else { Action::Respond(rotated(operation)) }
     })
     .await;
     let acme = node.acme().await;
-    let given_up = token(1);
-    let kept = token(2);
-    let first = Box::pin(acme.rotate(&given_up, RotateContext::new("web"), SOON));
-    let second = Box::pin(acme.rotate(&kept, RotateContext::new("web"), SOON));
-    let futures::future::Either::Right((answer, first)) = select(first, second).await else {
+    let cancelled_token = token(1);
+    let awaited_token = token(2);
+    let first = Box::pin(acme.rotate(&cancelled_token, RotateContext::new("web"), CALL_TIMEOUT));
+    let second = Box::pin(acme.rotate(&awaited_token, RotateContext::new("web"), CALL_TIMEOUT));
+    let futures::future::Either::Right((result, first)) = select(first, second).await else {
         panic!("the first is never answered")
     };
     drop(first);
-    assert!(matches!(answer.unwrap(), Rotation::Rotated(_)));
-    let third = acme.rotate(&token(3), RotateContext::new("web"), SOON).await.unwrap();
+    assert!(matches!(result.unwrap(), Rotation::Rotated(_)));
+    let third = acme.rotate(&token(3), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     assert!(matches!(third, Rotation::Rotated(_)));
     assert_eq!(node.operations().len(), 3);
 }
 
 #[tokio::test]
-async fn a_value_beyond_its_limit_never_leaves() {
-    let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
+async fn oversized_value_is_rejected_before_sending() {
+    let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     let value = vec![7; 5_000_000];
-    let refused = acme.put_record(NewRecord::new("code", digest("c")).value(value), SOON).await;
+    let refused =
+        acme.put_record(NewRecord::new("code", digest("c")).value(value), CALL_TIMEOUT).await;
     let Err(Error::InvalidArgument { violations }) = refused else { panic!("{refused:?}") };
     assert_eq!(violations[0].to_string(), "value: has 5000000 bytes: the limit is 262144");
     assert!(node.operations().is_empty());
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_for_a_node_ends_the_largest_operation_alone() {
-    let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
+async fn oversized_message_fails_only_its_largest_operation() {
+    let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     // Each value is within its limit, but together they exceed a node's message size limit.
     let put =
         |key: u8| Step::put_record(NewRecord::new("code", digest([key])).value(vec![7; 65_536]));
-    let large = (0..32).fold(acme.transact(), |all, key| all.then(put(key)).otherwise(put(key)));
-    let large = large.send(SOON);
-    let small = join_all((0..8).map(|generation| {
-        let acme = acme.clone();
-        async move { acme.rotate(&token(generation), RotateContext::new("web"), SOON).await }
-    }));
+    let large = (0..32)
+        .fold(acme.transact(), |transaction, key| transaction.then(put(key)).otherwise(put(key)));
+    let large = large.send(CALL_TIMEOUT);
+    let small =
+        join_all(
+            (0..8).map(|generation| {
+                let acme = acme.clone();
+                async move {
+                    acme.rotate(&token(generation), RotateContext::new("web"), CALL_TIMEOUT).await
+                }
+            }),
+        );
     let (large, small) = futures::join!(large, small);
     let Err(Error::Failed { reason, outcome_unknown, .. }) = &large else { panic!("{large:?}") };
     assert_eq!((reason.as_str(), *outcome_unknown), ("TOO_LARGE", false));
-    for answer in small {
-        assert!(matches!(answer.unwrap(), Rotation::Rotated(_)), "small calls are retried");
+    for result in small {
+        assert!(matches!(result.unwrap(), Rotation::Rotated(_)), "small calls are retried");
     }
 }

@@ -26,25 +26,25 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Code, Status, Streaming};
 
 use super::admin::FakeAdmin;
-use super::watching::Stuck;
+use super::watching::StalledWatchService;
 
 /// The fake node's reaction to an operation.
 #[expect(clippy::large_enum_variant, reason = "a test has few of them")]
-pub enum Act {
-    Answer(Response),
+pub enum Action {
+    Respond(Response),
     Fail(Failure),
     /// Never respond.
-    Swallow,
+    Ignore,
     /// Break the stream instead of responding.
-    Break,
+    BreakStream,
 }
 
-type Script = Box<dyn FnMut(&v1::Operation) -> Act + Send>;
+type Script = Box<dyn FnMut(&v1::Operation) -> Action + Send>;
 
 struct Shared {
     script: Mutex<Script>,
     operations: Mutex<Vec<v1::Operation>>,
-    messages: Mutex<Vec<usize>>,
+    batch_sizes: Mutex<Vec<usize>>,
     refusing: AtomicBool,
     full: AtomicBool,
     down: watch::Sender<bool>,
@@ -60,23 +60,23 @@ pub struct FakeNode {
 
 impl FakeNode {
     /// Starts a node that handles each operation with `script`.
-    pub async fn start(script: impl FnMut(&v1::Operation) -> Act + Send + 'static) -> Self {
-        Self::listening(port(), script).await
+    pub async fn start(script: impl FnMut(&v1::Operation) -> Action + Send + 'static) -> Self {
+        Self::start_on(bind_free_port(), script).await
     }
 
     /// Starts a node whose script also receives the node's own address.
     pub async fn start_with(
-        script: impl Fn(SocketAddr, &v1::Operation) -> Act + Send + 'static,
+        script: impl Fn(SocketAddr, &v1::Operation) -> Action + Send + 'static,
     ) -> Self {
-        let port = port();
-        let own = port.local_addr().unwrap();
-        Self::listening(port, move |operation| script(own, operation)).await
+        let port = bind_free_port();
+        let own_address = port.local_addr().unwrap();
+        Self::start_on(port, move |operation| script(own_address, operation)).await
     }
 
     /// Starts a node on an already bound port, so that other nodes can know its address in advance.
-    pub async fn listening(
+    pub async fn start_on(
         port: std::net::TcpListener,
-        script: impl FnMut(&v1::Operation) -> Act + Send + 'static,
+        script: impl FnMut(&v1::Operation) -> Action + Send + 'static,
     ) -> Self {
         port.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(port).unwrap();
@@ -84,7 +84,7 @@ impl FakeNode {
         let shared = Arc::new(Shared {
             script: Mutex::new(Box::new(script)),
             operations: Mutex::default(),
-            messages: Mutex::default(),
+            batch_sizes: Mutex::default(),
             refusing: AtomicBool::new(false),
             full: AtomicBool::new(false),
             down: watch::channel(false).0,
@@ -92,10 +92,10 @@ impl FakeNode {
         let node = Self { address, admin: FakeAdmin::default(), shared };
         let server = tonic::transport::Server::builder()
             .add_service(PipelineServiceServer::new(node.clone()))
-            .add_service(super::unary::Unary(node.clone()))
-            .add_service(node.admin.clusters())
-            .add_service(node.admin.tenants())
-            .add_service(WatchServiceServer::new(Stuck))
+            .add_service(super::unary::UnaryService(node.clone()))
+            .add_service(node.admin.cluster_service())
+            .add_service(node.admin.tenant_service())
+            .add_service(WatchServiceServer::new(StalledWatchService))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(server);
         node
@@ -118,7 +118,7 @@ impl FakeNode {
     }
 
     /// Refuses new streams, as if the node had reached its connection limit.
-    pub fn fill(&self) {
+    pub fn exhaust_connections(&self) {
         self.shared.full.store(true, Ordering::SeqCst);
     }
 
@@ -128,29 +128,29 @@ impl FakeNode {
     }
 
     /// Returns the number of operations in each received message.
-    pub fn messages(&self) -> Vec<usize> {
-        self.shared.messages.lock().clone()
+    pub fn batch_sizes(&self) -> Vec<usize> {
+        self.shared.batch_sizes.lock().clone()
     }
 
     /// Records an operation and returns the script's action for it.
-    pub fn act(&self, operation: v1::Operation) -> Act {
-        let act = (self.shared.script.lock())(&operation);
+    pub fn run_script(&self, operation: v1::Operation) -> Action {
+        let action = (self.shared.script.lock())(&operation);
         self.shared.operations.lock().push(operation);
-        act
+        action
     }
 
     /// Returns the response to a message, or `None` to break the stream.
-    fn answer(&self, message: v1::PipelineRequest) -> Option<v1::PipelineResponse> {
-        self.shared.messages.lock().push(message.operations.len());
+    fn respond(&self, message: v1::PipelineRequest) -> Option<v1::PipelineResponse> {
+        self.shared.batch_sizes.lock().push(message.operations.len());
         let mut results = Vec::new();
         let mut broken = false;
         for operation in message.operations {
             let tag = operation.tag;
-            let response = match self.act(operation) {
-                Act::Answer(response) => response,
-                Act::Fail(failure) => Response::Failure(failure.into()),
-                Act::Swallow => continue,
-                Act::Break => {
+            let response = match self.run_script(operation) {
+                Action::Respond(response) => response,
+                Action::Fail(failure) => Response::Failure(failure.into()),
+                Action::Ignore => continue,
+                Action::BreakStream => {
                     broken = true;
                     continue;
                 }
@@ -162,7 +162,7 @@ impl FakeNode {
 }
 
 /// Binds a free loopback port.
-pub fn port() -> std::net::TcpListener {
+pub fn bind_free_port() -> std::net::TcpListener {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap()
 }
 
@@ -190,7 +190,7 @@ impl PipelineService for FakeNode {
         if self.shared.full.load(Ordering::SeqCst) {
             return Err(failure(Code::ResourceExhausted, reason::OVERLOADED).not_executed().into());
         }
-        let (answers, outbound) = mpsc::channel(16);
+        let (responses, outbound) = mpsc::channel(16);
         let node = self.clone();
         let mut down = self.shared.down.subscribe();
         let mut inbound = request.into_inner();
@@ -205,18 +205,18 @@ impl PipelineService for FakeNode {
                     Some(Ok(message)) => message,
                     // Like a real node, end the stream with the error of an unreadable message.
                     Some(Err(status)) => {
-                        return answers.send(Err(status)).await.unwrap_or_default();
+                        return responses.send(Err(status)).await.unwrap_or_default();
                     }
                     None => break,
                 };
-                match node.answer(message) {
+                match node.respond(message) {
                     Some(response) if response.results.is_empty() => {}
-                    Some(response) => answers.send(Ok(response)).await.unwrap_or_default(),
+                    Some(response) => responses.send(Ok(response)).await.unwrap_or_default(),
                     None => break,
                 }
             }
             let broken = Err(Status::unavailable("the stream breaks"));
-            answers.send(broken).await.unwrap_or_default();
+            responses.send(broken).await.unwrap_or_default();
         });
         Ok(tonic::Response::new(Box::pin(ReceiverStream::new(outbound))))
     }
@@ -236,7 +236,7 @@ pub fn token(generation: u64) -> RefreshToken {
 }
 
 /// Returns the fields that a cluster contributes to a new token.
-pub fn issued(generation: u64) -> v1::IssuedToken {
+pub fn issued_token(generation: u64) -> v1::IssuedToken {
     v1::IssuedToken {
         family_id: Bytes::from_static(&[3; 16]),
         generation,
@@ -248,7 +248,7 @@ pub fn issued(generation: u64) -> v1::IssuedToken {
 }
 
 /// Returns the rotate request in `operation`. Panics for any other request.
-pub fn rotation(operation: &v1::Operation) -> &v1::RotateRequest {
+pub fn rotate_request(operation: &v1::Operation) -> &v1::RotateRequest {
     match &operation.request {
         Some(Request::Rotate(rotate)) => rotate,
         _ => panic!("not a rotation"),
@@ -257,8 +257,8 @@ pub fn rotation(operation: &v1::Operation) -> &v1::RotateRequest {
 
 /// Returns a successful response to the rotate request in `operation`.
 pub fn rotated(operation: &v1::Operation) -> Response {
-    let presented = rotation(operation).token.as_ref().unwrap().generation;
-    rotate_response(v1::rotate_response::Outcome::Rotated(issued(presented + 1)))
+    let presented = rotate_request(operation).token.as_ref().unwrap().generation;
+    rotate_response(v1::rotate_response::Outcome::Rotated(issued_token(presented + 1)))
 }
 
 /// Returns a rotate response with the given outcome.

@@ -7,62 +7,68 @@ use jeton_client::{Error, RotateContext, Rotation, SealError};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::rotate_response::Outcome;
 
-use super::node::{Act, FakeNode, issued, rotate_response, rotated, rotation, token};
+use super::node::{
+    Action, FakeNode, issued_token, rotate_request, rotate_response, rotated, token,
+};
 
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a script that rotates each token once, and replays that rotation afterwards.
-fn replaying() -> impl FnMut(&v1::Operation) -> Act + Send + 'static {
+fn replay_script() -> impl FnMut(&v1::Operation) -> Action + Send + 'static {
     let mut seals = HashMap::new();
     move |operation| {
-        let rotate = rotation(operation);
+        let rotate = rotate_request(operation);
         let generation = rotate.token.as_ref().unwrap().generation;
         let seal = rotate.successor.as_ref().unwrap().seal.clone();
         if let Some(seal) = seals.get(&generation) {
-            let token = Some(issued(generation + 1));
+            let token = Some(issued_token(generation + 1));
             let replayed = v1::ReplayedToken { token, seal: bytes::Bytes::clone(seal) };
-            return Act::Answer(rotate_response(Outcome::Replayed(replayed)));
+            return Action::Respond(rotate_response(Outcome::Replayed(replayed)));
         }
         seals.insert(generation, seal);
-        Act::Answer(rotated(operation))
+        Action::Respond(rotated(operation))
     }
 }
 
 #[tokio::test]
-async fn a_replay_of_this_calls_own_rotation_is_its_rotation() {
-    let mut replay = replaying();
+async fn replay_of_own_lost_response_is_reported_as_rotated() {
+    let mut replay = replay_script();
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
         calls += 1;
-        let act = replay(operation);
+        let action = replay(operation);
         // The first call rotates the token, but its response is lost.
-        if calls == 1 { Act::Break } else { act }
+        if calls == 1 { Action::BreakStream } else { action }
     })
     .await;
     let acme = node.acme().await;
-    let mine = acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
-    let Rotation::Rotated(mine) = mine else { panic!("{mine:?}") };
-    let other = acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
-    let Rotation::Replayed(other) = other else { panic!("{other:?}") };
-    assert_eq!(mine.token, other.token);
+    let first = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+    let Rotation::Rotated(first) = first else { panic!("{first:?}") };
+    let second = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+    let Rotation::Replayed(second) = second else { panic!("{second:?}") };
+    assert_eq!(first.token, second.token);
 }
 
 #[tokio::test]
-async fn a_seal_of_another_client_or_a_broken_one_is_an_error_with_words() {
-    let node = FakeNode::start(replaying()).await;
+async fn foreign_or_truncated_seal_returns_seal_error() {
+    let node = FakeNode::start(replay_script()).await;
     let acme = node.acme().await;
-    acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
-    let error = acme.rotate(&token(4), RotateContext::new("app"), SOON).await.unwrap_err();
+    acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+    let error = acme.rotate(&token(4), RotateContext::new("app"), CALL_TIMEOUT).await.unwrap_err();
     assert_eq!(error, Error::Seal(SealError::Authentication));
 
     let node = FakeNode::start(|operation| {
-        let generation = rotation(operation).token.as_ref().unwrap().generation;
+        let generation = rotate_request(operation).token.as_ref().unwrap().generation;
         let seal = bytes::Bytes::from_static(b"\x01short");
-        let replayed = v1::ReplayedToken { token: Some(issued(generation + 1)), seal };
-        Act::Answer(rotate_response(Outcome::Replayed(replayed)))
+        let replayed = v1::ReplayedToken { token: Some(issued_token(generation + 1)), seal };
+        Action::Respond(rotate_response(Outcome::Replayed(replayed)))
     })
     .await;
-    let error =
-        node.acme().await.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap_err();
+    let error = node
+        .acme()
+        .await
+        .rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT)
+        .await
+        .unwrap_err();
     assert_eq!(error, Error::Seal(SealError::Length { len: 6 }));
 }

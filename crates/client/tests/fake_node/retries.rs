@@ -10,75 +10,78 @@ use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use tonic::Code;
 
-use super::node::{Act, FakeNode, failure, issued, rotated, rotation, token};
+use super::node::{Action, FakeNode, failure, issued_token, rotate_request, rotated, token};
 
 /// A timeout far longer than any call in these tests takes.
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a script that handles the first operation with `first`, and all others with `then`.
 fn first_then(
-    first: impl Fn() -> Act + Send + 'static,
+    first: impl Fn() -> Action + Send + 'static,
     then: impl Fn(&v1::Operation) -> Response + Send + 'static,
-) -> impl FnMut(&v1::Operation) -> Act + Send + 'static {
+) -> impl FnMut(&v1::Operation) -> Action + Send + 'static {
     let mut calls = 0;
     move |operation| {
         calls += 1;
-        if calls == 1 { first() } else { Act::Answer(then(operation)) }
+        if calls == 1 { first() } else { Action::Respond(then(operation)) }
     }
 }
 
-fn name(operation: &v1::Operation) -> &v1::RequestName {
-    rotation(operation).request.as_ref().unwrap()
+fn request_name(operation: &v1::Operation) -> &v1::RequestName {
+    rotate_request(operation).request.as_ref().unwrap()
 }
 
 #[tokio::test]
-async fn a_lost_answer_is_asked_for_under_the_same_name_with_the_same_successor() {
-    let node = FakeNode::start(first_then(|| Act::Break, rotated)).await;
-    let answer =
-        node.acme().await.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
-    let Rotation::Rotated(issued) = answer else { panic!("{answer:?}") };
+async fn retry_after_lost_response_keeps_request_id_and_successor() {
+    let node = FakeNode::start(first_then(|| Action::BreakStream, rotated)).await;
+    let outcome =
+        node.acme().await.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+    let Rotation::Rotated(issued) = outcome else { panic!("{outcome:?}") };
     assert_eq!(issued.generation.0, 5);
 
     let sent = node.operations();
     assert_eq!(sent.len(), 2);
-    assert_eq!(name(&sent[0]).id, name(&sent[1]).id);
-    assert_eq!(rotation(&sent[0]).successor, rotation(&sent[1]).successor);
-    assert_eq!(rotation(&sent[0]).token, rotation(&sent[1]).token);
+    assert_eq!(request_name(&sent[0]).id, request_name(&sent[1]).id);
+    assert_eq!(rotate_request(&sent[0]).successor, rotate_request(&sent[1]).successor);
+    assert_eq!(rotate_request(&sent[0]).token, rotate_request(&sent[1]).token);
 }
 
 #[tokio::test]
-async fn age_grows_by_the_time_between_attempts_and_the_time_left_shrinks() {
-    const PAUSE: Duration = Duration::from_millis(40);
+async fn retry_increases_age_and_reduces_remaining_time() {
+    const RETRY_DELAY: Duration = Duration::from_millis(40);
     let busy = || {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED);
-        Act::Fail(failure.retry_after(PAUSE).not_executed())
+        Action::Fail(failure.retry_after(RETRY_DELAY).not_executed())
     };
     let node = FakeNode::start(first_then(busy, rotated)).await;
     let acme = node.acme().await;
-    acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
+    acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
 
     let sent = node.operations();
-    let pause_ms = PAUSE.as_millis() as u64;
-    assert!(name(&sent[1]).age_ms >= name(&sent[0]).age_ms + pause_ms, "the pause is kept");
-    assert!(sent[1].deadline_ms + pause_ms <= sent[0].deadline_ms);
+    let delay_ms = RETRY_DELAY.as_millis() as u64;
+    assert!(
+        request_name(&sent[1]).age_ms >= request_name(&sent[0]).age_ms + delay_ms,
+        "the pause is kept"
+    );
+    assert!(sent[1].deadline_ms + delay_ms <= sent[0].deadline_ms);
     assert!(sent[0].deadline_ms <= 20_000 && sent[1].deadline_ms > 0);
 }
 
 #[tokio::test]
-async fn a_family_is_created_once_however_often_it_is_sent() {
+async fn create_family_retry_keeps_ids_and_secret() {
     let created = |_: &v1::Operation| {
         Response::CreateFamily(v1::CreateFamilyResponse {
             position: 4096,
-            outcome: Some(v1::create_family_response::Outcome::Created(issued(0))),
+            outcome: Some(v1::create_family_response::Outcome::Created(issued_token(0))),
             ..Default::default()
         })
     };
-    let node = FakeNode::start(first_then(|| Act::Break, created)).await;
+    let node = FakeNode::start(first_then(|| Action::BreakStream, created)).await;
     let new = NewFamily::new("alice", "web")
         .family(FamilyId([3; 16]))
         .device("laptop")
         .attribute("region", "eu");
-    let issued = node.acme().await.create_family(new, SOON).await.unwrap();
+    let issued = node.acme().await.create_family(new, CALL_TIMEOUT).await.unwrap();
     assert_eq!((issued.generation.0, issued.position.0), (0, 4096));
 
     let requests: Vec<_> = node
@@ -99,14 +102,14 @@ async fn a_family_is_created_once_however_often_it_is_sent() {
 }
 
 #[tokio::test]
-async fn calls_on_a_repeatable_handle_are_one_request_until_it_is_stale() {
-    let node = FakeNode::start(|_| Act::Fail(failure(Code::Internal, "INTERNAL"))).await;
+async fn repeatable_handle_reuses_request_id_until_stale() {
+    let node = FakeNode::start(|_| Action::Fail(failure(Code::Internal, "INTERNAL"))).await;
     let acme = node.acme().await;
     let login = acme.repeatable().unwrap();
     let logout = acme.repeatable().unwrap();
     for _ in 0..2 {
-        login.create_family(NewFamily::new("alice", "web"), SOON).await.unwrap_err();
-        logout.require_reauthentication("alice", None, SOON).await.unwrap_err();
+        login.create_family(NewFamily::new("alice", "web"), CALL_TIMEOUT).await.unwrap_err();
+        logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
     }
     let identify = |operation: v1::Operation| match operation.request {
         Some(Request::CreateFamily(create)) => {
@@ -121,33 +124,33 @@ async fn calls_on_a_repeatable_handle_are_one_request_until_it_is_stale() {
 
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(601)).await;
-    let stale = logout.require_reauthentication("alice", None, SOON).await.unwrap_err();
+    let stale = logout.require_reauthentication("alice", None, CALL_TIMEOUT).await.unwrap_err();
     assert!(stale.to_string().contains("10 minutes ago"), "{stale}");
 }
 
 #[tokio::test]
-async fn two_calls_have_two_names_and_two_successors() {
-    let node = FakeNode::start(|operation| Act::Answer(rotated(operation))).await;
+async fn separate_calls_have_distinct_request_ids_and_successors() {
+    let node = FakeNode::start(|operation| Action::Respond(rotated(operation))).await;
     let acme = node.acme().await;
     for _ in 0..2 {
-        acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
+        acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
     }
     let sent = node.operations();
-    assert_ne!(name(&sent[0]).id, name(&sent[1]).id);
-    let successor = |place: usize| rotation(&sent[place]).successor.clone().unwrap();
+    assert_ne!(request_name(&sent[0]).id, request_name(&sent[1]).id);
+    let successor = |index: usize| rotate_request(&sent[index]).successor.clone().unwrap();
     assert_ne!(successor(0).secret_digest, successor(1).secret_digest);
     assert_ne!(successor(0).seal, successor(1).seal);
 }
 
 #[tokio::test]
-async fn reads_and_revocations_are_repeated_too() {
+async fn reads_and_revocations_are_retried() {
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
         calls += 1;
         if calls % 2 == 1 {
-            return Act::Fail(failure(Code::Unavailable, reason::OUTCOME_UNKNOWN));
+            return Action::Fail(failure(Code::Unavailable, reason::OUTCOME_UNKNOWN));
         }
-        Act::Answer(match &operation.request {
+        Action::Respond(match &operation.request {
             Some(Request::RevokeWhere(_)) => {
                 Response::RevokeWhere(v1::RevokeWhereResponse { position: 7, ..Default::default() })
             }
@@ -167,11 +170,12 @@ async fn reads_and_revocations_are_repeated_too() {
     })
     .await;
     let acme = node.acme().await;
-    let position = acme.revoke_where(Cut::of_subject("alice"), SOON).await.unwrap();
+    let position = acme.revoke_where(Cut::of_subject("alice"), CALL_TIMEOUT).await.unwrap();
     assert_eq!(position.0, 7);
-    let revoked = acme.revoke_family(FamilyId([3; 16]), Some("stolen"), SOON).await.unwrap();
+    let revoked =
+        acme.revoke_family(FamilyId([3; 16]), Some("stolen"), CALL_TIMEOUT).await.unwrap();
     assert_eq!(revoked.position.0, 8);
-    let error = acme.get_family(FamilyId([3; 16]), Consistency::Linearizable, SOON).await;
+    let error = acme.get_family(FamilyId([3; 16]), Consistency::Linearizable, CALL_TIMEOUT).await;
     assert_eq!(error.unwrap_err().refusal(), Some(&jeton_client::Refusal::NotFound));
     assert_eq!(node.operations().len(), 6);
 }
@@ -179,35 +183,36 @@ async fn reads_and_revocations_are_repeated_too() {
 #[tokio::test]
 async fn a_logout_of_all_users_at_an_older_node_asks_for_an_upgrade() {
     let node = FakeNode::start(|_| {
-        Act::Fail(jeton_wire::Violation::new("whole_tenant", "is false: set it").into())
+        Action::Fail(jeton_wire::Violation::new("whole_tenant", "is false: set it").into())
     })
     .await;
-    let error = node.acme().await.log_out_all_users(None, SOON).await.unwrap_err().to_string();
+    let error =
+        node.acme().await.log_out_all_users(None, CALL_TIMEOUT).await.unwrap_err().to_string();
     assert!(error.contains("upgrade") && !error.contains("whole_tenant"), "{error}");
     assert_eq!(node.operations().len(), 1, "nothing else is tried instead");
 }
 
 #[tokio::test]
-async fn a_revocation_that_must_wait_for_room_comes_again_under_its_name() {
+async fn revocation_blocked_by_pending_sweeps_is_retried_with_same_request_id() {
     let mut calls = 0;
     let node = FakeNode::start(move |_| {
         calls += 1;
         if calls < 3 {
-            let pause = Duration::from_millis(20);
+            let delay = Duration::from_millis(20);
             let full = failure(Code::ResourceExhausted, reason::SWEEPS_PENDING);
-            return Act::Fail(full.retry_after(pause).not_executed());
+            return Action::Fail(full.retry_after(delay).not_executed());
         }
-        let made = v1::RevokeWhereResponse { position: 7, ..Default::default() };
-        Act::Answer(Response::RevokeWhere(made))
+        let response = v1::RevokeWhereResponse { position: 7, ..Default::default() };
+        Action::Respond(Response::RevokeWhere(response))
     })
     .await;
     let cut = Cut::of_whole_tenant().ip("10.0.0.0/8");
-    let made = node.acme().await.revoke_where(cut, SOON).await.unwrap();
-    assert_eq!(made.0, 7);
-    let named = node.operations().into_iter().map(|operation| match operation.request {
-        Some(Request::RevokeWhere(asked)) => asked.request.unwrap().id,
+    let position = node.acme().await.revoke_where(cut, CALL_TIMEOUT).await.unwrap();
+    assert_eq!(position.0, 7);
+    let ids = node.operations().into_iter().map(|operation| match operation.request {
+        Some(Request::RevokeWhere(revoke)) => revoke.request.unwrap().id,
         other => panic!("not asked for: {other:?}"),
     });
-    let names: Vec<_> = named.collect();
-    assert_eq!(names, vec![names[0].clone(); 3]);
+    let request_ids: Vec<_> = ids.collect();
+    assert_eq!(request_ids, vec![request_ids[0].clone(); 3]);
 }

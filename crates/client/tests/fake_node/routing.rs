@@ -8,53 +8,53 @@ use jeton_client::{Client, RotateContext, Rotation};
 use jeton_wire::failure::reason;
 use tonic::Code;
 
-use super::node::{Act, FakeNode, config, failure, rotated, token};
+use super::node::{Action, FakeNode, config, failure, rotated, token};
 
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn rotate(client: &Client) -> Rotation {
     let acme = client.tenant("acme").unwrap();
-    acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap()
+    acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap()
 }
 
-async fn good() -> FakeNode {
-    FakeNode::start(|operation| Act::Answer(rotated(operation))).await
+async fn healthy_node() -> FakeNode {
+    FakeNode::start(|operation| Action::Respond(rotated(operation))).await
 }
 
 #[tokio::test]
-async fn a_client_stays_with_its_node_until_that_goes_down() {
-    let nodes = [good().await, good().await, good().await];
+async fn client_stays_with_one_node_until_it_goes_down() {
+    let nodes = [healthy_node().await, healthy_node().await, healthy_node().await];
     let client = Client::connect(config(&nodes)).await.unwrap();
     for _ in 0..5 {
         rotate(&client).await;
     }
-    let asked: Vec<_> = nodes.iter().map(|node| node.operations().len()).collect();
-    let mut sorted = asked.clone();
+    let request_counts: Vec<_> = nodes.iter().map(|node| node.operations().len()).collect();
+    let mut sorted = request_counts.clone();
     sorted.sort_unstable();
     assert_eq!(sorted, [0, 0, 5], "one node has it all");
 
-    let home = asked.iter().position(|asked| *asked == 5).unwrap();
-    nodes[home].go_down();
+    let selected = request_counts.iter().position(|count| *count == 5).unwrap();
+    nodes[selected].go_down();
     for _ in 0..5 {
         assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
     }
     let elsewhere: usize = nodes
         .iter()
         .enumerate()
-        .filter(|(place, _)| *place != home)
+        .filter(|(index, _)| *index != selected)
         .map(|(_, node)| node.operations().len())
         .sum();
     assert_eq!(elsewhere, 5);
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_serve_is_left_for_one_that_can() {
-    let unable = || {
+async fn client_fails_over_from_unavailable_node() {
+    let unavailable_node = || {
         FakeNode::start(|_| {
-            Act::Fail(failure(Code::Unavailable, reason::SHUTTING_DOWN).not_executed())
+            Action::Fail(failure(Code::Unavailable, reason::SHUTTING_DOWN).not_executed())
         })
     };
-    let nodes = [unable().await, unable().await, good().await];
+    let nodes = [unavailable_node().await, unavailable_node().await, healthy_node().await];
     let client = Client::connect(config(&nodes)).await.unwrap();
     rotate(&client).await;
     rotate(&client).await;
@@ -63,9 +63,9 @@ async fn a_node_that_cannot_serve_is_left_for_one_that_can() {
 }
 
 #[tokio::test]
-async fn a_node_that_never_answers_costs_one_attempt() {
-    let silent = FakeNode::start(|_| Act::Swallow).await;
-    let nodes = [silent, good().await];
+async fn unresponsive_node_is_tried_only_once() {
+    let silent = FakeNode::start(|_| Action::Ignore).await;
+    let nodes = [silent, healthy_node().await];
     let config = config(&nodes).attempt_timeout(Duration::from_millis(500));
     let client = Client::connect(config).await.unwrap();
     for _ in 0..3 {
@@ -76,33 +76,33 @@ async fn a_node_that_never_answers_costs_one_attempt() {
 }
 
 #[tokio::test]
-async fn quick_failures_give_a_silent_node_no_more_time() {
-    const ATTEMPT: Duration = Duration::from_millis(100);
+async fn fast_failures_do_not_increase_attempt_timeout() {
+    const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
     let busy = || {
         let failure = failure(Code::Unavailable, reason::NOT_PROPOSED).not_executed();
         // The retry delay doesn't count towards the attempt's timeout.
-        Act::Fail(failure.retry_after(ATTEMPT))
+        Action::Fail(failure.retry_after(ATTEMPT_TIMEOUT))
     };
-    let asked = Arc::new(AtomicUsize::new(0));
+    let count = Arc::new(AtomicUsize::new(0));
     let node = || {
-        let asked = Arc::clone(&asked);
-        FakeNode::start(move |operation| match asked.fetch_add(1, Ordering::SeqCst) {
+        let count = Arc::clone(&count);
+        FakeNode::start(move |operation| match count.fetch_add(1, Ordering::SeqCst) {
             ..8 => busy(),
-            8 => Act::Swallow,
-            _ => Act::Answer(rotated(operation)),
+            8 => Action::Ignore,
+            _ => Action::Respond(rotated(operation)),
         })
     };
     let nodes = [node().await, node().await];
-    let client = Client::connect(config(&nodes).attempt_timeout(ATTEMPT)).await.unwrap();
+    let client = Client::connect(config(&nodes).attempt_timeout(ATTEMPT_TIMEOUT)).await.unwrap();
     assert!(matches!(rotate(&client).await, Rotation::Rotated(_)));
 }
 
 #[tokio::test]
-async fn a_node_that_runs_out_of_time_gets_more() {
+async fn attempt_timeout_grows_after_deadline_exceeded() {
     // Nodes report an exceeded deadline before the client's attempt times out.
     let node = FakeNode::start(|operation| match operation.deadline_ms {
-        ..1_000 => Act::Fail(failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED)),
-        _ => Act::Answer(rotated(operation)),
+        ..1_000 => Action::Fail(failure(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED)),
+        _ => Action::Respond(rotated(operation)),
     })
     .await;
     let config = config([&node]).attempt_timeout(Duration::from_millis(300));
@@ -111,11 +111,11 @@ async fn a_node_that_runs_out_of_time_gets_more() {
 }
 
 #[tokio::test]
-async fn endpoints_that_nobody_listens_at_are_passed_over() {
-    let dead = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = dead.local_addr().unwrap();
-    drop(dead);
-    let node = good().await;
+async fn unreachable_endpoints_are_skipped() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    drop(listener);
+    let node = healthy_node().await;
     for seed in 0..4 {
         let config = jeton_client::Config::new([address.to_string(), node.address.to_string()])
             .entropy(Arc::new(jeton_client::SeededEntropy::new(seed)));

@@ -9,33 +9,38 @@ use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::pb::v1::transact_answer::Answer;
 use jeton_wire::pb::v1::transact_response::Outcome;
 
-use super::node::{Act, FakeNode, issued, token};
+use super::node::{Action, FakeNode, issued_token, token};
 
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn asked(operation: &v1::Operation) -> &v1::TransactRequest {
+fn transact_request(operation: &v1::Operation) -> &v1::TransactRequest {
     match &operation.request {
         Some(Request::Transact(request)) => request,
         other => panic!("not a transaction: {other:?}"),
     }
 }
 
-fn done(answers: Vec<Answer>) -> Act {
-    let answers = answers.into_iter().map(|it| v1::TransactAnswer { answer: Some(it) }).collect();
+fn respond_with(answers: Vec<Answer>) -> Action {
+    let answers =
+        answers.into_iter().map(|answer| v1::TransactAnswer { answer: Some(answer) }).collect();
     let outcome = Some(Outcome::Done(v1::Transacted { answers }));
-    Act::Answer(Response::Transact(v1::TransactResponse { position: 4096, unmet: None, outcome }))
+    Action::Respond(Response::Transact(v1::TransactResponse {
+        position: 4096,
+        unmet: None,
+        outcome,
+    }))
 }
 
-fn put() -> Answer {
+fn put_response() -> Answer {
     Answer::PutRecord(v1::PutRecordResponse { position: 4096, version: 1, refusal: None })
 }
 
 fn rotated(generation: u64) -> Answer {
-    let outcome = Some(v1::rotate_response::Outcome::Rotated(issued(generation)));
+    let outcome = Some(v1::rotate_response::Outcome::Rotated(issued_token(generation)));
     Answer::Rotate(v1::RotateResponse { position: 4096, outcome, ..Default::default() })
 }
 
-fn record() -> Step {
+fn put_step() -> Step {
     Step::put_record(NewRecord::new("consent", digest("alice")))
 }
 
@@ -44,12 +49,12 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
     let mut sent = 0;
     let node = FakeNode::start(move |_| {
         sent += 1;
-        if sent < 3 { Act::Break } else { done(vec![put(), rotated(5)]) }
+        if sent < 3 { Action::BreakStream } else { respond_with(vec![put_response(), rotated(5)]) }
     })
     .await;
-    let asked_for = node.acme().await.transact().when(When::record_absent("code", digest("c")));
+    let transaction = node.acme().await.transact().when(When::record_absent("code", digest("c")));
     let step = Step::rotate(&token(4), RotateContext::new("web"));
-    let transacted = asked_for.then(record()).then(step).send(SOON).await.unwrap();
+    let transacted = transaction.then(put_step()).then(step).send(CALL_TIMEOUT).await.unwrap();
     assert_eq!(transacted.outcome.unwrap().len(), 2);
     let mut operations = node.operations();
     assert_eq!(operations.len(), 3);
@@ -58,9 +63,9 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
             request.request.as_mut().unwrap().age_ms = 0;
         }
     }
-    let first = asked(&operations[0]);
+    let first = transact_request(&operations[0]);
     assert!(first.request.as_ref().is_some_and(|name| name.id.len() == 16));
-    assert!(operations.iter().all(|operation| asked(operation) == first), "minted once");
+    assert!(operations.iter().all(|operation| transact_request(operation) == first), "minted once");
     let Some(v1::transact_operation::Operation::Rotate(rotate)) = &first.then[1].operation else {
         panic!("the second step is a rotation")
     };
@@ -69,17 +74,17 @@ async fn after_a_broken_stream_the_identical_transaction_is_sent_again() {
 }
 
 #[tokio::test]
-async fn answers_that_do_not_fit_their_steps_are_an_error_and_no_tokens() {
-    let lies: [fn() -> Act; 6] = [
-        || done(vec![put()]),
-        || done(vec![put(), put()]),
-        || done(vec![rotated(5), put()]),
-        || done(vec![put(), rotated(6)]),
+async fn responses_that_do_not_match_steps_are_errors() {
+    let bad_responses: [fn() -> Action; 6] = [
+        || respond_with(vec![put_response()]),
+        || respond_with(vec![put_response(), put_response()]),
+        || respond_with(vec![rotated(5), put_response()]),
+        || respond_with(vec![put_response(), rotated(6)]),
         || {
             let superseded = v1::Superseded { head_generation: 9 };
             let outcome = Some(v1::rotate_response::Outcome::Superseded(superseded));
-            done(vec![
-                put(),
+            respond_with(vec![
+                put_response(),
                 Answer::Rotate(v1::RotateResponse {
                     position: 4096,
                     outcome,
@@ -90,38 +95,39 @@ async fn answers_that_do_not_fit_their_steps_are_an_error_and_no_tokens() {
         || {
             let refused = v1::Refusal { code: 1, ..v1::Refusal::default() };
             let refused = v1::PutRecordResponse { refusal: Some(refused), ..Default::default() };
-            done(vec![Answer::PutRecord(refused), rotated(5)])
+            respond_with(vec![Answer::PutRecord(refused), rotated(5)])
         },
     ];
-    for (nth, lie) in lies.into_iter().enumerate() {
-        let node = FakeNode::start(move |_| lie()).await;
+    for (index, bad_response) in bad_responses.into_iter().enumerate() {
+        let node = FakeNode::start(move |_| bad_response()).await;
         let step = Step::rotate(&token(4), RotateContext::new("web"));
-        let result = node.acme().await.transact().then(record()).then(step).send(SOON).await;
-        assert!(result.is_err(), "{nth}: {result:?}");
+        let result =
+            node.acme().await.transact().then(put_step()).then(step).send(CALL_TIMEOUT).await;
+        assert!(result.is_err(), "{index}: {result:?}");
     }
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_named_with_its_way_there_before_anything_is_sent() {
+async fn invalid_transaction_reports_field_path_before_sending() {
     let node = FakeNode::start(|_| panic!("nothing is to be sent")).await;
     let acme = node.acme().await;
     let rotate = || Step::rotate(&token(4), RotateContext::new("web"));
-    let wrong = [
+    let invalid_cases = [
         (acme.transact(), "then"),
         (acme.transact().when(When::record_exists("", digest("k"))), "compare[0].kind"),
-        (acme.transact().then(record()).then(rotate()).then(rotate()), "then[2].rotate.token"),
+        (acme.transact().then(put_step()).then(rotate()).then(rotate()), "then[2].rotate.token"),
         (
             acme.transact().otherwise(Step::create_family(NewFamily::new("", "web"))),
             "otherwise[0].subject",
         ),
-        ((0..33).fold(acme.transact(), |all, _| all.then(record())), "then"),
+        ((0..33).fold(acme.transact(), |builder, _| builder.then(put_step())), "then"),
     ];
-    for (transaction, field) in wrong {
-        match transaction.send(SOON).await {
+    for (transaction, field) in invalid_cases {
+        match transaction.send(CALL_TIMEOUT).await {
             Err(Error::InvalidArgument { violations }) => assert_eq!(violations[0].field, field),
             other => panic!("{field}: {other:?}"),
         }
     }
-    let shown = format!("{:?}", acme.transact().then(rotate()));
-    assert!(!shown.contains("jrt_"), "{shown}");
+    let debug_output = format!("{:?}", acme.transact().then(rotate()));
+    assert!(!debug_output.contains("jrt_"), "{debug_output}");
 }

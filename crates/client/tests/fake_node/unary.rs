@@ -15,19 +15,19 @@ use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 use tonic::{Code, Status};
 
-use super::node::{Act, FakeNode, config, failure, rotated, rotation, token};
+use super::node::{Action, FakeNode, config, failure, rotate_request, rotated, token};
 
-const SOON: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Serves the unary calls of a fake node.
 #[derive(Clone)]
-pub struct Unary(pub FakeNode);
+pub struct UnaryService(pub FakeNode);
 
-impl NamedService for Unary {
+impl NamedService for UnaryService {
     const NAME: &'static str = "jeton.v1.TokenService";
 }
 
-impl Service<http::Request<Body>> for Unary {
+impl Service<http::Request<Body>> for UnaryService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<Self::Response, Infallible>;
@@ -50,42 +50,42 @@ impl FakeNode {
         let has_deadline = request.metadata().contains_key("grpc-timeout");
         let deadline_ms = u64::from(has_deadline);
         let request = Some(Request::Rotate(request.into_inner()));
-        match self.act(v1::Operation { deadline_ms, request, ..v1::Operation::default() }) {
-            Act::Answer(Response::Rotate(response)) => Ok(tonic::Response::new(response)),
-            Act::Fail(failure) => Err(failure.into()),
-            Act::Swallow => std::future::pending().await,
-            Act::Answer(_) | Act::Break => Err(Status::unknown("h2 protocol error")),
+        match self.run_script(v1::Operation { deadline_ms, request, ..v1::Operation::default() }) {
+            Action::Respond(Response::Rotate(response)) => Ok(tonic::Response::new(response)),
+            Action::Fail(failure) => Err(failure.into()),
+            Action::Ignore => std::future::pending().await,
+            Action::Respond(_) | Action::BreakStream => Err(Status::unknown("h2 protocol error")),
         }
     }
 }
 
 #[tokio::test]
-async fn a_unary_call_that_broke_is_repeated_under_its_name() {
+async fn broken_unary_call_is_retried_with_same_request_id() {
     let mut calls = 0;
     let node = FakeNode::start(move |operation| {
         calls += 1;
-        if calls == 1 { Act::Break } else { Act::Answer(rotated(operation)) }
+        if calls == 1 { Action::BreakStream } else { Action::Respond(rotated(operation)) }
     })
     .await;
     let client = Client::connect(config([&node]).unary(true)).await.unwrap();
     let acme = client.tenant("acme").unwrap();
-    let rotation_ = acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap();
-    assert!(matches!(rotation_, Rotation::Rotated(_)));
+    let outcome = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap();
+    assert!(matches!(outcome, Rotation::Rotated(_)));
 
     let sent = node.operations();
     assert_eq!(sent.len(), 2);
-    let first = rotation(&sent[0]);
-    let second = rotation(&sent[1]);
+    let first = rotate_request(&sent[0]);
+    let second = rotate_request(&sent[1]);
     assert_eq!(first.request.as_ref().unwrap().id, second.request.as_ref().unwrap().id);
     assert_eq!(first.successor, second.successor);
     assert!(sent.iter().all(|operation| operation.deadline_ms == 1), "each has a grpc-timeout");
-    assert!(node.messages().is_empty(), "nothing went through a pipeline");
+    assert!(node.batch_sizes().is_empty(), "nothing went through a pipeline");
 }
 
 #[tokio::test]
-async fn details_of_a_unary_failure_survive() {
+async fn unary_failure_preserves_retry_delay() {
     let node = FakeNode::start(|_| {
-        Act::Fail(
+        Action::Fail(
             failure(Code::ResourceExhausted, reason::RATE_LIMITED)
                 .retry_after(Duration::from_millis(700))
                 .not_executed(),
@@ -94,7 +94,7 @@ async fn details_of_a_unary_failure_survive() {
     .await;
     let client = Client::connect(config([&node]).unary(true)).await.unwrap();
     let acme = client.tenant("acme").unwrap();
-    let error = acme.rotate(&token(4), RotateContext::new("web"), SOON).await.unwrap_err();
+    let error = acme.rotate(&token(4), RotateContext::new("web"), CALL_TIMEOUT).await.unwrap_err();
     let Error::RateLimited { retry_after, .. } = error else { panic!("{error}") };
     assert_eq!(retry_after, Some(Duration::from_millis(700)));
 }

@@ -12,24 +12,24 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_server::WatchService;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::node::{Act, FakeNode, config};
+use super::node::{Action, FakeNode, config};
 
 /// Sends a snapshot, but never begins a watch. Refuses watches of the tenants `unknown` and
 /// `foreign`, and echoes the first probe of the tenant `brief`.
-pub struct Stuck;
+pub struct StalledWatchService;
 
-static REFUSED: AtomicU32 = AtomicU32::new(0);
+static REFUSED_WATCHES: AtomicU32 = AtomicU32::new(0);
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-fn place() -> v1::FeedPosition {
+fn feed_position() -> v1::FeedPosition {
     v1::FeedPosition { cluster_id: vec![7; 16].into(), position: 9, at_unix_ms: 1 }
 }
 
 #[tonic::async_trait]
-impl WatchService for Stuck {
-    type WatchStream = Answers<v1::WatchResponse>;
-    type SnapshotRevocationsStream = Answers<v1::SnapshotRevocationsResponse>;
+impl WatchService for StalledWatchService {
+    type WatchStream = ResponseStream<v1::WatchResponse>;
+    type SnapshotRevocationsStream = ResponseStream<v1::SnapshotRevocationsResponse>;
 
     async fn watch(
         &self,
@@ -38,25 +38,26 @@ impl WatchService for Stuck {
         let first = request.into_inner().message().await?.and_then(|first| first.request);
         match first {
             Some(v1::watch_request::Request::Start(start)) if start.tenant == "unknown" => {
-                REFUSED.fetch_add(1, Ordering::Relaxed);
+                REFUSED_WATCHES.fetch_add(1, Ordering::Relaxed);
                 Err(Status::not_found("there is no such tenant"))
             }
             Some(v1::watch_request::Request::Start(start)) if start.tenant == "foreign" => {
                 Err(Status::unauthenticated("this key is unknown"))
             }
             Some(v1::watch_request::Request::Start(start)) if start.tenant.starts_with("brief") => {
-                let started = v1::watch_response::Response::Started(place());
+                let started = v1::watch_response::Response::Started(feed_position());
                 let echo = v1::WatchEcho {
                     nonce: 1,
-                    at: Some(v1::FeedPosition { position: 10, ..place() }),
+                    at: Some(v1::FeedPosition { position: 10, ..feed_position() }),
                     horizon_unix_ms: 500,
                     formed_unix_ms: 1_000,
                     horizon_position: 5,
                     incomplete: start.tenant == "brief-sweeping",
                 };
-                let answers = [started, v1::watch_response::Response::Echo(echo)];
-                let answers = answers.map(|it| Ok(v1::WatchResponse { response: Some(it) }));
-                Ok(Response::new(stream::iter(answers).chain(stream::pending()).boxed()))
+                let responses = [started, v1::watch_response::Response::Echo(echo)];
+                let responses =
+                    responses.map(|message| Ok(v1::WatchResponse { response: Some(message) }));
+                Ok(Response::new(stream::iter(responses).chain(stream::pending()).boxed()))
             }
             _ => std::future::pending().await,
         }
@@ -66,48 +67,48 @@ impl WatchService for Stuck {
         &self,
         _: Request<v1::SnapshotRevocationsRequest>,
     ) -> Result<Response<Self::SnapshotRevocationsStream>, Status> {
-        let complete_at = Some(place());
-        let all = v1::SnapshotRevocationsResponse { complete_at, events: Vec::new() };
-        Ok(Response::new(stream::iter([Ok(all)]).boxed()))
+        let complete_at = Some(feed_position());
+        let snapshot = v1::SnapshotRevocationsResponse { complete_at, events: Vec::new() };
+        Ok(Response::new(stream::iter([Ok(snapshot)]).boxed()))
     }
 }
 
 #[tokio::test]
 async fn a_snapshot_is_returned_although_the_watch_does_not_begin() {
-    let tenant = FakeNode::start(|_| Act::Swallow).await.acme().await;
-    let probe_every = Duration::from_millis(10);
-    let silence_max = Duration::from_millis(50);
-    let mut watcher = tenant.watch(Begin::Snapshot, probe_every, silence_max);
+    let tenant = FakeNode::start(|_| Action::Ignore).await.acme().await;
+    let probe_interval = Duration::from_millis(10);
+    let idle_timeout = Duration::from_millis(50);
+    let mut watcher = tenant.watch(Begin::Snapshot, probe_interval, idle_timeout);
     let first = tokio::time::timeout(Duration::from_secs(30), watcher.next()).await;
     assert!(matches!(first, Ok(Notice::Snapshot { .. })), "{first:?}");
 }
 
 #[tokio::test]
-async fn a_refused_watch_names_the_reason_and_keeps_no_node_busy() {
-    let node = FakeNode::start(|_| Act::Swallow).await;
+async fn refused_watch_reports_reason_and_backs_off() {
+    let node = FakeNode::start(|_| Action::Ignore).await;
     let tenant = node.client().await.tenant("unknown").unwrap();
-    let probe_every = Duration::from_millis(10);
-    let silence_max = Duration::from_secs(10);
-    let mut watcher = tenant.watch(Begin::Now, probe_every, silence_max);
+    let probe_interval = Duration::from_millis(10);
+    let idle_timeout = Duration::from_secs(10);
+    let mut watcher = tenant.watch(Begin::Now, probe_interval, idle_timeout);
     // The watcher backs off for at least 25, 50, 100, 200 and then 400 ms.
     let notice = tokio::time::timeout(Duration::from_secs(1), watcher.next()).await;
     assert!(notice.is_err(), "{notice:?}");
-    assert!((1..10).contains(&REFUSED.load(Ordering::Relaxed)), "{REFUSED:?}");
-    let why = watcher.why_left().expect("it was refused");
-    assert!(why.contains("no such tenant"), "{why}");
+    assert!((1..10).contains(&REFUSED_WATCHES.load(Ordering::Relaxed)), "{REFUSED_WATCHES:?}");
+    let reason = watcher.why_left().expect("it was refused");
+    assert!(reason.contains("no such tenant"), "{reason}");
 }
 
 #[tokio::test]
-async fn a_rejected_key_is_an_error_of_the_first_load() {
-    let node = FakeNode::start(|_| Act::Swallow).await;
+async fn rejected_api_key_fails_initial_view_load() {
+    let node = FakeNode::start(|_| Action::Ignore).await;
     let view = node.client().await.tenant("foreign").unwrap().view(ViewOptions::default()).unwrap();
     let loaded = view.fresh(Position(0), Duration::from_secs(30)).await;
     assert!(matches!(loaded, Err(Error::Denied { .. })), "{loaded:?}");
 }
 
 #[tokio::test]
-async fn a_view_that_allows_stale_data_must_load_and_obeys_the_horizon() {
-    let node = FakeNode::start(|_| Act::Swallow).await;
+async fn allow_stale_view_requires_initial_load_and_enforces_horizon() {
+    let node = FakeNode::start(|_| Action::Ignore).await;
     let tenant = node.client().await.tenant("brief-sweeping").unwrap();
     let view = tenant.view(ViewOptions { on_stale: OnStale::Allow, ..Default::default() }).unwrap();
     assert_eq!(view.check(&Claims::default()), Verdict::Stale(None));
@@ -131,13 +132,14 @@ async fn a_view_that_allows_stale_data_must_load_and_obeys_the_horizon() {
 
 #[tokio::test]
 async fn a_view_ages_while_the_machine_is_suspended() {
-    static SLEPT_S: AtomicU64 = AtomicU64::new(0);
-    let node = FakeNode::start(|_| Act::Swallow).await;
-    let config = config([&node]).clock(|| Duration::from_secs(SLEPT_S.load(Ordering::Relaxed)));
+    static SUSPENDED_SECS: AtomicU64 = AtomicU64::new(0);
+    let node = FakeNode::start(|_| Action::Ignore).await;
+    let config =
+        config([&node]).clock(|| Duration::from_secs(SUSPENDED_SECS.load(Ordering::Relaxed)));
     let tenant = Client::connect(config).await.unwrap().tenant("brief").unwrap();
     let view = tenant.view(ViewOptions::default()).unwrap();
     view.fresh(Position(0), Duration::from_secs(30)).await.unwrap();
     assert_eq!(view.check(&Claims::default()), Verdict::Active);
-    SLEPT_S.store(60, Ordering::Relaxed);
+    SUSPENDED_SECS.store(60, Ordering::Relaxed);
     assert_eq!(view.check(&Claims::default()), Verdict::Stale(Some(Duration::from_secs(60))));
 }

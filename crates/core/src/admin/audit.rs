@@ -26,12 +26,12 @@ use crate::token::mac::hmac;
 pub use crate::command::admin::audit::{ChainId, NoteAudit};
 
 /// The domain separator, which distinguishes audit MACs from any other use of the same key.
-const DOMAIN: &[u8] = b"jeton/audit/1";
+const MAC_DOMAIN: &[u8] = b"jeton/audit/1";
 
 /// Returns the MAC of an audit line, given the line's SHA-256.
 #[must_use]
-pub fn code(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
-    Mac(first_bytes(&hmac(key, &[DOMAIN, line])))
+pub fn line_mac(key: &KeyMaterial, line: &[u8; 32]) -> Mac {
+    Mac(first_bytes(&hmac(key, &[MAC_DOMAIN, line])))
 }
 
 /// The stored state of an audit log's MAC chain.
@@ -54,7 +54,7 @@ pub struct Chain {
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
 pub fn chains(tables: &dyn ReadTables) -> Result<Vec<(ChainId, Chain)>, TablesError> {
-    read_rows(tables, keys::all(kind::AUDIT), limits::AUDIT_CHAINS_MAX, keys::audit_chain_of)
+    read_rows(tables, keys::all(kind::AUDIT), limits::AUDIT_CHAINS_MAX, keys::parse_audit_chain)
 }
 
 /// Returns the audit chain with this id, if it exists.
@@ -65,16 +65,16 @@ pub fn chain(tables: &dyn ReadTables, id: ChainId) -> Result<Option<Chain>, Tabl
     read_row(tables, &keys::audit_chain(id))
 }
 
-pub(crate) fn note(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
+pub(crate) fn record_progress(ctx: &mut Context<'_>, command: &NoteAudit) -> Outcome {
     if ctx.level < Level::OF_AUDIT {
         let problem = "not every member keeps audit logs yet: upgrade all of them first";
         return Err(Refusal::invalid("audit", problem).into());
     }
     let NoteAudit { node, key, sequence, code } = command;
-    let id = ChainId::of(key);
+    let id = ChainId::from_key(key);
     match chain(ctx.tables, id)? {
         // Ignore a duplicate or late report: the sequence number never decreases.
-        Some(known) if known.sequence >= *sequence => return Ok(Done::AuditNoted),
+        Some(stored) if stored.sequence >= *sequence => return Ok(Done::AuditNoted),
         None if chains(ctx.tables)?.len() >= limits::AUDIT_CHAINS_MAX => {
             return Err(Refusal::limit("AUDIT_CHAINS_MAX", limits::AUDIT_CHAINS_MAX).into());
         }

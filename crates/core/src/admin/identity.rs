@@ -31,14 +31,14 @@ pub use crate::command::admin::identity::{
 pub fn identities(
     tables: &dyn ReadTables,
 ) -> Result<Vec<(IdentityName, KeptIdentity)>, TablesError> {
-    read_rows(tables, keys::all_identities(), limits::IDENTITIES_MAX, keys::identity_of)
+    read_rows(tables, keys::all_identities(), limits::IDENTITIES_MAX, keys::parse_identity)
 }
 
 /// Returns the identity with this name.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn of(
+pub fn get(
     tables: &dyn ReadTables,
     name: &IdentityName,
 ) -> Result<Option<KeptIdentity>, TablesError> {
@@ -49,7 +49,7 @@ pub fn of(
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn changes(tables: &dyn ReadTables) -> Result<u64, TablesError> {
+pub fn change_count(tables: &dyn ReadTables) -> Result<u64, TablesError> {
     Ok(read_row(tables, &keys::identity_changes())?.unwrap_or_default())
 }
 
@@ -60,16 +60,16 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
         return Err(Refusal::invalid("identity", problem).into());
     }
     let key = keys::identity(&command.name);
-    let kept: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
-    let version = kept.as_ref().map_or(0, |kept| kept.version);
+    let stored: Option<KeptIdentity> = read_row(ctx.tables, &key)?;
+    let version = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
-    match (&command.identity, kept) {
+    match (&command.identity, stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
         (Some(identity), _) => {
-            check_others(ctx, &command.name, identity)?;
-            let kept = KeptIdentity { identity: identity.clone(), version: version + 1 };
-            ctx.write(key, &kept)?;
+            check_conflicts(ctx, &command.name, identity)?;
+            let stored = KeptIdentity { identity: identity.clone(), version: version + 1 };
+            ctx.write(key, &stored)?;
         }
     }
     count_change(ctx)?;
@@ -79,7 +79,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIdentity) -> Outcome {
 /// Removes the roles in a tenant from all identities.
 pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     for (name, KeptIdentity { mut identity, version }) in identities(ctx.tables)? {
-        if identity.grants.extract_if(.., |it| it.tenant.as_ref() == Some(id)).count() > 0 {
+        if identity.grants.extract_if(.., |grant| grant.tenant.as_ref() == Some(id)).count() > 0 {
             ctx.write(keys::identity(&name), &KeptIdentity { identity, version: version + 1 })?;
             count_change(ctx)?;
         }
@@ -88,13 +88,13 @@ pub(crate) fn withdraw_grants_in(ctx: &mut Context<'_>, id: &TenantId) -> Result
 }
 
 fn count_change(ctx: &mut Context<'_>) -> Result<(), TablesError> {
-    let changes = changes(ctx.tables)? + 1;
-    ctx.write(keys::identity_changes().to_vec(), &changes)
+    let change_count = change_count(ctx.tables)? + 1;
+    ctx.write(keys::identity_changes().to_vec(), &change_count)
 }
 
 /// Checks that no other identity has the same name or key, that the tenants exist, and that the
 /// limit is not reached.
-fn check_others(
+fn check_conflicts(
     ctx: &mut Context<'_>,
     name: &IdentityName,
     identity: &Identity,
@@ -107,19 +107,27 @@ fn check_others(
         }
     }
     let all = identities(ctx.tables)?;
-    if all.len() >= limits::IDENTITIES_MAX && all.iter().all(|(known, _)| known != name) {
+    if all.len() >= limits::IDENTITIES_MAX && all.iter().all(|(other_name, _)| other_name != name) {
         return Err(Refusal::limit("IDENTITIES_MAX", limits::IDENTITIES_MAX).into());
     }
-    for (other, KeptIdentity { identity: known, .. }) in &all {
+    for (other, KeptIdentity { identity: other_identity, .. }) in &all {
         if other == name {
             continue;
         }
-        if known.certificates.iter().any(|it| identity.certificates.contains(it)) {
+        if other_identity
+            .certificates
+            .iter()
+            .any(|certificate| identity.certificates.contains(certificate))
+        {
             let problem =
                 format!("names a certificate that belongs to {other}: remove it there first");
             return Err(Refusal::invalid("certificates", &problem).into());
         }
-        if known.keys.iter().any(|it| identity.keys.iter().any(|key| key.hash == it.hash)) {
+        if other_identity
+            .keys
+            .iter()
+            .any(|other_key| identity.keys.iter().any(|key| key.hash == other_key.hash))
+        {
             let problem = format!("contains a key that belongs to {other}: create a new one");
             return Err(Refusal::invalid("keys", &problem).into());
         }

@@ -18,7 +18,7 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
-pub use ends::end_of;
+pub use ends::invalidation_position;
 
 /// Selects the checks that nodes serve from their local state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl LocalCheckSetting {
     ///
     /// # Errors
     /// [`TablesError`] if the rows can't be read.
-    pub fn of(tables: &dyn ReadTables) -> Result<Self, TablesError> {
+    pub fn load(tables: &dyn ReadTables) -> Result<Self, TablesError> {
         Ok(read_row(tables, &keys::local_checks())?.unwrap_or_default())
     }
 
@@ -54,7 +54,7 @@ impl LocalCheckSetting {
 }
 
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetLocalChecks) -> Outcome {
-    let old = LocalCheckSetting::of(ctx.tables)?;
+    let old = LocalCheckSetting::load(ctx.tables)?;
     let (is_on, mut kinds) = match command {
         SetLocalChecks::Off => (false, Vec::new()),
         SetLocalChecks::On(kinds) if kinds.len() > LOCAL_KINDS_MAX => {

@@ -20,7 +20,7 @@ pub use crate::command::admin::member_name::NameMember;
 /// [`TablesError`] if the rows can't be read.
 pub fn member_names(tables: &dyn ReadTables) -> Result<BTreeMap<u64, Arc<str>>, TablesError> {
     let all = keys::all(kind::MEMBER_NAME);
-    Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::member_of)?.into_iter().collect())
+    Ok(read_rows(tables, all, limits::MEMBERS_MAX, keys::parse_member)?.into_iter().collect())
 }
 
 pub(crate) fn set(ctx: &mut Context<'_>, command: &NameMember) -> Outcome {

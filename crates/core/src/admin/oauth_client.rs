@@ -25,13 +25,13 @@ pub use crate::command::admin::oauth_client::{
 pub type Client = (TenantId, ClientId, KeptOauthClient);
 
 /// The maximum number of clients per page.
-pub const PAGE: usize = 64;
+pub const PAGE_SIZE: usize = 64;
 
 /// Returns a client of a tenant.
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn of(
+pub fn get(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     id: &ClientId,
@@ -51,9 +51,9 @@ pub fn page(
 ) -> Result<Vec<Client>, TablesError> {
     let (mut from, to) = id.map_or_else(keys::all_oauth_clients, |id| range(keys::oauth_id(id)));
     if let Some((tenant, id, _)) = after {
-        from = keys::behind(&keys::oauth_client(tenant, id));
+        from = keys::successor(&keys::oauth_client(tenant, id));
     }
-    let found = read_rows(tables, (from, to), PAGE, keys::oauth_client_of)?;
+    let found = read_rows(tables, (from, to), PAGE_SIZE, keys::parse_oauth_client)?;
     Ok(found.into_iter().map(|((tenant, id), client)| (tenant, id, client)).collect())
 }
 
@@ -65,60 +65,61 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetOauthClient) -> Outcome {
     }
     let SetOauthClient { tenant, id, client, version } = command;
     let key = keys::oauth_client(tenant, id);
-    let kept: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
-    let found = kept.as_ref().map_or(0, |kept| kept.version);
-    Refusal::check_version(Some(*version), found)?;
-    match (client, &kept) {
+    let stored: Option<KeptOauthClient> = read_row(ctx.tables, &key)?;
+    let stored_version = stored.as_ref().map_or(0, |stored| stored.version);
+    Refusal::check_version(Some(*version), stored_version)?;
+    match (client, &stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
             ctx.remove(&key)?;
-            count_removal(ctx)?;
+            decrement_count(ctx)?;
         }
         (Some(client), _) => {
             ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
-            check_others(ctx, command, client)?;
-            if kept.is_none() {
-                count_new(ctx)?;
+            check_secret_conflicts(ctx, command, client)?;
+            if stored.is_none() {
+                increment_count(ctx)?;
             }
-            let kept = KeptOauthClient { client: client.clone(), version: version + 1 };
-            ctx.write(key, &kept)?;
+            let stored = KeptOauthClient { client: client.clone(), version: version + 1 };
+            ctx.write(key, &stored)?;
         }
     }
     Ok(Done::OauthClientSet { version: client.as_ref().map_or(0, |_| version + 1) })
 }
 
-pub(crate) fn count_removal(ctx: &mut Context<'_>) -> Result<(), TablesError> {
+pub(crate) fn decrement_count(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     let key = keys::oauth_client_count();
-    let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
-    ctx.write(key.to_vec(), &before.saturating_sub(1))
+    let old_count: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
+    ctx.write(key.to_vec(), &old_count.saturating_sub(1))
 }
 
 /// Increments the client count. Fails if it would exceed the limit.
-fn count_new(ctx: &mut Context<'_>) -> Result<(), Error> {
+fn increment_count(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = keys::oauth_client_count();
-    let before: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
-    let now = before + 1;
+    let old_count: u64 = read_row(ctx.tables, &key)?.unwrap_or_default();
+    let new_count = old_count + 1;
     let max = limits::OAUTH_CLIENTS_MAX;
-    if now > max as u64 {
+    if new_count > max as u64 {
         return Err(Refusal::limit("OAUTH_CLIENTS_MAX", max).into());
     }
-    Ok(ctx.write(key.to_vec(), &now)?)
+    Ok(ctx.write(key.to_vec(), &new_count)?)
 }
 
 /// Checks that no other tenant has a client with the same id and secret, because these two identify
 /// the tenant.
-fn check_others(
+fn check_secret_conflicts(
     ctx: &mut Context<'_>,
     command: &SetOauthClient,
     client: &OauthClient,
 ) -> Result<(), Error> {
     let all = range(keys::oauth_id(&command.id));
-    let most = limits::OAUTH_CLIENTS_MAX;
+    let limit = limits::OAUTH_CLIENTS_MAX;
     let others: Vec<(_, KeptOauthClient)> =
-        read_rows(ctx.tables, all, most, keys::oauth_client_of)?;
+        read_rows(ctx.tables, all, limit, keys::parse_oauth_client)?;
     for ((tenant, _), other) in others {
-        let has = |secret: &ApiKey| client.secrets.iter().any(|own| own.hash == secret.hash);
-        if tenant != command.tenant && other.client.secrets.iter().any(has) {
+        let is_shared =
+            |secret: &ApiKey| client.secrets.iter().any(|candidate| candidate.hash == secret.hash);
+        if tenant != command.tenant && other.client.secrets.iter().any(is_shared) {
             let problem = format!(
                 "contains a secret that this client uses in the tenant {tenant}, too: create \
                  another one"

@@ -6,7 +6,7 @@ pub(super) trait Output: Default {
     type Mark: Copy + Default;
 
     /// Creates an output with enough capacity for most values.
-    fn roomy() -> Self;
+    fn preallocated() -> Self;
 
     /// Returns a mark for the current end of the output.
     fn end(&self) -> Self::Mark;
@@ -19,19 +19,19 @@ pub(super) trait Output: Default {
     fn append(&mut self, other: &Self, since: Self::Mark);
 
     /// Replaces the byte at a mark. At least one later byte must be nonzero.
-    fn replace(&mut self, at: Self::Mark, byte: u8);
+    fn replace(&mut self, mark: Self::Mark, byte: u8);
 
     /// Removes everything after a mark.
-    fn truncate(&mut self, at: Self::Mark);
+    fn truncate(&mut self, mark: Self::Mark);
 
     /// Returns the number of bytes since a mark, if all of them are zero.
-    fn zeros(&self, since: Self::Mark) -> Option<usize>;
+    fn zeros_since(&self, since: Self::Mark) -> Option<usize>;
 }
 
 impl Output for Vec<u8> {
     type Mark = usize;
 
-    fn roomy() -> Self {
+    fn preallocated() -> Self {
         Self::with_capacity(512)
     }
 
@@ -51,15 +51,15 @@ impl Output for Vec<u8> {
         self.extend_from_slice(&other[since..]);
     }
 
-    fn replace(&mut self, at: usize, byte: u8) {
-        self[at] = byte;
+    fn replace(&mut self, mark: usize, byte: u8) {
+        self[mark] = byte;
     }
 
-    fn truncate(&mut self, at: usize) {
-        self.truncate(at);
+    fn truncate(&mut self, mark: usize) {
+        self.truncate(mark);
     }
 
-    fn zeros(&self, since: usize) -> Option<usize> {
+    fn zeros_since(&self, since: usize) -> Option<usize> {
         let bytes = &self[since..];
         bytes.iter().all(|byte| *byte == 0).then_some(bytes.len())
     }
@@ -67,16 +67,16 @@ impl Output for Vec<u8> {
 
 /// An output that counts bytes without storing them.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Count {
+pub(super) struct ByteCounter {
     pub(super) bytes: usize,
     /// The number of writes that contained a nonzero byte.
-    content: usize,
+    nonzero_writes: usize,
 }
 
-impl Output for Count {
+impl Output for ByteCounter {
     type Mark = Self;
 
-    fn roomy() -> Self {
+    fn preallocated() -> Self {
         Self::default()
     }
 
@@ -86,26 +86,26 @@ impl Output for Count {
 
     fn push(&mut self, byte: u8) {
         self.bytes += 1;
-        self.content += usize::from(byte != 0);
+        self.nonzero_writes += usize::from(byte != 0);
     }
 
     fn extend(&mut self, bytes: &[u8]) {
         self.bytes += bytes.len();
-        self.content += usize::from(bytes.iter().any(|byte| *byte != 0));
+        self.nonzero_writes += usize::from(bytes.iter().any(|byte| *byte != 0));
     }
 
     fn append(&mut self, other: &Self, since: Self) {
         self.bytes += other.bytes - since.bytes;
-        self.content += other.content - since.content;
+        self.nonzero_writes += other.nonzero_writes - since.nonzero_writes;
     }
 
     fn replace(&mut self, _: Self, _: u8) {}
 
-    fn truncate(&mut self, at: Self) {
-        *self = at;
+    fn truncate(&mut self, mark: Self) {
+        *self = mark;
     }
 
-    fn zeros(&self, since: Self) -> Option<usize> {
-        (self.content == since.content).then(|| self.bytes - since.bytes)
+    fn zeros_since(&self, since: Self) -> Option<usize> {
+        (self.nonzero_writes == since.nonzero_writes).then(|| self.bytes - since.bytes)
     }
 }

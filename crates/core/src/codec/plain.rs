@@ -31,15 +31,15 @@ use crate::ids::{
 
 /// An error in decoding a plain layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{problem}, {left} bytes before the end")]
+#[error("{problem}, {remaining} bytes before the end")]
 pub struct PlainError {
     problem: &'static str,
-    left: usize,
+    remaining: usize,
 }
 
 /// The previous timestamp and position, from which the compact variant computes deltas.
 #[derive(Clone, Copy, Default)]
-struct Last {
+struct DeltaBase {
     instant: u64,
     position: u64,
 }
@@ -47,12 +47,12 @@ struct Last {
 /// A buffer for encoding a value in the plain layout.
 pub(crate) struct Writer {
     pub(crate) bytes: Vec<u8>,
-    brief: Option<Last>,
+    compact: Option<DeltaBase>,
 }
 
 impl Writer {
-    pub(crate) fn after(bytes: Vec<u8>, is_brief: bool) -> Self {
-        Self { bytes, brief: is_brief.then(Last::default) }
+    pub(crate) fn new(bytes: Vec<u8>, is_compact: bool) -> Self {
+        Self { bytes, compact: is_compact.then(DeltaBase::default) }
     }
 
     fn leb128(&mut self, mut number: u64) {
@@ -67,27 +67,29 @@ impl Writer {
 /// A cursor for decoding a value in the plain layout.
 pub(crate) struct Reader<'a> {
     pub(crate) rest: &'a [u8],
-    brief: Option<Last>,
+    compact: Option<DeltaBase>,
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(rest: &'a [u8], is_brief: bool) -> Self {
-        Self { rest, brief: is_brief.then(Last::default) }
+    pub(crate) fn new(rest: &'a [u8], is_compact: bool) -> Self {
+        Self { rest, compact: is_compact.then(DeltaBase::default) }
     }
 
-    fn wrong(&self, problem: &'static str) -> PlainError {
-        PlainError { problem, left: self.rest.len() }
+    fn error(&self, problem: &'static str) -> PlainError {
+        PlainError { problem, remaining: self.rest.len() }
     }
 
     fn bytes(&mut self, len: usize) -> Result<&'a [u8], PlainError> {
-        let (bytes, left) = self.rest.split_at_checked(len).ok_or(self.wrong("it is cut off"))?;
-        self.rest = left;
+        let (bytes, remaining) =
+            self.rest.split_at_checked(len).ok_or(self.error("it is cut off"))?;
+        self.rest = remaining;
         Ok(bytes)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], PlainError> {
-        let (bytes, left) = self.rest.split_first_chunk().ok_or(self.wrong("it is cut off"))?;
-        self.rest = left;
+        let (bytes, remaining) =
+            self.rest.split_first_chunk().ok_or(self.error("it is cut off"))?;
+        self.rest = remaining;
         Ok(*bytes)
     }
 
@@ -100,7 +102,7 @@ impl<'a> Reader<'a> {
                 return Ok(number);
             }
         }
-        Err(self.wrong("unterminated varint"))
+        Err(self.error("unterminated varint"))
     }
 
     fn len(&mut self) -> Result<usize, PlainError> {
@@ -111,7 +113,7 @@ impl<'a> Reader<'a> {
     fn text(&mut self) -> Result<&'a str, PlainError> {
         let len = self.len()?;
         let bytes = self.bytes(len)?;
-        std::str::from_utf8(bytes).map_err(|_| self.wrong("text that is not UTF-8"))
+        std::str::from_utf8(bytes).map_err(|_| self.error("text that is not UTF-8"))
     }
 }
 
@@ -171,11 +173,11 @@ numbers!(u16, u32);
 
 impl Plain for u64 {
     fn write(&self, to: &mut Writer) {
-        if to.brief.is_some() { to.leb128(*self) } else { self.to_le_bytes().write(to) }
+        if to.compact.is_some() { to.leb128(*self) } else { self.to_le_bytes().write(to) }
     }
 
     fn read(from: &mut Reader<'_>) -> Result<Self, PlainError> {
-        if from.brief.is_some() {
+        if from.compact.is_some() {
             from.leb128(Self::BITS)
         } else {
             from.array().map(Self::from_le_bytes)
@@ -292,7 +294,7 @@ impl<T: Plain> Plain for Option<T> {
         match from.array()? {
             [0] => Ok(None),
             [1] => T::read(from).map(Some),
-            _ => Err(from.wrong("invalid option tag")),
+            _ => Err(from.error("invalid option tag")),
         }
     }
 
@@ -313,7 +315,7 @@ impl<T: Plain> Plain for Vec<T> {
         let len = from.len()?;
         // Each value has at least one byte, so a wrong length can't cause a large allocation.
         if len > from.rest.len() {
-            return Err(from.wrong("it is cut off"));
+            return Err(from.error("it is cut off"));
         }
         let mut values = Self::with_capacity(len.min(64));
         for _ in 0..len {
@@ -363,7 +365,7 @@ pub(crate) fn write_rare<T: Serialize>(value: &T, to: &mut Writer) {
 pub(crate) fn read_rare<T: DeserializeOwned>(from: &mut Reader<'_>) -> Result<T, PlainError> {
     let len = from.len()?;
     let bytes = from.bytes(len)?;
-    super::decode(bytes, len).map_err(|_| from.wrong("not a value of this kind"))
+    super::decode(bytes, len).map_err(|_| from.error("not a value of this kind"))
 }
 
 #[cfg(test)]
@@ -394,26 +396,26 @@ mod tests {
         }
     }
 
-    fn written(row: &Row) -> Vec<u8> {
-        let mut writer = Writer::after(Vec::new(), false);
+    fn encode_row(row: &Row) -> Vec<u8> {
+        let mut writer = Writer::new(Vec::new(), false);
         row.write(&mut writer);
         writer.bytes
     }
 
     #[test]
-    fn brief_numbers_of_any_size_and_order_are_read_as_they_were_written() {
+    fn compact_numbers_round_trip_in_any_order() {
         let edges = [0, 1, 127, 128, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
         let pairs = edges.iter().flat_map(|a| edges.iter().flat_map(move |b| [*a, *b]));
-        let all: Vec<_> = pairs.map(|it| (it, (UnixMs(it), Position(!it)))).collect();
-        let mut writer = Writer::after(Vec::new(), true);
+        let all: Vec<_> = pairs.map(|value| (value, (UnixMs(value), Position(!value)))).collect();
+        let mut writer = Writer::new(Vec::new(), true);
         all.write(&mut writer);
         assert_eq!(Plain::read(&mut Reader::new(&writer.bytes, true)), Ok(all));
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn rows_round_trip() {
         for payload in [0, 1, 127, 128, 16_383, 16_384, 70_000] {
-            let bytes = written(&row(payload));
+            let bytes = encode_row(&row(payload));
             let mut reader = Reader::new(&bytes, false);
             assert_eq!(Row::read(&mut reader).unwrap(), row(payload));
             assert!(reader.rest.is_empty());
@@ -421,8 +423,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_anywhere_is_refused() {
-        let bytes = written(&row(130));
+    fn truncated_row_is_rejected() {
+        let bytes = encode_row(&row(130));
         for len in 0..bytes.len() {
             let error = Row::read(&mut Reader::new(&bytes[..len], false)).unwrap_err();
             assert!(error.to_string().starts_with("it is cut off"), "{len}: {error}");
@@ -430,17 +432,17 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_the_place() {
+    fn malformed_input_error_reports_offset() {
         let read = |bytes: &[u8]| Option::<ClientId>::read(&mut Reader::new(bytes, false));
-        let says = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
+        let error_message = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
         assert_eq!(read(&[1, 1, b'a']).unwrap().unwrap().as_str(), "a");
-        let neither = "invalid option tag, 1 bytes before the end";
-        assert_eq!(says(&[2, 1]), neither);
-        assert_eq!(says(&[1, 1, 0xff]), "text that is not UTF-8, 0 bytes before the end");
-        assert_eq!(says(&[1, 1, b'\n']), "invalid identifier, 0 bytes before the end");
-        assert_eq!(says(&[1, 0]), "invalid identifier, 0 bytes before the end");
+        let invalid_tag = "invalid option tag, 1 bytes before the end";
+        assert_eq!(error_message(&[2, 1]), invalid_tag);
+        assert_eq!(error_message(&[1, 1, 0xff]), "text that is not UTF-8, 0 bytes before the end");
+        assert_eq!(error_message(&[1, 1, b'\n']), "invalid identifier, 0 bytes before the end");
+        assert_eq!(error_message(&[1, 0]), "invalid identifier, 0 bytes before the end");
         let endless = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
-        assert_eq!(says(&endless), "unterminated varint, 1 bytes before the end");
+        assert_eq!(error_message(&endless), "unterminated varint, 1 bytes before the end");
         let huge = Vec::<u64>::read(&mut Reader::new(&[0xff, 0xff, 0xff, 0x7f, 0, 0], false));
         assert_eq!(huge.unwrap_err().to_string(), "it is cut off, 2 bytes before the end");
     }

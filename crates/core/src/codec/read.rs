@@ -3,13 +3,13 @@
 use serde::de::value::U32Deserializer;
 use serde::de::{self, Deserialize, DeserializeSeed, IntoDeserializer as _, Visitor};
 
-use super::since::{FIRST_FORM, later_fields};
-use super::{Form, FormError, NUMBERS, old};
+use super::since::{LEGACY_FORM_LEVEL_MAX, later_fields};
+use super::{BINCODE_CONFIG, Form, FormError, old};
 use crate::command::level::Level;
 
 /// The maximum nesting depth of lists. Replies contain replies, but no valid value is more than a
 /// few levels deep.
-const LISTS_MAX: u32 = 16;
+const LIST_DEPTH_MAX: u32 = 16;
 
 /// The bytes of a missing field: all zeros, its default value.
 static ZEROS: [u8; 64] = [0; 64];
@@ -19,35 +19,40 @@ pub(super) fn read<'de, T: Deserialize<'de>>(
     form: Form,
     bytes: &'de [u8],
 ) -> Result<(T, usize), FormError> {
-    let mut reader = Reader { at: bytes, later: None, counted: form == Form::Counted, lists: 0 };
+    let mut reader = Reader {
+        input: bytes,
+        later: None,
+        has_field_counts: form == Form::Counted,
+        list_depth: 0,
+    };
     let value = match form {
-        Form::Grown => reader.grown()?,
+        Form::Extended => reader.read_extended()?,
         _ => T::deserialize(&mut reader)?,
     };
-    Ok((value, reader.at.len()))
+    Ok((value, reader.input.len()))
 }
 
 struct Reader<'de> {
-    at: &'de [u8],
+    input: &'de [u8],
     /// In the first forms: the fields that were added later, if any of them is set.
     later: Option<&'de [u8]>,
-    counted: bool,
+    has_field_counts: bool,
     /// The current nesting depth of lists.
-    lists: u32,
+    list_depth: u32,
 }
 
 impl<'de> Reader<'de> {
     fn number<T: bincode::Decode<()>>(&mut self) -> Result<T, FormError> {
         let (value, read) =
-            bincode::decode_from_slice(self.at, NUMBERS).map_err(de::Error::custom)?;
-        self.at = &self.at[read..];
+            bincode::decode_from_slice(self.input, BINCODE_CONFIG).map_err(de::Error::custom)?;
+        self.input = &self.input[read..];
         Ok(value)
     }
 
     fn bytes(&mut self) -> Result<&'de [u8], FormError> {
         let len = self.len()?;
-        let (bytes, rest) = self.at.split_at(len);
-        self.at = rest;
+        let (bytes, rest) = self.input.split_at(len);
+        self.input = rest;
         Ok(bytes)
     }
 
@@ -55,8 +60,8 @@ impl<'de> Reader<'de> {
     /// bytes is an error.
     fn len(&mut self) -> Result<usize, FormError> {
         let len = usize::try_from(self.number::<u64>()?).unwrap_or(usize::MAX);
-        if len > self.at.len() {
-            return Err(FormError::Said("it is cut off".to_owned()));
+        if len > self.input.len() {
+            return Err(FormError::Message("it is cut off".to_owned()));
         }
         Ok(len)
     }
@@ -67,13 +72,13 @@ impl<'de> Reader<'de> {
 
     /// Decodes a value with fields that were added later. They come after all others, so their
     /// start is only known once the others were read.
-    fn grown<T: Deserialize<'de>>(&mut self) -> Result<T, FormError> {
-        let start = self.at;
+    fn read_extended<T: Deserialize<'de>>(&mut self) -> Result<T, FormError> {
+        let start = self.input;
         let outer = self.later.take();
         T::deserialize(&mut *self)?;
-        self.later = Some(std::mem::replace(&mut self.at, start));
+        self.later = Some(std::mem::replace(&mut self.input, start));
         let value = T::deserialize(&mut *self)?;
-        self.at = std::mem::replace(&mut self.later, outer).unwrap_or_default();
+        self.input = std::mem::replace(&mut self.later, outer).unwrap_or_default();
         Ok(value)
     }
 
@@ -82,9 +87,10 @@ impl<'de> Reader<'de> {
         structure: &'static str,
         names: &'static [&'static str],
     ) -> Result<Fields<'_, 'de>, FormError> {
-        let count = if self.counted { usize::from(self.number::<u8>()?) } else { names.len() };
+        let count =
+            if self.has_field_counts { usize::from(self.number::<u8>()?) } else { names.len() };
         if count > names.len() {
-            return Err(FormError::Newer);
+            return Err(FormError::UnknownField);
         }
         Ok(Fields {
             reader: self,
@@ -157,22 +163,22 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FormError> {
-        let left = self.len()?;
-        self.lists += 1;
-        if self.lists > LISTS_MAX {
-            return Err(FormError::Said("it is nested too deeply".to_owned()));
+        let remaining = self.len()?;
+        self.list_depth += 1;
+        if self.list_depth > LIST_DEPTH_MAX {
+            return Err(FormError::Message("it is nested too deeply".to_owned()));
         }
-        let value = visitor.visit_seq(Elements { reader: self, left })?;
-        self.lists -= 1;
+        let value = visitor.visit_seq(Elements { reader: self, remaining })?;
+        self.list_depth -= 1;
         Ok(value)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(
         self,
-        left: usize,
+        remaining: usize,
         visitor: V,
     ) -> Result<V::Value, FormError> {
-        visitor.visit_seq(Elements { reader: self, left })
+        visitor.visit_seq(Elements { reader: self, remaining })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -199,14 +205,19 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, FormError> {
-        let place = old::doubled(name).place(self.number()?, variants);
+        let index = old::alternate_tags(name).variant_index(self.number()?, variants);
         // Variants are only appended, so a number after the last one belongs to a later release.
-        let (place, grown) = place.ok_or(FormError::Newer)?;
-        visitor.visit_enum(Variant { reader: self, name: variants[place as usize], place, grown })
+        let (index, is_extended) = index.ok_or(FormError::UnknownField)?;
+        visitor.visit_enum(Variant {
+            reader: self,
+            name: variants[index as usize],
+            index,
+            is_extended,
+        })
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, FormError> {
-        Err(FormError::Said("the format is not self-describing".to_owned()))
+        Err(FormError::Message("the format is not self-describing".to_owned()))
     }
 
     fn is_human_readable(&self) -> bool {
@@ -218,7 +229,7 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'de> {
 
 struct Elements<'a, 'de> {
     reader: &'a mut Reader<'de>,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
@@ -228,13 +239,13 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, FormError> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
+        let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
+        self.remaining = remaining;
         seed.deserialize(&mut *self.reader).map(Some)
     }
 
     fn size_hint(&self) -> Option<usize> {
-        Some(self.left)
+        Some(self.remaining)
     }
 }
 
@@ -257,31 +268,32 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
         seed: T,
     ) -> Result<Option<T::Value>, FormError> {
         let reader = &mut *self.reader;
-        let at = self.next;
-        let Some(name) = self.names.get(at) else { return Ok(None) };
+        let index = self.next;
+        let Some(name) = self.names.get(index) else { return Ok(None) };
         self.next += 1;
         let since = self.later.iter().find(|(field, _)| field == name);
-        let since = since.filter(|_| !reader.counted);
-        if since.is_none() && at < self.count {
-            let before = reader.at;
+        let since = since.filter(|_| !reader.has_field_counts);
+        if since.is_none() && index < self.count {
+            let before = reader.input;
             let value = seed.deserialize(&mut *reader)?;
             if let Some(later) = reader.later
-                && before.len() - reader.at.len() == 1
+                && before.len() - reader.input.len() == 1
                 && before[0] == 0
-                && old::holds_a_later_field(self.structure, name)
+                && old::contains_later_field(self.structure, name)
             {
-                let others = std::mem::replace(&mut reader.at, later);
+                let main_input = std::mem::replace(&mut reader.input, later);
                 reader.number::<bool>()?;
-                reader.later = Some(std::mem::replace(&mut reader.at, others));
+                reader.later = Some(std::mem::replace(&mut reader.input, main_input));
             }
             return Ok(Some(value));
         }
         let later = reader.later.take();
-        let said = later.filter(|_| since.is_some_and(|(_, level)| *level <= FIRST_FORM));
-        let others = std::mem::replace(&mut reader.at, said.unwrap_or(&ZEROS));
+        let later_input =
+            later.filter(|_| since.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX));
+        let main_input = std::mem::replace(&mut reader.input, later_input.unwrap_or(&ZEROS));
         let value = seed.deserialize(&mut *reader)?;
-        let rest = std::mem::replace(&mut reader.at, others);
-        reader.later = if said.is_some() { Some(rest) } else { later };
+        let rest = std::mem::replace(&mut reader.input, main_input);
+        reader.later = if later_input.is_some() { Some(rest) } else { later };
         Ok(Some(value))
     }
 }
@@ -289,9 +301,9 @@ impl<'de> de::SeqAccess<'de> for Fields<'_, 'de> {
 struct Variant<'a, 'de> {
     reader: &'a mut Reader<'de>,
     name: &'static str,
-    place: u32,
+    index: u32,
     /// Whether the input has the variant's alternate tag, which means that newer fields are set.
-    grown: bool,
+    is_extended: bool,
 }
 
 impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
@@ -299,8 +311,8 @@ impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
     type Variant = Self;
 
     fn variant_seed<V: DeserializeSeed<'de>>(self, seed: V) -> Result<(V::Value, Self), FormError> {
-        let place: U32Deserializer<FormError> = self.place.into_deserializer();
-        Ok((seed.deserialize(place)?, self))
+        let index: U32Deserializer<FormError> = self.index.into_deserializer();
+        Ok((seed.deserialize(index)?, self))
     }
 }
 
@@ -316,7 +328,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     }
 
     fn newtype_variant<T: Deserialize<'de>>(self) -> Result<T, FormError> {
-        if self.grown { self.reader.grown() } else { T::deserialize(self.reader) }
+        if self.is_extended { self.reader.read_extended() } else { T::deserialize(self.reader) }
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, FormError> {

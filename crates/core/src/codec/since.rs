@@ -9,7 +9,7 @@
 use crate::command::level::Level;
 
 /// The highest level whose fields forms 1 and 2 can encode.
-pub(super) const FIRST_FORM: Level = Level::OF_SIGNALS;
+pub(super) const LEGACY_FORM_LEVEL_MAX: Level = Level::OF_SIGNALS;
 
 macro_rules! since {
     ($($(#[$when:meta])? $structure:literal { $($field:ident: $level:ident),* $(,)? })*) => {

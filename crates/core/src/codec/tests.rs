@@ -56,12 +56,12 @@ mod now {
     }
 }
 
-fn was() -> first::Outer {
+fn old_value() -> first::Outer {
     let inner = Some(first::Inner { text: "größe".to_owned() });
     first::Outer { number: 70_000, inner, choice: first::Choice::Something(300) }
 }
 
-fn is() -> now::Outer {
+fn current_value() -> now::Outer {
     let inner = Some(now::Inner { text: "größe".to_owned(), more: 0 });
     let choice = now::Choice::Something(300);
     now::Outer { number: 70_000, inner, choice, older: None, newer: false, list: Vec::new() }
@@ -72,77 +72,83 @@ fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 }
 
 #[test]
-fn what_uses_no_new_field_has_the_bytes_that_it_always_had() {
-    let bincode = bincode::serde::encode_to_vec(was(), NUMBERS).unwrap();
-    assert_eq!(encode(&was()), [&[1][..], &bincode].concat());
-    assert_eq!(encode(&is()), encode(&was()));
-    assert_eq!(read::<now::Outer>(&encode(&was())).unwrap(), is());
-    assert_eq!(read::<first::Outer>(&encode(&is())).unwrap(), was());
+fn encoding_is_unchanged_if_no_new_field_is_set() {
+    let bincode = bincode::serde::encode_to_vec(old_value(), BINCODE_CONFIG).unwrap();
+    assert_eq!(encode(&old_value()), [&[1][..], &bincode].concat());
+    assert_eq!(encode(&current_value()), encode(&old_value()));
+    assert_eq!(read::<now::Outer>(&encode(&old_value())).unwrap(), current_value());
+    assert_eq!(read::<first::Outer>(&encode(&current_value())).unwrap(), old_value());
 }
 
 #[test]
-fn fields_up_to_level_8_stand_behind_all_else() {
-    let grown = now::Outer { older: Some(7), ..is() };
-    let behind = [&encode(&was())[1..], &[1, 7]].concat();
-    assert_eq!(encode(&grown), [&[2][..], &behind].concat());
-    assert_eq!(read::<now::Outer>(&encode(&grown)).unwrap(), grown);
+fn fields_up_to_level_8_are_encoded_last() {
+    let extended = now::Outer { older: Some(7), ..current_value() };
+    let body = [&encode(&old_value())[1..], &[1, 7]].concat();
+    assert_eq!(encode(&extended), [&[2][..], &body].concat());
+    assert_eq!(read::<now::Outer>(&encode(&extended)).unwrap(), extended);
 }
 
 #[test]
-fn every_new_field_arrives_and_is_refused_by_who_does_not_know_it() {
+fn new_fields_round_trip_and_old_decoder_rejects_them() {
     let inner = |more| Some(now::Inner { text: String::new(), more });
     let choice = now::Choice::More;
-    for grown in [
-        now::Outer { newer: true, ..is() },
-        now::Outer { list: vec![0, 1, 300], older: Some(0), ..is() },
-        now::Outer { inner: inner(9), ..is() },
-        now::Outer { inner: inner(9), list: vec![0], choice: choice.clone(), ..is() },
+    for extended in [
+        now::Outer { newer: true, ..current_value() },
+        now::Outer { list: vec![0, 1, 300], older: Some(0), ..current_value() },
+        now::Outer { inner: inner(9), ..current_value() },
+        now::Outer { inner: inner(9), list: vec![0], choice: choice.clone(), ..current_value() },
     ] {
-        let bytes = encode(&grown);
-        assert_eq!(bytes[0], 3, "{grown:?}");
-        assert_eq!(read::<now::Outer>(&bytes).unwrap(), grown);
-        assert!(matches!(read::<first::Outer>(&bytes), Err(DecodeError::Unknown)), "{grown:?}");
+        let bytes = encode(&extended);
+        assert_eq!(bytes[0], 3, "{extended:?}");
+        assert_eq!(read::<now::Outer>(&bytes).unwrap(), extended);
+        assert!(matches!(read::<first::Outer>(&bytes), Err(DecodeError::Unknown)), "{extended:?}");
     }
-    let bytes = encode(&now::Outer { choice, ..is() });
+    let bytes = encode(&now::Outer { choice, ..current_value() });
     assert!(matches!(read::<first::Outer>(&bytes), Err(DecodeError::Unknown)));
 }
 
 #[test]
-fn fields_that_say_nothing_take_no_bytes() {
-    let bytes = encode(&now::Outer { inner: None, newer: true, ..is() });
+fn trailing_default_fields_are_omitted() {
+    let bytes = encode(&now::Outer { inner: None, newer: true, ..current_value() });
     let fields = [5, 252, 112, 17, 1, 0, 0, 1, 251, 44, 1, 0, 1];
     assert_eq!(bytes, [&[3][..], &fields].concat());
 }
 
 #[test]
-fn the_highest_level_of_what_is_used_is_known() {
-    let needs = |value: &now::Outer| {
-        let counted = write::write::<Count>(value, 0);
+fn required_level_is_highest_level_of_set_fields() {
+    let required_level = |value: &now::Outer| {
+        let counted = write::write::<ByteCounter>(value, 0);
         let written = write::write::<Vec<u8>>(value, 0);
         assert_eq!((counted.bytes.bytes, counted.form), (written.bytes.len(), written.form));
         assert_eq!(counted.level, written.level);
         counted.level
     };
-    assert_eq!(needs(&is()), Level::FIRST);
-    assert_eq!(needs(&now::Outer { older: Some(0), ..is() }), Level::OF_GRANTS);
-    assert_eq!(needs(&now::Outer { older: Some(0), newer: true, ..is() }), Level::OF_CREATED);
-    assert_eq!(needs(&now::Outer { list: vec![0, 1], ..is() }), Level::OF_CREATED);
+    assert_eq!(required_level(&current_value()), Level::FIRST);
+    assert_eq!(required_level(&now::Outer { older: Some(0), ..current_value() }), Level::OF_GRANTS);
+    assert_eq!(
+        required_level(&now::Outer { older: Some(0), newer: true, ..current_value() }),
+        Level::OF_CREATED
+    );
+    assert_eq!(
+        required_level(&now::Outer { list: vec![0, 1], ..current_value() }),
+        Level::OF_CREATED
+    );
 }
 
 #[test]
-fn what_is_cut_off_or_changed_never_panics() {
+fn truncated_or_corrupt_input_never_panics() {
     let inner = Some(now::Inner { text: "text".to_owned(), more: 9 });
     let values = [
-        is(),
-        now::Outer { older: Some(7), ..is() },
-        now::Outer { inner, list: vec![1, 2], ..is() },
+        current_value(),
+        now::Outer { older: Some(7), ..current_value() },
+        now::Outer { inner, list: vec![1, 2], ..current_value() },
     ];
     for bytes in values.iter().map(encode) {
         for len in 0..bytes.len() {
             assert!(read::<now::Outer>(&bytes[..len]).is_err(), "{len} of {bytes:?}");
-            for wrong in [0, 1, 2, 3, 127, 250, 251, 252, 253, 255] {
+            for corrupt_byte in [0, 1, 2, 3, 127, 250, 251, 252, 253, 255] {
                 let mut changed = bytes.clone();
-                changed[len] = wrong;
+                changed[len] = corrupt_byte;
                 let _ = read::<now::Outer>(&changed);
             }
         }
@@ -154,7 +160,7 @@ fn what_is_cut_off_or_changed_never_panics() {
 }
 
 #[test]
-fn lists_in_lists_end_somewhere() {
+fn list_nesting_depth_is_limited() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Nested(Vec<Nested>);
     let deep = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));

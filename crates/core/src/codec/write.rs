@@ -3,12 +3,12 @@
 use serde::ser::{self, Impossible, Serialize};
 
 use super::output::Output;
-use super::since::{FIRST_FORM, later_fields};
-use super::{Form, FormError, NUMBERS, old};
+use super::since::{LEGACY_FORM_LEVEL_MAX, later_fields};
+use super::{BINCODE_CONFIG, Form, FormError, old};
 use crate::command::level::Level;
 
 /// An encoded value.
-pub(super) struct Written<O> {
+pub(super) struct EncodedValue<O> {
     pub(super) form: Form,
     /// The bytes after the number of the form.
     pub(super) bytes: O,
@@ -17,43 +17,46 @@ pub(super) struct Written<O> {
 }
 
 /// Encodes a value after `header_len` zero bytes, in the lowest form that can represent it.
-pub(super) fn write<O: Output>(value: &(impl Serialize + ?Sized), head: usize) -> Written<O> {
-    let mut writer = Writer::<O>::new(head, false);
-    let mut said = value.serialize(&mut writer);
-    if let Err(FormError::Later) = said {
-        writer = Writer::new(head, true);
-        said = value.serialize(&mut writer);
+pub(super) fn write<O: Output>(
+    value: &(impl Serialize + ?Sized),
+    header_len: usize,
+) -> EncodedValue<O> {
+    let mut writer = Writer::<O>::new(header_len, false);
+    let mut result = value.serialize(&mut writer);
+    if let Err(FormError::NeedsCountedForm) = result {
+        writer = Writer::new(header_len, true);
+        result = value.serialize(&mut writer);
     }
-    said.expect("our types hold nothing that can't be written");
-    let Writer { mut bytes, later, counted, level } = writer;
-    let form = if counted {
+    result.expect("our types hold nothing that can't be written");
+    let Writer { mut bytes, later, has_field_counts, level } = writer;
+    let form = if has_field_counts {
         Form::Counted
-    } else if says_nothing(&later) {
+    } else if is_all_zeros(&later) {
         Form::First
     } else {
         bytes.append(&later, O::Mark::default());
-        Form::Grown
+        Form::Extended
     };
-    Written { form, bytes, level }
+    EncodedValue { form, bytes, level }
 }
 
 struct Writer<O> {
     bytes: O,
     /// In forms 1 and 2, buffers the fields that were added later until the enclosing value ends.
     later: O,
-    counted: bool,
+    has_field_counts: bool,
     level: Level,
 }
 
 /// Returns whether all bytes are zero, which is the encoding of a default value.
-fn says_nothing(bytes: &impl Output) -> bool {
-    bytes.zeros(Default::default()).is_some()
+fn is_all_zeros(bytes: &impl Output) -> bool {
+    bytes.zeros_since(Default::default()).is_some()
 }
 
 /// Adapts an [`Output`] to bincode's writer trait.
-struct Numbers<'a, O>(&'a mut O);
+struct BincodeWriter<'a, O>(&'a mut O);
 
-impl<O: Output> bincode::enc::write::Writer for Numbers<'_, O> {
+impl<O: Output> bincode::enc::write::Writer for BincodeWriter<'_, O> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
         self.0.extend(bytes);
         Ok(())
@@ -61,25 +64,25 @@ impl<O: Output> bincode::enc::write::Writer for Numbers<'_, O> {
 }
 
 impl<O: Output> Writer<O> {
-    fn new(head: usize, counted: bool) -> Self {
-        let mut bytes = O::roomy();
-        (0..head).for_each(|_| bytes.push(0));
-        Self { bytes, later: O::default(), counted, level: Level::FIRST }
+    fn new(header_len: usize, has_field_counts: bool) -> Self {
+        let mut bytes = O::preallocated();
+        (0..header_len).for_each(|_| bytes.push(0));
+        Self { bytes, later: O::default(), has_field_counts, level: Level::FIRST }
     }
 
     fn number(&mut self, value: impl bincode::Encode) -> Result<(), FormError> {
-        bincode::encode_into_writer(value, Numbers(&mut self.bytes), NUMBERS)
+        bincode::encode_into_writer(value, BincodeWriter(&mut self.bytes), BINCODE_CONFIG)
             .map_err(ser::Error::custom)
     }
 
     fn fields(&mut self, structure: &'static str) -> Fields<'_, O> {
-        let count_at = self.bytes.end();
-        if self.counted {
+        let count_offset = self.bytes.end();
+        if self.has_field_counts {
             self.bytes.push(0);
         }
         let end = self.bytes.end();
         let later = later_fields(structure);
-        Fields { writer: self, structure, later, count_at, fields: 0, end }
+        Fields { writer: self, structure, later, count_offset, field_count: 0, end }
     }
 }
 
@@ -143,10 +146,10 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     fn serialize_unit_variant(
         self,
         enumeration: &'static str,
-        place: u32,
+        index: u32,
         _: &'static str,
     ) -> Result<(), FormError> {
-        self.number(old::doubled(enumeration).number(place))
+        self.number(old::alternate_tags(enumeration).tag(index))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -160,28 +163,29 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
         enumeration: &'static str,
-        place: u32,
+        index: u32,
         variant: &'static str,
         value: &T,
     ) -> Result<(), FormError> {
-        let doubled = old::doubled(enumeration);
-        let at = self.bytes.end();
-        self.number(doubled.number(place))?;
-        let Some(second) = doubled.second(variant).filter(|_| !self.counted) else {
+        let tags = old::alternate_tags(enumeration);
+        let start = self.bytes.end();
+        self.number(tags.tag(index))?;
+        let Some(alternate_tag) = tags.alternate_tag(variant).filter(|_| !self.has_field_counts)
+        else {
             return value.serialize(self);
         };
         let outer = std::mem::take(&mut self.later);
         value.serialize(&mut *self)?;
         let later = std::mem::replace(&mut self.later, outer);
-        if !says_nothing(&later) {
-            self.bytes.replace(at, second);
+        if !is_all_zeros(&later) {
+            self.bytes.replace(start, alternate_tag);
             self.bytes.append(&later, O::Mark::default());
         }
         Ok(())
     }
 
     fn serialize_seq(self, len: Option<usize>) -> Result<Self, FormError> {
-        let len = len.ok_or(FormError::Said("a list of unknown length".to_owned()))?;
+        let len = len.ok_or(FormError::Message("a list of unknown length".to_owned()))?;
         self.number(len as u64)?;
         Ok(self)
     }
@@ -197,16 +201,16 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     fn serialize_tuple_variant(
         self,
         enumeration: &'static str,
-        place: u32,
+        index: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Self, FormError> {
-        self.serialize_unit_variant(enumeration, place, variant)?;
+        self.serialize_unit_variant(enumeration, index, variant)?;
         Ok(self)
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, FormError> {
-        Err(FormError::Said("maps are stored as lists of pairs".to_owned()))
+        Err(FormError::Message("maps are stored as lists of pairs".to_owned()))
     }
 
     fn serialize_struct(self, name: &'static str, _: usize) -> Result<Fields<'a, O>, FormError> {
@@ -216,11 +220,11 @@ impl<'a, O: Output> ser::Serializer for &'a mut Writer<O> {
     fn serialize_struct_variant(
         self,
         enumeration: &'static str,
-        place: u32,
+        index: u32,
         variant: &'static str,
         _: usize,
     ) -> Result<Fields<'a, O>, FormError> {
-        self.serialize_unit_variant(enumeration, place, variant)?;
+        self.serialize_unit_variant(enumeration, index, variant)?;
         Ok(self.fields(variant))
     }
 
@@ -256,8 +260,8 @@ struct Fields<'a, O: Output> {
     structure: &'static str,
     later: &'static [(&'static str, Level)],
     /// In form 3, the offset of the byte that holds the field count.
-    count_at: O::Mark,
-    fields: u8,
+    count_offset: O::Mark,
+    field_count: u8,
     /// The end of the last field that is set.
     end: O::Mark,
 }
@@ -265,39 +269,40 @@ struct Fields<'a, O: Output> {
 impl<O: Output> Fields<'_, O> {
     fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), FormError> {
         let writer = &mut *self.writer;
-        let at = writer.bytes.end();
+        let start = writer.bytes.end();
         value.serialize(&mut *writer)?;
-        self.fields += 1;
+        self.field_count += 1;
         let since = self.later.iter().find(|(field, _)| *field == name);
-        if since.is_none() && !writer.counted {
-            let holds = !self.later.is_empty() && old::holds_a_later_field(self.structure, name);
-            if holds && writer.bytes.zeros(at) == Some(1) {
+        if since.is_none() && !writer.has_field_counts {
+            let has_later_field =
+                !self.later.is_empty() && old::contains_later_field(self.structure, name);
+            if has_later_field && writer.bytes.zeros_since(start) == Some(1) {
                 writer.later.push(0);
             }
             return Ok(());
         }
-        let says_something = writer.bytes.zeros(at).is_none();
-        if says_something && let Some((_, level)) = since {
+        let is_set = writer.bytes.zeros_since(start).is_none();
+        if is_set && let Some((_, level)) = since {
             writer.level = writer.level.max(*level);
         }
-        if writer.counted {
-            if says_something {
-                writer.bytes.replace(self.count_at, self.fields);
+        if writer.has_field_counts {
+            if is_set {
+                writer.bytes.replace(self.count_offset, self.field_count);
                 self.end = writer.bytes.end();
             }
             return Ok(());
         }
-        if since.is_some_and(|(_, level)| *level <= FIRST_FORM) {
-            writer.later.append(&writer.bytes, at);
-        } else if says_something {
-            return Err(FormError::Later);
+        if since.is_some_and(|(_, level)| *level <= LEGACY_FORM_LEVEL_MAX) {
+            writer.later.append(&writer.bytes, start);
+        } else if is_set {
+            return Err(FormError::NeedsCountedForm);
         }
-        writer.bytes.truncate(at);
+        writer.bytes.truncate(start);
         Ok(())
     }
 
     fn close(self) {
-        if self.writer.counted {
+        if self.writer.has_field_counts {
             self.writer.bytes.truncate(self.end);
         }
     }

@@ -25,14 +25,14 @@ use crate::tables::{self, ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRow;
 
 /// How long sweeps keep expired rows after a clock jump.
-pub const DOUBTED: DurationMs = DurationMs::from_secs(10 * 60);
+pub const JUMP_DOUBT_PERIOD: DurationMs = DurationMs::from_secs(10 * 60);
 
 /// A larger gap between two entries counts as a clock jump. A running cluster never reaches it.
-const GAP_MIN: DurationMs = DurationMs::from_secs(60);
+const JUMP_THRESHOLD: DurationMs = DurationMs::from_secs(60);
 
 /// If a jump is undone within this time after [`JUMP_DOUBT_PERIOD`], nothing that has ended becomes
 /// valid again.
-pub(crate) const LATE_CORRECTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+pub(crate) const LATE_CORRECTION_WINDOW: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// The last jump of the clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ impl Jump {
 
     /// Returns the time that the clock would show without the jump.
     #[must_use]
-    pub fn without(&self, now: UnixMs) -> UnixMs {
+    pub fn time_without_jump(&self, now: UnixMs) -> UnixMs {
         self.from.plus(now.since(self.to))
     }
 
@@ -83,8 +83,8 @@ impl Jump {
 
     /// Returns how long a reply from `at` must stay cached because of this jump or a smaller one
     /// after it. A request's age doesn't jump, so the retry window restarts.
-    pub(crate) fn keeps_reply(&self, at: UnixMs) -> Option<UnixMs> {
-        let jumped_to = self.doubted_until.minus(DOUBTED);
+    pub(crate) fn reply_retention_deadline(&self, at: UnixMs) -> Option<UnixMs> {
+        let jumped_to = self.doubted_until.minus(JUMP_DOUBT_PERIOD);
         (at < jumped_to).then(|| jumped_to.plus(limits::REQUEST_TTL).plus(limits::REQUEST_TTL))
     }
 }
@@ -93,9 +93,9 @@ impl Jump {
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn surely(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
+pub fn certain_time(tables: &dyn ReadTables, now: UnixMs) -> Result<UnixMs, TablesError> {
     let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now));
-    Ok(jump.map_or(now, |jump| jump.without(now)))
+    Ok(jump.map_or(now, |jump| jump.time_without_jump(now)))
 }
 
 /// Returns [`certain_time`] if it is before `now` and the level supports doubted jumps.
@@ -103,8 +103,8 @@ pub(crate) fn without_doubted_jump(
     tables: &dyn ReadTables,
     now: UnixMs,
 ) -> RowsResult<Option<UnixMs>> {
-    let then = surely(tables, now)?;
-    Ok((then < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(then))
+    let certain = certain_time(tables, now)?;
+    Ok((certain < now && level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS).then_some(certain))
 }
 
 /// Returns the time without the last jump, if that jump is recent. Logins that had not expired by
@@ -116,8 +116,9 @@ pub(crate) fn without_recent_jump(
     if tables::unmetered(tables, level::in_force)? < Level::OF_LATE_CLOCK_CORRECTION {
         return without_doubted_jump(tables, now);
     }
-    let jump = Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION)));
-    Ok(jump.map(|jump| jump.without(now)))
+    let jump =
+        Jump::last(tables)?.filter(|jump| jump.is_doubted(now.minus(LATE_CORRECTION_WINDOW)));
+    Ok(jump.map(|jump| jump.time_without_jump(now)))
 }
 
 /// Whether a row must outlast a recent jump, because its removal would make a token or proof valid
@@ -128,56 +129,59 @@ pub(crate) fn outlasts_jump(level: Level, key: &[u8]) -> bool {
 }
 
 /// Whether a denial that expires at `end` is still in force. A doubted jump does not expire it.
-pub(crate) fn lasts(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
+pub(crate) fn is_in_force(tables: &dyn ReadTables, now: UnixMs, end: UnixMs) -> RowsResult<bool> {
     Ok(now < end
-        || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && surely(tables, now)? < end)
+        || level::in_force(tables)? >= Level::OF_DOUBTED_JUMPS && certain_time(tables, now)? < end)
 }
 
 /// Returns the earliest time to which the clock can be set back. Rows that had not expired by then
 /// may become active again, so revocations and deletions must still cover them.
-pub(crate) fn earliest(ctx: &Context<'_>) -> RowsResult<UnixMs> {
+pub(crate) fn earliest_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_DOUBTED_JUMPS {
         return Ok(ctx.now);
     }
     let jump = Jump::last(ctx.tables)?.filter(|jump| jump.span() > DurationMs(0));
-    Ok(jump.map_or(ctx.now, |jump| jump.without(ctx.now)))
+    Ok(jump.map_or(ctx.now, |jump| jump.time_without_jump(ctx.now)))
 }
 
 /// Advances the clock to an entry's stamp. `ctx` must belong to the entry.
 pub(crate) fn advance(ctx: &mut Context<'_>, stamp: UnixMs) -> RowsResult<()> {
     let from = ctx.now;
     ctx.now = from.max(stamp);
-    if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > GAP_MIN {
-        let doubted_until = ctx.now.plus(DOUBTED);
+    if ctx.level >= Level::OF_CLOCK && ctx.now.since(from) > JUMP_THRESHOLD {
+        let doubted_until = ctx.now.plus(JUMP_DOUBT_PERIOD);
         let jump = Jump { from, to: ctx.now, since: ctx.position, doubted_until };
         // If all nodes restart again with wrong clocks, the larger jump can still be undone.
         let larger = Jump::last(ctx.tables)?
             .filter(|last| last.is_doubted(from) && last.span() >= jump.span());
-        note(ctx, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
+        record_jump(ctx, larger.map_or(jump, |last| Jump { doubted_until, ..last }))?;
     }
     Ok(())
 }
 
 /// Begins to record jumps. If all data in the state is new, its first clock counts as a jump,
 /// because hosts that start for the first time are most likely to have wrong clocks.
-pub(crate) fn begin(ctx: &mut Context<'_>) -> RowsResult<()> {
+pub(crate) fn start_tracking(ctx: &mut Context<'_>) -> RowsResult<()> {
     let tenants: Vec<(_, TenantRow)> =
-        read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::tenant_of)?;
-    let made = tenants.iter().map(|(_, tenant)| tenant.created_at);
-    let first = made.min().map_or(ctx.now, |first| first.min(ctx.now));
-    if first.passed(DOUBTED, ctx.now) {
+        read_rows(ctx.tables, keys::all(kind::TENANT), limits::TENANTS_MAX, keys::parse_tenant)?;
+    let creation_times = tenants.iter().map(|(_, tenant)| tenant.created_at);
+    let first = creation_times.min().map_or(ctx.now, |first| first.min(ctx.now));
+    if first.passed(JUMP_DOUBT_PERIOD, ctx.now) {
         return Ok(());
     }
-    let doubted_until = first.plus(DOUBTED);
-    note(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
+    let doubted_until = first.plus(JUMP_DOUBT_PERIOD);
+    record_jump(ctx, Jump { from: UnixMs(0), to: first, since: Position::default(), doubted_until })
 }
 
 /// Records that the clock has just been set back.
-pub(crate) fn note_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
+pub(crate) fn record_set_back(ctx: &mut Context<'_>) -> RowsResult<()> {
     if ctx.level < Level::OF_DOUBTED_JUMPS {
         return ctx.remove(&keys::clock_jump());
     }
-    note(ctx, Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now })
+    record_jump(
+        ctx,
+        Jump { from: ctx.now, to: ctx.now, since: ctx.position, doubted_until: ctx.now },
+    )
 }
 
 /// Returns the position at which the clock was set back, if it has not jumped since.
@@ -185,6 +189,6 @@ pub(crate) fn set_back_at(tables: &dyn ReadTables) -> RowsResult<Option<Position
     Ok(read_row(tables, &keys::clock_jump())?.filter(Jump::is_undone).map(|jump| jump.since))
 }
 
-fn note(ctx: &mut Context<'_>, jump: Jump) -> RowsResult<()> {
+fn record_jump(ctx: &mut Context<'_>, jump: Jump) -> RowsResult<()> {
     ctx.write(keys::clock_jump().to_vec(), &jump)
 }

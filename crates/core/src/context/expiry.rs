@@ -14,7 +14,7 @@ use crate::tables::RowsResult;
 
 /// Kinds of rows whose keys may name a subject. An erasure removes their entries in the expiry
 /// index only after the rows.
-pub(crate) const LED_TO: [u8; 4] =
+pub(crate) const SUBJECT_KEYED_KINDS: [u8; 4] =
     [kind::CUTOFF, kind::REAUTHENTICATION, kind::SESSION_INDEX, kind::FAMILY_INDEX];
 
 /// Writes a row that expires, whether or not it exists, and schedules the sweep's visit at `due`.
@@ -52,23 +52,23 @@ pub(crate) fn schedule_new(
     // An expired row still has its entry until the sweep removes it.
     match old {
         Some(_) => Ok(()),
-        None => lead(ctx, target, due),
+        None => schedule(ctx, target, due),
     }
 }
 
 /// Schedules a visit to a row at `due`. An erased row with the same key may have left the same
 /// entry.
-pub(crate) fn lead(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsResult<()> {
+pub(crate) fn schedule(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsResult<()> {
     let entry = keys::expiry(due, target);
     // The mark of an earlier tenant with the same name has left its entry, too.
     if target[0] == kind::DELETED_TENANT && ctx.level >= Level::OF_REUSED_TENANT_NAMES {
         ctx.remove(&entry)?;
     }
-    if LED_TO.contains(&target[0]) {
+    if SUBJECT_KEYED_KINDS.contains(&target[0]) {
         if ctx.tables.get(&entry)?.is_some() {
             return Ok(());
         }
-        subject_index::update(ctx, &entry, &[], NameDigest::in_expiry(&entry).as_slice())?;
+        subject_index::update(ctx, &entry, &[], NameDigest::from_expiry_entry(&entry).as_slice())?;
     }
     ctx.put(entry, None, vec![FORMAT]);
     Ok(())
@@ -77,7 +77,7 @@ pub(crate) fn lead(ctx: &mut Context<'_>, target: &[u8], due: UnixMs) -> RowsRes
 /// Removes an index entry that may point to a row of any kind. `value` is its current value.
 pub(crate) fn remove(ctx: &mut Context<'_>, entry: &[u8], value: &Bytes) -> RowsResult<()> {
     ctx.delete(entry, value);
-    subject_index::update(ctx, entry, NameDigest::in_expiry(entry).as_slice(), &[])
+    subject_index::update(ctx, entry, NameDigest::from_expiry_entry(entry).as_slice(), &[])
 }
 
 /// The action that the sweep takes after visiting a row.
@@ -97,7 +97,7 @@ pub(crate) enum VisitResult {
 
 impl VisitResult {
     /// Returns `Remove` if `end` has passed, and otherwise schedules a visit at `end`.
-    pub(crate) fn at(end: UnixMs, now: UnixMs) -> Self {
+    pub(crate) fn from_expiry(end: UnixMs, now: UnixMs) -> Self {
         if now >= end { Self::Remove } else { Self::Later(end, None) }
     }
 }

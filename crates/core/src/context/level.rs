@@ -22,7 +22,7 @@ use crate::reply::Done;
 use crate::rows::keys;
 use crate::tables::{ReadTables, TablesError};
 
-pub use crate::command::level::{BeyondLevel, Level};
+pub use crate::command::level::{Level, UnsupportedLevel};
 
 /// Returns the level in force in a state.
 ///
@@ -37,7 +37,7 @@ pub(crate) fn raise(ctx: &mut Context<'_>, level: Level) -> Outcome {
     if level > ctx.level {
         ctx.write(keys::level().to_vec(), &level)?;
         if ctx.level < Level::OF_CLOCK && level >= Level::OF_CLOCK {
-            clock::begin(ctx)?;
+            clock::start_tracking(ctx)?;
         }
         if ctx.level < Level::OF_COMPLETE_FEED && level >= Level::OF_COMPLETE_FEED {
             crate::revocation::report::begin_backfill(ctx)?;

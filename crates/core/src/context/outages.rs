@@ -15,13 +15,13 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 
 /// The interval at which an idle leader writes an empty entry to show that it is serving.
-pub const PULSE: DurationMs = DurationMs::from_secs(1);
+pub const IDLE_ENTRY_INTERVAL: DurationMs = DurationMs::from_secs(1);
 
 /// A longer gap between two stamps is an outage. The value allows for a late idle entry.
-const GAP_MAX: DurationMs = DurationMs::from_secs(3);
+const OUTAGE_THRESHOLD: DurationMs = DurationMs::from_secs(3);
 
 /// How long a node may reject writes after it resumes from a stall.
-pub const RECOVERY: DurationMs = DurationMs::from_secs(2);
+pub const STALL_RECOVERY_PERIOD: DurationMs = DurationMs::from_secs(2);
 
 /// The maximum number of interruptions in one row.
 const INTERRUPTIONS_MAX: usize = 64;
@@ -69,8 +69,8 @@ pub(crate) fn latest(tables: &dyn ReadTables) -> RowsResult<Interruptions> {
 }
 
 /// Records an outage if the entry of `ctx` comes long after the previous one.
-pub(crate) fn note_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<()> {
-    if ctx.now.since(previous) <= GAP_MAX
+pub(crate) fn record_gap(ctx: &mut Context<'_>, previous: UnixMs) -> RowsResult<()> {
+    if ctx.now.since(previous) <= OUTAGE_THRESHOLD
         || ctx.level < Level::OF_INTERRUPTED_GRACE
         || Fault::UnnoticedOutage.is_planted()
     {

@@ -49,6 +49,6 @@ pub(crate) fn update(
 
 /// Returns the placeholder that replaces an erased subject in rows.
 #[must_use]
-pub fn nobody() -> SubjectId {
+pub fn erased_subject() -> SubjectId {
     SubjectId::new("(erased)").expect("the placeholder is a valid subject id")
 }

@@ -39,13 +39,13 @@ pub(crate) struct Roster {
 }
 
 /// The state of a family in a roster.
-enum Member {
-    Lives(LoadedFamily),
+enum MemberState {
+    Active(LoadedFamily),
     /// Expired, but so recently that a waiting request could still rotate it.
-    Lingers(LoadedFamily),
+    RecentlyExpired(LoadedFamily),
     /// Expired only because of a clock jump. The family counts again if the jump is undone.
-    Doubted,
-    Dead,
+    ExpiredByJump,
+    Ended,
 }
 
 /// A roster with the key and old value needed to write it back.
@@ -57,13 +57,13 @@ struct LoadedRoster {
 
 /// The evictions and roster updates that a new family requires, before they are written.
 #[derive(Default)]
-pub(crate) struct Room {
+pub(crate) struct EvictionPlan {
     rosters: Vec<LoadedRoster>,
     evicted: Vec<(FamilyId, LoadedFamily)>,
-    ended: Vec<(FamilyId, LoadedFamily)>,
+    recently_expired: Vec<(FamilyId, LoadedFamily)>,
 }
 
-fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
+fn index_key_parts(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
     let subject = command.subject.as_str();
     let client = command.client.as_str();
     match scope {
@@ -75,49 +75,52 @@ fn names(command: &CreateFamily, scope: CapScope) -> (u8, u8, Vec<&str>) {
 }
 
 /// Checks a new family against its cap, and selects the families to evict. Writes nothing.
-pub(crate) fn plan_room(rows: TenantRows<'_>, command: &CreateFamily) -> Result<Room, Error> {
-    let mut room = Room::default();
+pub(crate) fn plan_evictions(
+    rows: TenantRows<'_>,
+    command: &CreateFamily,
+) -> Result<EvictionPlan, Error> {
+    let mut plan = EvictionPlan::default();
     for scope in [CapScope::Subject, CapScope::SubjectClient] {
         let cap = command.cap.filter(|cap| cap.scope == scope);
-        let (what, index, names) = names(command, scope);
-        let key = keys::family_index(rows.id(), what, &names);
+        let (roster_index, index, names) = index_key_parts(command, scope);
+        let key = keys::family_index(rows.id(), roster_index, &names);
         let old = rows.tables.get(&key)?;
-        let known: Option<Roster> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-        let roster = match (known.filter(|roster| !roster.given_up), cap) {
+        let stored: Option<Roster> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+        let roster = match (stored.filter(|roster| !roster.given_up), cap) {
             (Some(roster), _) => roster,
             (None, None) => continue,
-            (None, Some(_)) => first_roster(rows, &keys::family_index(rows.id(), index, &names))?,
+            (None, Some(_)) => build_roster(rows, &keys::family_index(rows.id(), index, &names))?,
         };
-        let mut read = LoadedRoster { key, old, roster };
+        let mut loaded_roster = LoadedRoster { key, old, roster };
         match cap {
-            Some(cap) => make_room(rows, cap, &mut read, &mut room)?,
-            None if read.roster.members.len() >= limits::ROSTER_MEMBERS_MAX => {
-                strike_dead(rows, &mut read.roster)?;
+            Some(cap) => enforce_cap(rows, cap, &mut loaded_roster, &mut plan)?,
+            None if loaded_roster.roster.members.len() >= limits::ROSTER_MEMBERS_MAX => {
+                prune_roster(rows, &mut loaded_roster.roster)?;
             }
             None => {}
         }
-        room.rosters.push(read);
+        plan.rosters.push(loaded_roster);
     }
-    Ok(room)
+    Ok(plan)
 }
 
 /// Builds the roster of a key that is capped for the first time, or whose roster grew too long.
-fn first_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
+fn build_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     let mut roster = Roster::default();
-    let mut seen = 0;
+    let mut scanned = 0;
     let mut after = None;
     loop {
         let found = scan(rows.tables, index, after, 1_000)?;
         let Some(last) = found.last().copied() else { return Ok(roster) };
-        seen += found.len();
-        if seen > limits::ROSTER_SEARCH_MAX {
+        scanned += found.len();
+        if scanned > limits::ROSTER_SEARCH_MAX {
             return Err(Refusal::limit("ROSTER_SEARCH_MAX", limits::ROSTER_SEARCH_MAX).into());
         }
         for IndexedFamily { created, family } in found {
-            if !matches!(member(rows, created, family)?, Member::Dead) {
+            if !matches!(member_state(rows, created, family)?, MemberState::Ended) {
                 roster.members.push((created, family));
             }
-            afford(rows, Work::NONE)?;
+            check_budget(rows, Work::NONE)?;
         }
         if roster.members.len() > limits::ROSTER_MEMBERS_MAX {
             return Err(Refusal::limit("ROSTER_MEMBERS_MAX", limits::ROSTER_MEMBERS_MAX).into());
@@ -126,86 +129,95 @@ fn first_roster(rows: TenantRows<'_>, index: &[u8]) -> Result<Roster, Error> {
     }
 }
 
-fn member(rows: TenantRows<'_>, created: Position, family: FamilyId) -> RowsResult<Member> {
-    let member = member_at(rows, created, family)?;
-    if let Member::Dead = member
-        && let Some(then) = clock::without_doubted_jump(rows.tables, rows.now)?
-        && let Member::Lives(_) = member_at(rows.tenant.rows(rows.tables, then), created, family)?
+fn member_state(
+    rows: TenantRows<'_>,
+    created: Position,
+    family: FamilyId,
+) -> RowsResult<MemberState> {
+    let state = member_state_at(rows, created, family)?;
+    if let MemberState::Ended = state
+        && let Some(time_without_jump) = clock::without_doubted_jump(rows.tables, rows.now)?
+        && let MemberState::Active(_) =
+            member_state_at(rows.tenant.rows(rows.tables, time_without_jump), created, family)?
     {
-        return Ok(Member::Doubted);
+        return Ok(MemberState::ExpiredByJump);
     }
-    Ok(member)
+    Ok(state)
 }
 
-fn member_at(rows: TenantRows<'_>, created: Position, family: FamilyId) -> RowsResult<Member> {
+fn member_state_at(
+    rows: TenantRows<'_>,
+    created: Position,
+    family: FamilyId,
+) -> RowsResult<MemberState> {
     let loaded = super::load(rows, family)?;
     // Another family may have been created with this id since.
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created == created) else {
-        return Ok(Member::Dead);
+        return Ok(MemberState::Ended);
     };
     // A suspended family counts, because it may be resumed.
     let loaded = loaded.without_suspension();
     Ok(match loaded.liveness(rows.now, rows.now) {
-        Liveness::Gone | Liveness::Revoked(_) => Member::Dead,
+        Liveness::Gone | Liveness::Revoked(_) => MemberState::Ended,
         Liveness::Expired { idle, .. } if idle.passed(limits::REQUEST_TTL, rows.now) => {
-            Member::Dead
+            MemberState::Ended
         }
-        Liveness::Expired { .. } => Member::Lingers(loaded),
-        Liveness::Alive | Liveness::Suspended(_) => Member::Lives(loaded),
+        Liveness::Expired { .. } => MemberState::RecentlyExpired(loaded),
+        Liveness::Active | Liveness::Suspended(_) => MemberState::Active(loaded),
     })
 }
 
 /// Enforces one cap. Keeps the surviving families in the roster, and adds the others to `plan`.
-fn make_room(
+fn enforce_cap(
     rows: TenantRows<'_>,
     cap: FamilyCap,
-    read: &mut LoadedRoster,
-    room: &mut Room,
+    loaded_roster: &mut LoadedRoster,
+    plan: &mut EvictionPlan,
 ) -> Result<(), Error> {
     let max = cap.max as usize;
-    if read.roster.members.len() < max {
+    if loaded_roster.roster.members.len() < max {
         return Ok(());
     }
     // Keep the newest families, but drop their decoded rows at once to limit memory use.
-    let mut staying = Vec::new();
+    let mut survivors = Vec::new();
     let mut evicted = Vec::new();
-    let mut ended = Vec::new();
-    let mut counted = 0;
-    let earlier = room.evicted.iter().chain(&room.ended);
-    let mut writing = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
-    for named in std::mem::take(&mut read.roster.members).into_iter().rev() {
-        match member(rows, named.0, named.1)? {
-            Member::Lives(_) if counted + 1 < max => {
-                counted += 1;
-                staying.push(named);
+    let mut recently_expired = Vec::new();
+    let mut active_count = 0;
+    let earlier = plan.evicted.iter().chain(&plan.recently_expired);
+    let mut write_cost = Work::written(earlier.map(|(_, loaded)| loaded.bytes.len()).sum());
+    for entry in std::mem::take(&mut loaded_roster.roster.members).into_iter().rev() {
+        match member_state(rows, entry.0, entry.1)? {
+            MemberState::Active(_) if active_count + 1 < max => {
+                active_count += 1;
+                survivors.push(entry);
             }
-            Member::Doubted => staying.push(named),
-            Member::Lives(_) if cap.policy == CapPolicy::Deny => {
+            MemberState::ExpiredByJump => survivors.push(entry),
+            MemberState::Active(_) if cap.policy == CapPolicy::Deny => {
                 return Err(Refusal::CapReached { max: cap.max }.into());
             }
-            Member::Lives(loaded) => {
-                writing += Work::written(loaded.bytes.len());
-                evicted.push((named.1, loaded));
+            MemberState::Active(loaded) => {
+                write_cost += Work::written(loaded.bytes.len());
+                evicted.push((entry.1, loaded));
             }
-            Member::Lingers(loaded) => {
-                writing += Work::written(loaded.bytes.len());
-                ended.push((named.1, loaded));
+            MemberState::RecentlyExpired(loaded) => {
+                write_cost += Work::written(loaded.bytes.len());
+                recently_expired.push((entry.1, loaded));
             }
-            Member::Dead => {}
+            MemberState::Ended => {}
         }
-        afford(rows, writing)?;
+        check_budget(rows, write_cost)?;
     }
-    room.evicted.extend(evicted.into_iter().rev());
-    room.ended.extend(ended.into_iter().rev());
-    staying.reverse();
-    read.roster.members = staying;
+    plan.evicted.extend(evicted.into_iter().rev());
+    plan.recently_expired.extend(recently_expired.into_iter().rev());
+    survivors.reverse();
+    loaded_roster.roster.members = survivors;
     Ok(())
 }
 
 /// Refuses the creation if its remaining budget doesn't cover `work`.
-fn afford(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
+fn check_budget(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
     match rows.tables.budget() {
-        Some(budget) if budget.is_spent() || work > budget.left() => {
+        Some(budget) if budget.is_spent() || work > budget.remaining() => {
             Err(Refusal::too_costly().into())
         }
         _ => Ok(()),
@@ -213,30 +225,32 @@ fn afford(rows: TenantRows<'_>, work: Work) -> Result<(), Error> {
 }
 
 /// Removes inactive members until the budget is spent. Leaving some in the roster is harmless.
-fn strike_dead(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
-    let mut staying = Vec::new();
-    for named in &roster.members {
-        if rows.tables.is_spent() || !matches!(member(rows, named.0, named.1)?, Member::Dead) {
-            staying.push(*named);
+fn prune_roster(rows: TenantRows<'_>, roster: &mut Roster) -> RowsResult<()> {
+    let mut survivors = Vec::new();
+    for entry in &roster.members {
+        if rows.tables.is_spent()
+            || !matches!(member_state(rows, entry.0, entry.1)?, MemberState::Ended)
+        {
+            survivors.push(*entry);
         }
     }
-    roster.members = staying;
+    roster.members = survivors;
     Ok(())
 }
 
-impl Room {
+impl EvictionPlan {
     /// Evicts families and adds the new one to the rosters. Returns the evicted families, oldest
     /// first.
-    pub(crate) fn take(
+    pub(crate) fn apply(
         self,
         ctx: &mut Context<'_>,
         id: &TenantId,
         family: FamilyId,
     ) -> RowsResult<Vec<FamilyId>> {
-        let by = ctx.kills(RevocationCause::Evicted, None);
+        let by = ctx.revocation(RevocationCause::Evicted, None);
         let evicted = self.evicted.iter().map(|(family, _)| *family).collect();
-        for (family, mut loaded) in self.evicted.into_iter().chain(self.ended) {
-            super::revoke::kill(ctx, id, family, &mut loaded, by.clone());
+        for (family, mut loaded) in self.evicted.into_iter().chain(self.recently_expired) {
+            super::revoke::mark_revoked(ctx, id, family, &mut loaded, by.clone());
         }
         for LoadedRoster { key, old, mut roster } in self.rosters {
             roster.members.push((ctx.position, family));
@@ -250,7 +264,7 @@ impl Room {
 }
 
 fn next_visit(now: UnixMs) -> UnixMs {
-    now.plus(limits::ROSTER_VISIT_EVERY)
+    now.plus(limits::ROSTER_SWEEP_INTERVAL)
 }
 
 /// Called by the sweep for a roster. Removes the row if no member is active any more.
@@ -259,7 +273,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], row: &Bytes) -> RowsResul
     let Some((id, _)) = keys::split_tenant(key) else { return Ok(VisitResult::Remove) };
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
     let before = roster.members.len();
-    strike_dead(ctx.rows_of(&tenant), &mut roster)?;
+    prune_roster(ctx.tenant_rows(&tenant), &mut roster)?;
     if roster.members.is_empty() {
         return Ok(VisitResult::Remove);
     }

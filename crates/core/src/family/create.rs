@@ -27,40 +27,43 @@ use crate::{limits, session};
 pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFamily) -> Outcome {
     let id = &tenant.id;
     command.check()?;
-    admission::lifetime(command.lifetime, &tenant.settings)?;
-    admission::authenticated_at(command.authenticated_at, ctx.position)?;
+    admission::check_lifetime(command.lifetime, &tenant.settings)?;
+    admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
     let code = match &command.code {
         Some(code) => {
-            let judged = consume::check_code(ctx, tenant, code);
-            Some((code, judged.map_err(consume::of_code)?))
+            let checked = consume::check_code(ctx, tenant, code);
+            Some((code, checked.map_err(consume::wrap_code_refusal)?))
         }
         None => None,
     };
     let session = match &command.session {
         None => None,
-        Some(name) => Some((name, session::to_bind(ctx.rows_of(tenant), name, &command.subject)?)),
+        Some(name) => Some((
+            name,
+            session::load_for_binding(ctx.tenant_rows(tenant), name, &command.subject)?,
+        )),
     };
     let mut row = row::new(ctx, tenant, command, session.as_ref().map(|(_, loaded)| &loaded.row));
     if let Some((_, code)) = &code {
         // Revocations since the code was created also apply to the family.
         row.origin = row.origin.min(code.row.origin);
-        let known = row.authenticated_at.into_iter().chain(code.row.authenticated_at);
-        row.authenticated_at = known.min();
+        let authentications = row.authenticated_at.into_iter().chain(code.row.authenticated_at);
+        row.authenticated_at = authentications.min();
         row.links.grant = row.links.grant.or_else(|| code.row.roots.grant.clone());
     }
     if let Some(parent) = command.parent {
-        row.expires_at = row.expires_at.min(end_of(ctx.rows_of(tenant), parent)?);
+        row.expires_at = row.expires_at.min(parent_expiry(ctx.tenant_rows(tenant), parent)?);
         row.idle_expires_at = row.idle_expires_at.min(row.expires_at);
     }
     row.check();
-    if let Some(by) = roots::suspended_by(ctx.rows_of(tenant), &row.roots(command.family))? {
+    if let Some(by) = roots::suspended_by(ctx.tenant_rows(tenant), &row.roots(command.family))? {
         return Err(Refusal::Suspended(by).into());
     }
-    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &row.roots(command.family))? {
+    if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &row.roots(command.family))? {
         return Err(by.refusal().into());
     }
     if let Some((_, code)) = &code {
-        predicate::check_code(ctx.rows_of(tenant), &code.row, command.family, &row)?;
+        predicate::check_code(ctx.tenant_rows(tenant), &code.row, command.family, &row)?;
     }
     if let Some(grant) = &row.links.grant {
         let index = keys::family_index(id, keys::index::GRANT, &[grant.as_str()]);
@@ -72,17 +75,17 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     let key = keys::family(id, command.family);
     // A forgotten row may still exist if the sweep has not removed it yet.
     let old = ctx.tables.get(&key)?;
-    check_id(ctx, tenant, command, old.as_ref())?;
-    if command.opaque && opaque::find(ctx.rows_of(tenant), command.digest)?.is_some() {
+    check_id_is_free(ctx, tenant, command, old.as_ref())?;
+    if command.opaque && opaque::find(ctx.tenant_rows(tenant), command.digest)?.is_some() {
         return Err(Refusal::DigestInUse.into());
     }
     if let Some(issued_at) = command.issued_at
         && let Some(by) =
-            import::revoked_since(ctx.rows_of(tenant), command.family, &row, issued_at)?
+            import::revoked_since(ctx.tenant_rows(tenant), command.family, &row, issued_at)?
     {
         return Err(Refusal::Revoked(by).into());
     }
-    let room = cap::plan_room(ctx.rows_of(tenant), command)?;
+    let evictions = cap::plan_evictions(ctx.tenant_rows(tenant), command)?;
     // The last check that may refuse the command. Rows change from here on.
     if let Some((name, loaded)) = session {
         session::bind(ctx, id, name, loaded, &command.client)?;
@@ -90,29 +93,29 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateFam
     if let Some((code, loaded)) = code {
         consume::spend(ctx, id, code, loaded, Some(command.family))?;
     }
-    let evicted = room.take(ctx, id, command.family)?;
+    let evicted = evictions.apply(ctx, id, command.family)?;
     if let Some(old) = &old {
         index::remove(ctx, id, command.family, &FamilyRow::decode(old)?)?;
-        index::count_gone(ctx, id)?;
+        index::decrement_count(ctx, id)?;
     }
     expiry::schedule_new(ctx, &key, old.as_ref(), next_visit(&row, ctx.now))?;
     ctx.put(key, old.as_ref(), row.encode());
     index::insert(ctx, id, command.family, &row);
     exchange::insert(ctx, id, command.family, &row)?;
     if command.opaque {
-        opaque::begin(ctx, id, command.family, &row)?;
+        opaque::start_chain(ctx, id, command.family, &row)?;
     }
     if command.issued_at.is_some() {
-        import::note(ctx, id)?;
+        import::record_import(ctx, id)?;
     }
-    row.note(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
-    let over_soft_quota = index::count_new(ctx, id, &tenant.settings)?;
+    row.emit_login_event(ctx, id, command.family, LoginEventKind::SignedIn(row.expires_at));
+    let over_soft_quota = index::increment_count(ctx, id, &tenant.settings)?;
     let first = row.head_reply(command.family);
     Ok(Done::FamilyCreated(FamilyCreated { first, evicted, over_soft_quota }))
 }
 
 /// Checks that the id is free. `old` is the row with this id.
-fn check_id(
+fn check_id_is_free(
     ctx: &Context<'_>,
     tenant: &Tenant,
     CreateFamily { family, code, .. }: &CreateFamily,
@@ -121,14 +124,14 @@ fn check_id(
     let old = old.map(|old| super::read(tenant, *family, old)).transpose()?;
     let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
     if old.is_some_and(|old| ctx.now < old.forgotten_at())
-        || outliving::is_taken(ctx, tenant, Root::Family(*family), ended_at)?
+        || outliving::is_id_reserved(ctx, tenant, Root::Family(*family), ended_at)?
     {
         return Err(Refusal::AlreadyExists.into());
     }
     // If an earlier command has consumed the code, it may have been presented again since.
     if ctx.level >= Level::OF_REPLAYED_CODES
         && code.is_none()
-        && let Some(by) = denial::of_replay(ctx.rows_of(tenant), *family)?
+        && let Some(by) = denial::find_code_replay(ctx.tenant_rows(tenant), *family)?
     {
         return Err(Refusal::Revoked(by).into());
     }
@@ -136,7 +139,7 @@ fn check_id(
 }
 
 /// Returns when the parent family expires. Its revocation is checked with all other roots.
-fn end_of(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
+fn parent_expiry(rows: TenantRows<'_>, parent: FamilyId) -> Result<UnixMs, Error> {
     let mut next = Some(parent);
     let mut end = None;
     for _ in 0..limits::PARENTS_MAX {

@@ -48,7 +48,7 @@ pub(super) fn start(rows: TenantRows<'_>, family: FamilyId, row: &FamilyRow) -> 
 /// Returns the time to add to an outage for a short grace, which would otherwise end while a node
 /// still rejects writes. A grace of twice [`outages::STALL_RECOVERY_PERIOD`] needs none.
 fn recovery_allowance(grace: DurationMs) -> DurationMs {
-    let recovery_ms = outages::RECOVERY.0;
+    let recovery_ms = outages::STALL_RECOVERY_PERIOD.0;
     DurationMs((2 * recovery_ms).saturating_sub(grace.0).min(recovery_ms))
 }
 
@@ -74,20 +74,20 @@ fn suspensions(
     row: &FamilyRow,
 ) -> RowsResult<Vec<Interruption>> {
     let mut periods = resumed::periods(rows, &Suspendable::Tenant)?;
-    periods.extend(own_suspensions(rows, family, row)?);
+    periods.extend(direct_suspensions(rows, family, row)?);
     let mut next = row.links.parent;
     for _ in 0..limits::PARENTS_MAX {
         let Some(parent) = next else { break };
         let Some(bytes) = rows.tables.get(&keys::family(rows.id(), parent))? else { break };
         let row = FamilyRow::decode(&bytes)?;
-        periods.extend(own_suspensions(rows, parent, &row)?);
+        periods.extend(direct_suspensions(rows, parent, &row)?);
         next = row.links.parent;
     }
     Ok(periods)
 }
 
 /// Returns the recent suspensions of one family, its subject and its client.
-fn own_suspensions(
+fn direct_suspensions(
     rows: TenantRows<'_>,
     family: FamilyId,
     row: &FamilyRow,

@@ -25,11 +25,11 @@ use crate::tenant::TenantRows;
 
 /// The maximum number of digests per row. A tenant has at most 65,536 rows, so forged tokens can't
 /// fill the store.
-const DIGESTS_MAX: usize = 8;
+const ROW_DIGESTS_MAX: usize = 8;
 
 /// The reserved group that stores the time of the tenant's last import, accurate to an hour.
-const LAST_IMPORT: u64 = u64::MAX;
-const NOTED_EVERY: DurationMs = DurationMs::from_secs(60 * 60);
+const LAST_IMPORT_GROUP: u64 = u64::MAX;
+const LAST_IMPORT_UPDATE_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 
 /// Opaque tokens that were unknown when they were revoked, and whose digests share a prefix.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,15 +55,15 @@ impl UnknownTokens {
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn is_moving_in(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
-    Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT))?.is_some())
+pub fn is_importing(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+    Ok(tables.get(&keys::unknown_tokens(tenant, LAST_IMPORT_GROUP))?.is_some())
 }
 
 /// Records that the tenant has imported a token.
-pub(super) fn note(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
-    let key = keys::unknown_tokens(id, LAST_IMPORT);
+pub(super) fn record_import(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
+    let key = keys::unknown_tokens(id, LAST_IMPORT_GROUP);
     let last: Option<UnknownTokens> = read_row(ctx.tables, &key)?;
-    if last.is_some_and(|last| !last.at.passed(NOTED_EVERY, ctx.now)) {
+    if last.is_some_and(|last| !last.at.passed(LAST_IMPORT_UPDATE_INTERVAL, ctx.now)) {
         return Ok(());
     }
     let row = UnknownTokens { digests: Vec::new(), at: ctx.now };
@@ -82,9 +82,9 @@ pub(super) fn remember_revoked(
     let key = UnknownTokens::key(id, digest);
     let old = ctx.tables.get(&key)?;
     let mut row: UnknownTokens = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
-    row.digests.retain(|known| *known != digest);
+    row.digests.retain(|stored| *stored != digest);
     row.digests.insert(0, digest);
-    row.digests.truncate(DIGESTS_MAX);
+    row.digests.truncate(ROW_DIGESTS_MAX);
     row.at = ctx.now;
     expiry::put(ctx, key, old.as_ref(), &row, row.ends_at())
 }
@@ -99,13 +99,13 @@ pub(super) fn revoked_since(
     let key = UnknownTokens::key(rows.id(), row.head.digest);
     let unknown: Option<UnknownTokens> = read_row(rows.tables, &key)?;
     if let Some(UnknownTokens { at, .. }) =
-        unknown.filter(|it| it.digests.contains(&row.head.digest))
+        unknown.filter(|tokens| tokens.digests.contains(&row.head.digest))
     {
         let cause = RevocationCause::Token;
         let position = Position::default();
         return Ok(Some(RevokedBy { cause, position, at, reason: None }));
     }
-    let cut = revocation::cut_since(rows, &row.roots(family), issued_at)?;
-    let facts = MatchedFields { created_at: issued_at, ..row.facts() };
-    Ok(roots::first(cut, predicate::hit_since(rows, &facts)?))
+    let cut = revocation::find_cutoff_since(rows, &row.roots(family), issued_at)?;
+    let fields = MatchedFields { created_at: issued_at, ..row.matched_fields() };
+    Ok(roots::earliest(cut, predicate::find_match_since(rows, &fields)?))
 }

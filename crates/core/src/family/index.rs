@@ -43,7 +43,7 @@ pub(crate) fn smallest(
     id: &TenantId,
     [subject, client, device, session]: [Option<&str>; 4],
 ) -> Option<Vec<u8>> {
-    let (what, names) = match (subject, client, device, session) {
+    let (index_kind, names) = match (subject, client, device, session) {
         (.., Some(session)) => (index::SESSION, vec![session]),
         (Some(subject), Some(client), ..) => (index::SUBJECT_CLIENT, vec![subject, client]),
         (.., Some(device), None) => (index::DEVICE, vec![device]),
@@ -51,7 +51,7 @@ pub(crate) fn smallest(
         (None, Some(client), ..) => (index::CLIENT, vec![client]),
         (None, None, None, None) => return None,
     };
-    Some(keys::family_index(id, what, &names))
+    Some(keys::family_index(id, index_kind, &names))
 }
 
 /// Adds a new family to its indexes.
@@ -72,7 +72,7 @@ pub(crate) fn remove(
         ctx.remove(&keys::index_entry(index, row.created, family))?;
     }
     exchange::remove(ctx, id, family, row)?;
-    subject_index::update(ctx, &keys::family(id, family), name(row).as_slice(), &[])
+    subject_index::update(ctx, &keys::family(id, family), subject_digest(row).as_slice(), &[])
 }
 
 /// Removes a family from its indexes while its row stays. An erasure must still find the row, so
@@ -84,7 +84,7 @@ pub(crate) fn retire(
     row: &FamilyRow,
 ) -> RowsResult<()> {
     remove(ctx, id, family, row)?;
-    subject_index::update(ctx, &keys::family(id, family), &[], name(row).as_slice())
+    subject_index::update(ctx, &keys::family(id, family), &[], subject_digest(row).as_slice())
 }
 
 /// Returns the name under which the index by subject must list a family's row, if it was retired.
@@ -93,47 +93,51 @@ pub(crate) fn retired_name(
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<Option<NameDigest>> {
-    let Some((id, family)) = keys::family_of(key) else { return Ok(None) };
+    let Some((id, family)) = keys::parse_family(key) else { return Ok(None) };
     let row = FamilyRow::decode(value)?;
     let index = keys::family_index(&id, index::SUBJECT, &[row.subject.as_str()]);
     let is_retired = tables.get(&keys::index_entry(index, row.created, family))?.is_none();
-    Ok(name(&row).filter(|_| is_retired))
+    Ok(subject_digest(&row).filter(|_| is_retired))
 }
 
-fn name(row: &FamilyRow) -> Option<NameDigest> {
-    (row.subject != subject_index::nobody()).then(|| NameDigest::of_subject(&row.subject))
+fn subject_digest(row: &FamilyRow) -> Option<NameDigest> {
+    (row.subject != subject_index::erased_subject()).then(|| NameDigest::from_subject(&row.subject))
 }
 
 /// Increments the tenant's family count. Returns whether the tenant now exceeds its soft quota.
-pub(crate) fn count_new(
+pub(crate) fn increment_count(
     ctx: &mut Context<'_>,
     id: &TenantId,
     settings: &TenantSettings,
 ) -> RowsResult<bool> {
-    let kept = count(ctx, id, |kept| kept.saturating_add(1))?;
+    let total = update_count(ctx, id, |total| total.saturating_add(1))?;
     let quota = settings.families_max_soft;
-    if quota != 0 && kept == quota.saturating_add(1) {
-        ctx.event(id, None, EventKind::SoftQuota { kept });
+    if quota != 0 && total == quota.saturating_add(1) {
+        ctx.event(id, None, EventKind::SoftQuota { kept: total });
     }
-    Ok(quota != 0 && kept > quota)
+    Ok(quota != 0 && total > quota)
 }
 
 /// Decrements the tenant's family count.
-pub(crate) fn count_gone(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
-    count(ctx, id, |kept| kept.saturating_sub(1)).map(drop)
+pub(crate) fn decrement_count(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
+    update_count(ctx, id, |total| total.saturating_sub(1)).map(drop)
 }
 
 /// Returns the number of the tenant's family rows, including those of ended families.
-pub(crate) fn kept(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<u64> {
-    Ok(read_row(tables, &keys::family_index(id, index::KEPT, &[]))?.unwrap_or_default())
+pub(crate) fn family_count(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<u64> {
+    Ok(read_row(tables, &keys::family_index(id, index::COUNT, &[]))?.unwrap_or_default())
 }
 
-fn count(ctx: &mut Context<'_>, id: &TenantId, change: impl Fn(u64) -> u64) -> RowsResult<u64> {
-    let key = keys::family_index(id, index::KEPT, &[]);
+fn update_count(
+    ctx: &mut Context<'_>,
+    id: &TenantId,
+    change: impl Fn(u64) -> u64,
+) -> RowsResult<u64> {
+    let key = keys::family_index(id, index::COUNT, &[]);
     let old = ctx.tables.get(&key)?;
-    let kept = change(old.as_ref().map_or(Ok(0), |row| decode_row(row))?);
-    ctx.put(key, old.as_ref(), encode(&kept));
-    Ok(kept)
+    let total = change(old.as_ref().map_or(Ok(0), |row| decode_row(row))?);
+    ctx.put(key, old.as_ref(), encode(&total));
+    Ok(total)
 }
 
 /// A family in an index.
@@ -152,7 +156,7 @@ pub(crate) fn scan(
 ) -> RowsResult<Vec<IndexedFamily>> {
     let (mut from, to) = keys::range(index.to_vec());
     if let Some(IndexedFamily { created, family }) = after {
-        from = keys::behind(&keys::index_entry(from, created, family));
+        from = keys::successor(&keys::index_entry(from, created, family));
     }
     let rows = tables.scan(&from, &to, rows_max)?;
     let found = rows.iter().filter_map(|(key, _)| keys::index_target(key));

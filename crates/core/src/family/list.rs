@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::ids::{FamilyId, TenantId, UnixMs, names};
+use crate::ids::{FamilyId, TenantId, UnixMs, cutoff_keys};
 #[cfg(doc)]
 use crate::limits;
 use crate::reply::Refusal;
@@ -28,18 +28,18 @@ fn smallest_index(query: &FamilyQuery, id: &TenantId) -> Option<Vec<u8>> {
         return Some(keys::family_index(id, keys::index::GRANT, &[grant.as_str()]));
     }
     let FamilyQuery { subject, client, device, session, .. } = query;
-    let names = names(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
+    let names = cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref());
     index::smallest(id, names)
 }
 
 fn matches(query: &FamilyQuery, row: &FamilyRow) -> bool {
-    let asked = |pair| row.attributes.contains(pair);
+    let has_attribute = |pair| row.attributes.contains(pair);
     query.subject.as_ref().is_none_or(|subject| *subject == row.subject)
         && query.client.as_ref().is_none_or(|client| *client == row.client)
         && query.device.as_ref().is_none_or(|device| Some(device) == row.device.as_ref())
         && query.session.as_ref().is_none_or(|session| Some(session) == row.session.as_ref())
         && query.grant.as_ref().is_none_or(|grant| Some(grant) == row.links.grant.as_ref())
-        && query.attributes.iter().all(asked)
+        && query.attributes.iter().all(has_attribute)
 }
 
 /// One page of a family listing.
@@ -53,24 +53,24 @@ pub struct FamilySlice {
 
 /// Returns up to `limit` active families from the smallest index, and whether there may be more.
 /// Skips up to about ten times as many ended families, and stops when the budget is spent.
-pub(crate) fn open(
+pub(crate) fn open_families(
     rows: TenantRows<'_>,
     query: &FamilyQuery,
-    most: usize,
+    limit: usize,
 ) -> RowsResult<(Vec<FamilyId>, bool)> {
     let Some(index) = smallest_index(query, rows.id()) else { return Ok((Vec::new(), true)) };
     let mut open = Vec::new();
     let mut after = None;
     for _ in 0..=10 {
-        let found = index::scan(rows.tables, &index, after, most)?;
-        let is_last = found.len() < most;
+        let found = index::scan(rows.tables, &index, after, limit)?;
+        let is_last = found.len() < limit;
         after = found.last().copied();
         for IndexedFamily { family, .. } in found {
             if rows.tables.is_spent() {
                 return Ok((open, true));
             }
-            if super::lives(rows, family)? {
-                if open.len() == most {
+            if super::is_open(rows, family)? {
+                if open.len() == limit {
                     return Ok((open, true));
                 }
                 open.push(family);
@@ -98,40 +98,40 @@ pub fn families(
     cursor: Option<FamilyCursor>,
     rows_max: usize,
 ) -> Result<FamilySlice, Error> {
-    let tenant = Tenant::known(tables, id)?;
+    let tenant = Tenant::require(tables, id)?;
     let problem = "name a subject, client, device, session or grant";
     let index = smallest_index(query, id).ok_or_else(|| Refusal::invalid("subject", problem))?;
     let after = cursor.map(|FamilyCursor { created, family }| IndexedFamily { created, family });
     let found = index::scan(tables, &index, after, rows_max)?;
-    let more = found.len() == rows_max;
-    let last = found.last().filter(|_| more);
+    let has_more = found.len() == rows_max;
+    let last = found.last().filter(|_| has_more);
     let next = last.map(|&IndexedFamily { created, family }| FamilyCursor { created, family });
     let rows = tenant.rows(tables, now);
     let mut views = Vec::new();
     // Read in the order of the family keys instead of the index, because neighbours are stored
     // together.
     let mut order: Vec<usize> = (0..found.len()).collect();
-    order.sort_unstable_by_key(|at| found[*at].family);
-    let mut all: Vec<_> = found.iter().map(|_| None).collect();
-    for at in order {
+    order.sort_unstable_by_key(|slot| found[*slot].family);
+    let mut loaded_families: Vec<_> = found.iter().map(|_| None).collect();
+    for slot in order {
         if rows_max > 1 && tables.is_spent() {
             // These families are so costly that they are listed one at a time.
             return families(tables, now, id, query, cursor, 1);
         }
-        all[at] = super::load(rows, found[at].family)?;
+        loaded_families[slot] = super::load(rows, found[slot].family)?;
     }
-    for (IndexedFamily { created, family }, loaded) in found.into_iter().zip(all) {
+    for (IndexedFamily { created, family }, loaded) in found.into_iter().zip(loaded_families) {
         let Some(mut loaded) = loaded else { continue };
         // A new family may have the same id since. It has its own entry in the index.
         if loaded.row.created != created {
             continue;
         }
-        let shown = match loaded.liveness(now, now) {
+        let is_listed = match loaded.liveness(now, now) {
             Liveness::Gone => false,
-            Liveness::Alive => true,
+            Liveness::Active => true,
             _ => query.include_dead,
         };
-        if shown && matches(query, &loaded.row) {
+        if is_listed && matches(query, &loaded.row) {
             loaded.row.payload = Bytes::new();
             views.push(super::view(family, loaded, now));
         }
@@ -148,7 +148,7 @@ mod tests {
 
     /// Releases up to 0.3.0 compute the digest in page tokens with the codec.
     #[test]
-    fn the_digest_of_a_query_equals_that_of_earlier_releases() {
+    fn query_digest_matches_earlier_releases() {
         let tenant = TenantId::new("shop").unwrap();
         let grant = GrantId::new("grant").unwrap();
         for length in [0, 250, 251, 65_535, 65_536] {

@@ -72,8 +72,8 @@ pub(crate) fn find(
         return Ok(None);
     };
     let row = &loaded.row;
-    let same_life = row.created == ancestor.created;
-    if !same_life || row.ends_at().passed(limits::RETENTION, rows.now) {
+    let is_same_incarnation = row.created == ancestor.created;
+    if !is_same_incarnation || row.ends_at().passed(limits::RETENTION, rows.now) {
         return Ok(None);
     }
     let chain = row.opaque.as_ref().expect("only families of opaque tokens have digests");
@@ -107,7 +107,7 @@ pub(crate) fn resolve(
 }
 
 /// Saves a digest as a token of `generation`.
-pub(crate) fn remember(
+pub(crate) fn insert_digest(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
@@ -120,19 +120,19 @@ pub(crate) fn remember(
     let ancestor = Ancestor { family, created, generation, position, at };
     // An old row of this digest may still exist if the sweep has not removed it yet.
     ctx.write(keys::ancestor(id, digest), &ancestor)?;
-    let links = keys::links_of(keys::links(id, family, created), generation);
+    let links = keys::generation_links(keys::links(id, family, created), generation);
     ctx.put(keys::link(links, digest), None, vec![FORMAT]);
     Ok(())
 }
 
 /// Saves the first digest of a new family, and schedules the removal of its digests.
-pub(crate) fn begin(
+pub(crate) fn start_chain(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     row: &FamilyRow,
 ) -> RowsResult<()> {
-    remember(ctx, id, family, row.created, row.head.generation, row.head.digest)?;
+    insert_digest(ctx, id, family, row.created, row.head.generation, row.head.digest)?;
     let chain = keys::chain(id, family, row.created);
     expiry::schedule_new(ctx, &chain, None, row.ends_at().plus(limits::RETENTION))?;
     ctx.put(chain, None, vec![FORMAT]);
@@ -141,7 +141,7 @@ pub(crate) fn begin(
 
 /// Updates the digests after a rotation, which `row` already contains. Adds the successor. Removes
 /// the oldest generation, and the aliases of the generation before the head's predecessor.
-pub(crate) fn follow(
+pub(crate) fn record_rotation(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
@@ -150,41 +150,42 @@ pub(crate) fn follow(
     let created = row.created;
     let head = row.head.clone();
     let chain = row.opaque.as_mut().expect("a family of opaque tokens");
-    let forgotten_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
+    let obsolete_aliases = std::mem::replace(&mut chain.spent_aliases, chain.aliases);
     chain.aliases = 0;
     let oldest = head.generation.0.checked_sub(u64::from(chain.ancestors_max) + 1);
-    if forgotten_aliases > 0 {
+    if obsolete_aliases > 0 {
         // The obsolete aliases belong to the generation that is now second in the ring.
-        let kept = row.ring.get(1).map(|spent| spent.digest);
+        let retained_digest = row.ring.get(1).map(|spent| spent.digest);
         let generation = Generation(head.generation.0 - 2);
-        forget_generation(ctx, id, family, created, generation, kept)?;
+        remove_generation(ctx, id, family, created, generation, retained_digest)?;
     }
     if let Some(oldest) = oldest {
-        forget_generation(ctx, id, family, created, Generation(oldest), None)?;
+        remove_generation(ctx, id, family, created, Generation(oldest), None)?;
     }
-    remember(ctx, id, family, created, head.generation, head.digest)
+    insert_digest(ctx, id, family, created, head.generation, head.digest)
 }
 
-fn forget_generation(
+fn remove_generation(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
     created: Position,
     generation: Generation,
-    kept: Option<SecretDigest>,
+    retained_digest: Option<SecretDigest>,
 ) -> RowsResult<()> {
-    let (from, to) = keys::range(keys::links_of(keys::links(id, family, created), generation));
+    let (from, to) =
+        keys::range(keys::generation_links(keys::links(id, family, created), generation));
     let links = ctx.tables.scan(&from, &to, usize::from(limits::ALIASES_MAX) + 1)?;
     for (link, value) in links {
-        if keys::link_target(&link) != kept {
-            forget(ctx, id, family, created, &link, &value)?;
+        if keys::link_target(&link) != retained_digest {
+            remove_link(ctx, id, family, created, &link, &value)?;
         }
     }
     Ok(())
 }
 
 /// Removes a link and its digest, unless the digest now belongs to another family or incarnation.
-fn forget(
+fn remove_link(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
@@ -207,11 +208,11 @@ fn forget(
 /// Called by the sweep for a chain; may visit up to `rows_max` more rows. Digests are not needed
 /// once the family has ended, the retention has passed, and its access tokens have expired.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (id, family, created) = keys::chain_of(key).expect("only chains of their kind are due");
+    let (id, family, created) = keys::parse_chain(key).expect("only chains of their kind are due");
     if let Some(row) = ctx.tables.get(&keys::family(&id, family))? {
         let row = FamilyRow::decode(&row)?;
-        let kept = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())?;
-        let ends_at = kept.unwrap_or(row.ends_at().plus(limits::RETENTION));
+        let retained_until = outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?;
+        let ends_at = retained_until.unwrap_or(row.ends_at().plus(limits::RETENTION));
         if row.created == created && ends_at > ctx.now {
             return Ok(VisitResult::Later(ends_at, None));
         }
@@ -221,7 +222,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
     let links = ctx.tables.scan(&from, &to, links_max)?;
     let rows = 2 * links.len() as u32;
     for (link, value) in &links {
-        forget(ctx, &id, family, created, link, value)?;
+        remove_link(ctx, &id, family, created, link, value)?;
     }
     let next = (links.len() == links_max).then(|| ctx.now.plus(DurationMs(1)));
     Ok(VisitResult::Bulk { rows, next })

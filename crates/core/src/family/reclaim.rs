@@ -13,30 +13,32 @@ use crate::tables::RowsResult;
 
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let mut row = FamilyRow::decode(bytes)?;
-    let (id, family) = keys::family_of(key).expect("only keys of families are of their kind");
-    if let Some(until) = outliving::kept_until(ctx, &id, row.dead.as_ref(), row.ends_at())? {
+    let (id, family) = keys::parse_family(key).expect("only keys of families are of their kind");
+    if let Some(retained_until) =
+        outliving::retained_until(ctx, &id, row.dead.as_ref(), row.ends_at())?
+    {
         let changed = row.head.seal.take().map(|_| row.encode());
-        return Ok(VisitResult::Later(until, changed));
+        return Ok(VisitResult::Later(retained_until, changed));
     }
     if ctx.now >= row.forgotten_at() {
         index::remove(ctx, &id, family, &row)?;
-        outliving::leave_denial(ctx, &id, Root::Family(family), row.idle_expires_at)?;
-        index::count_gone(ctx, &id)?;
+        outliving::store_denial(ctx, &id, Root::Family(family), row.idle_expires_at)?;
+        index::decrement_count(ctx, &id)?;
         return Ok(VisitResult::Remove);
     }
     if row.ends_at().passed(limits::RETENTION, ctx.now) {
         index::retire(ctx, &id, family, &row)?;
     }
-    let mut has_changed = tidy(&mut row, ctx.now);
+    let mut has_changed = prune_expired_data(&mut row, ctx.now);
     if let Some(tenant) = ctx.tenant(&id)? {
-        has_changed |= grace::erase_old_seal(ctx.rows_of(&tenant), family, &mut row)?;
+        has_changed |= grace::erase_old_seal(ctx.tenant_rows(&tenant), family, &mut row)?;
     }
     let changed = has_changed.then(|| row.encode());
     Ok(VisitResult::Later(next_visit(&row, ctx.now), changed))
 }
 
 /// Removes data that no reply can contain any more. Returns whether it removed anything.
-fn tidy(row: &mut FamilyRow, now: UnixMs) -> bool {
+fn prune_expired_data(row: &mut FamilyRow, now: UnixMs) -> bool {
     let mut changed = trail::erase_old(row, now);
     if row.ends_at().passed(limits::RETENTION, now) {
         changed |= row.head.seal.take().is_some();
@@ -53,13 +55,17 @@ pub(super) fn next_visit(row: &FamilyRow, now: UnixMs) -> UnixMs {
     let ended = row.ends_at() <= now;
     if row.head.seal.is_some() {
         // An outage or a suspension may keep the seal beyond its usual end.
-        let usual_end = row.seal_ends_at(row.head.made_at);
-        due = due.min(if now < usual_end { usual_end } else { now.plus(limits::SEAL_VISIT_EVERY) });
+        let nominal_end = row.seal_ends_at(row.head.made_at);
+        due = due.min(if now < nominal_end {
+            nominal_end
+        } else {
+            now.plus(limits::SEAL_SWEEP_INTERVAL)
+        });
     }
     if !ended && (row.head.seal.is_none() || row.grace.is_until_used()) {
         // A rotation may add a seal at any time, without an entry in the expiry index. And if the
         // grace lasts until the successor is used, that use ends the seal.
-        due = due.min(now.plus(limits::SEAL_VISIT_EVERY));
+        due = due.min(now.plus(limits::SEAL_SWEEP_INTERVAL));
     }
     if ended && !row.ends_at().passed(limits::RETENTION, now) {
         due = due.min(row.ends_at().plus(limits::RETENTION));

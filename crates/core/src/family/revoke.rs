@@ -1,6 +1,6 @@
 //! `RevokeFamily`, and `RevokeToken` (RFC 7009): revoke one family.
 
-use super::{ChainPlace, LoadedFamily, import, opaque};
+use super::{ChainLocation, LoadedFamily, import, opaque};
 use crate::command::{Presented, RevokeFamily, RevokeToken};
 use crate::context::Context;
 use crate::context::level::Level;
@@ -14,7 +14,7 @@ use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
 /// Marks a family as revoked. It must not be revoked already.
-pub(crate) fn kill(
+pub(crate) fn mark_revoked(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
@@ -22,8 +22,8 @@ pub(crate) fn kill(
     by: RevokedBy,
 ) {
     let cause = by.cause;
-    loaded.row.note(ctx, id, family, LoginEventKind::Revoked(by.clone()));
-    loaded.row.die(by);
+    loaded.row.emit_login_event(ctx, id, family, LoginEventKind::Revoked(by.clone()));
+    loaded.row.mark_revoked(by);
     loaded.row.check();
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), loaded.row.encode());
@@ -33,7 +33,7 @@ pub(crate) fn kill(
 /// Marks a family that has already ended with one of its roots, and notifies views. Views don't
 /// track parents, and an access token need not name its session or device. Other consumers get no
 /// second notification.
-pub(crate) fn tell_views(
+pub(crate) fn notify_views(
     ctx: &mut Context<'_>,
     id: &TenantId,
     family: FamilyId,
@@ -43,11 +43,11 @@ pub(crate) fn tell_views(
     if ctx.level < Level::OF_INDIRECT_ENDS || loaded.row.dead.is_some() {
         return Ok(());
     }
-    if ended::wants_to_know(ctx, id)? {
-        ended::was_over(ctx, id, true);
+    if ended::has_streams(ctx, id)? {
+        ended::record_already_ended(ctx, id, true);
     }
     ctx.changes.push((id.clone(), Change::FamilyRevoked { family, cause: by.cause }));
-    loaded.row.die(by);
+    loaded.row.mark_revoked(by);
     ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
     Ok(())
 }
@@ -58,14 +58,15 @@ pub(crate) fn revoke_family(
     command: &RevokeFamily,
 ) -> Outcome {
     command.check()?;
-    let rows = outliving::revocable(ctx, tenant)?;
+    let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded = super::load(rows, command.family)?;
-    let then = rows.now;
-    let Some(loaded) = loaded.filter(|loaded| loaded.liveness(then, then) != Liveness::Gone) else {
+    let as_of = rows.now;
+    let Some(loaded) = loaded.filter(|loaded| loaded.liveness(as_of, as_of) != Liveness::Gone)
+    else {
         return Ok(Done::NothingToRevoke);
     };
-    let by = ctx.kills(RevocationCause::Family, command.reason.clone());
-    end(ctx, tenant, then, command.family, loaded, by)
+    let by = ctx.revocation(RevocationCause::Family, command.reason.clone());
+    revoke_loaded(ctx, tenant, as_of, command.family, loaded, by)
 }
 
 /// Any authenticated ancestor revokes the family just like the head. Another client's token is
@@ -75,9 +76,9 @@ pub(crate) fn revoke_token(
     tenant: &Tenant,
     command: &RevokeToken,
 ) -> Outcome {
-    let rows = outliving::revocable(ctx, tenant)?;
+    let rows = outliving::revocable_rows(ctx, tenant)?;
     let found = opaque::resolve(rows, &command.token)?;
-    let then = rows.now;
+    let as_of = rows.now;
     let Some((token, loaded)) = found else {
         if let Presented::Opaque(digest) = command.token {
             import::remember_revoked(ctx, &tenant.id, digest)?;
@@ -85,7 +86,7 @@ pub(crate) fn revoke_token(
         return Ok(Done::NothingToRevoke);
     };
     let family = token.family;
-    if loaded.liveness(then, then) == Liveness::Gone {
+    if loaded.liveness(as_of, as_of) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
     if command.client != loaded.row.client {
@@ -93,39 +94,39 @@ pub(crate) fn revoke_token(
         ctx.event(&tenant.id, Some(family), EventKind::ClientMismatch { presented });
         return Err(Refusal::ClientMismatch.into());
     }
-    match loaded.row.place(&token) {
-        ChainPlace::Head | ChainPlace::Ring(_) => {}
+    match loaded.row.locate(&token) {
+        ChainLocation::Head | ChainLocation::Ring(_) => {}
         // A MAC proves nothing if its key is compromised, and the digest is not in the row.
-        ChainPlace::Older | ChainPlace::Foreign if tenant.is_compromised(token.kid) => {
+        ChainLocation::Older | ChainLocation::Foreign if tenant.is_compromised(token.kid) => {
             return Ok(Done::NothingToRevoke);
         }
-        ChainPlace::Older => {}
+        ChainLocation::Older => {}
         // A genuine token that this store has not issued: raise an event. Its owner still wants it
         // revoked.
-        ChainPlace::Foreign => {
+        ChainLocation::Foreign => {
             let presented = token.generation;
             let head = loaded.row.head.generation;
             ctx.event(&tenant.id, Some(family), EventKind::Integrity { presented, head });
         }
     }
-    let by = ctx.kills(RevocationCause::Token, None);
-    end(ctx, tenant, then, family, loaded, by)
+    let by = ctx.revocation(RevocationCause::Token, None);
+    revoke_loaded(ctx, tenant, as_of, family, loaded, by)
 }
 
-/// Revokes a family that was read at the time `as_of`: see [`outliving::revocable`].
-fn end(
+/// Revokes a family that was read at the time `as_of`: see [`outliving::revocable_rows`].
+fn revoke_loaded(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    then: UnixMs,
+    as_of: UnixMs,
     family: FamilyId,
     mut loaded: LoadedFamily,
     by: RevokedBy,
 ) -> Outcome {
-    let already = !is_left(tenant.rows(ctx.tables, then), ctx.level, family, &loaded)?;
+    let already = !needs_revocation(tenant.rows(ctx.tables, as_of), ctx.level, family, &loaded)?;
     if already {
-        tell_views(ctx, &tenant.id, family, loaded, by)?;
+        notify_views(ctx, &tenant.id, family, loaded, by)?;
     } else {
-        kill(ctx, &tenant.id, family, &mut loaded, by);
+        mark_revoked(ctx, &tenant.id, family, &mut loaded, by);
     }
     Ok(Done::Revoked { already })
 }
@@ -133,7 +134,7 @@ fn end(
 /// Whether a family still needs to be revoked. A suspended family does, because it may be resumed.
 /// So does a family that has expired, alone or with its session or parent: a request that began
 /// before the expiry may still use it, and its access tokens may outlive it.
-pub(crate) fn is_left(
+pub(crate) fn needs_revocation(
     rows: TenantRows<'_>,
     level: Level,
     family: FamilyId,
@@ -144,8 +145,8 @@ pub(crate) fn is_left(
         Liveness::Revoked(by) => {
             let lasting = level >= Level::OF_LASTING_REVOCATIONS;
             // The expiry may hide a later revocation.
-            lasting && by.is_by_clock() && super::killed(rows, family)?.is_none()
+            lasting && by.is_expiry() && super::find_revocation(rows, family)?.is_none()
         }
-        Liveness::Alive | Liveness::Suspended(_) | Liveness::Expired { .. } => true,
+        Liveness::Active | Liveness::Suspended(_) | Liveness::Expired { .. } => true,
     })
 }

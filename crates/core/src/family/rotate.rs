@@ -20,7 +20,7 @@
 use bytes::Bytes;
 
 use super::opaque::{self, Ancestor};
-use super::row::{ChainPlace, Spent};
+use super::row::{ChainLocation, Spent};
 use super::{LoadedFamily, grace, trail};
 use crate::command::{Binding, Losers, PresentedToken, RequestName, Rotate};
 use crate::context::level::Level;
@@ -32,7 +32,7 @@ use crate::reply::{
     Adopted, Done, EventKind, LoginEvent, LoginEventKind, OriginMatch, Refusal, Replayed, Reply,
     Reuse, ReuseClass, RevocationCause,
 };
-use crate::request::REMEMBERED;
+use crate::request::REPLY_RETENTION;
 use crate::tables::RowsResult;
 use crate::tenant::{Tenant, TenantRows};
 
@@ -46,7 +46,7 @@ pub(crate) struct Presentation<'a> {
 
 impl Presentation<'_> {
     /// Returns when the token was first presented.
-    fn at(&self) -> UnixMs {
+    fn presented_at(&self) -> UnixMs {
         self.now.minus(self.request.age)
     }
 }
@@ -57,29 +57,29 @@ pub(crate) struct RotationCase {
     /// The presented token, resolved to its family and generation.
     pub(crate) token: PresentedToken,
     /// The existing token with the successor's digest, if any. Only looked up for opaque tokens.
-    taken: Option<Ancestor>,
+    existing_successor: Option<Ancestor>,
     /// Whether the token is older than the ring, and this same request rotated it.
-    is_late_copy: bool,
+    is_late_retry: bool,
     /// The start of the token's grace, if the token is the head's direct predecessor.
     grace_start: UnixMs,
 }
 
 impl RotationCase {
     /// Compares the origin of the presentation with the family's device and address.
-    fn origin_match(&self, shown: &Presentation<'_>) -> OriginMatch {
+    fn origin_match(&self, presentation: &Presentation<'_>) -> OriginMatch {
         let row = &self.loaded.row;
-        let origin = &shown.command.origin;
+        let origin = &presentation.command.origin;
         let device = row.device.as_ref().zip(origin.device.as_ref());
         let ip = row.ip.as_ref().zip(origin.ip.as_ref());
         OriginMatch {
-            same_device: device.map(|(known, from)| known == from),
-            same_ip: ip.map(|(known, from)| known == from),
+            same_device: device.map(|(stored, presented)| stored == presented),
+            same_ip: ip.map(|(stored, presented)| stored == presented),
         }
     }
 
     /// Whether this exact token was presented in the rotation of `spent`. An alias has the same
     /// generation, but can't open the seal.
-    fn is(&self, spent: &Spent) -> bool {
+    fn matches_spent(&self, spent: &Spent) -> bool {
         spent.digest == self.token.digest
     }
 }
@@ -115,59 +115,68 @@ pub(crate) enum RotationDecision {
 pub(crate) fn apply_table(
     case: &RotationCase,
     tenant: &Tenant,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
 ) -> RotationDecision {
     let row = &case.loaded.row;
-    let command = shown.command;
-    let at = shown.at();
+    let command = presentation.command;
+    let presented_at = presentation.presented_at();
 
     // 1, 2, 3: forgotten, revoked, expired.
-    if let Some(refusal) = case.loaded.liveness(shown.now, at).refusal() {
+    if let Some(refusal) = case.loaded.liveness(presentation.now, presented_at).refusal() {
         return RotationDecision::Refused(refusal);
     }
     // 4: a mismatch must not revoke the family, or anyone could do that.
     if command.client != row.client {
         return RotationDecision::ClientMismatch;
     }
-    if !proves(&row.binding, &command.binding) {
+    if !satisfies_binding(&row.binding, &command.binding) {
         return RotationDecision::BindingMismatch;
     }
     // 5: never revokes. The store was rolled back or forked, and a revocation would not help.
-    let place = row.place(&case.token);
-    if place == ChainPlace::Foreign {
+    let location = row.locate(&case.token);
+    if location == ChainLocation::Foreign {
         return RotationDecision::Integrity;
     }
-    if names_another_request(case, place, shown) {
+    if reuses_request_id(case, location, presentation) {
         return RotationDecision::Refused(Refusal::NameReused);
     }
-    let ring = match place {
-        ChainPlace::Ring(index) => Some((index, &row.ring[index])),
+    let ring = match location {
+        ChainLocation::Ring(index) => Some((index, &row.ring[index])),
         // 6: the head. The rate limit is checked first, and changes nothing.
-        ChainPlace::Head => {
-            return match allowance(row.arrival, tenant, shown.now) {
-                Ok(_) if case.taken.is_some() => RotationDecision::Refused(Refusal::DigestInUse),
+        ChainLocation::Head => {
+            return match check_rate_limit(row.arrival, tenant, presentation.now) {
+                Ok(_) if case.existing_successor.is_some() => {
+                    RotationDecision::Refused(Refusal::DigestInUse)
+                }
                 Ok(_) => RotationDecision::Rotate,
                 Err(retry_after) => RotationDecision::RateLimited { retry_after },
             };
         }
-        ChainPlace::Older | ChainPlace::Foreign => None,
+        ChainLocation::Older | ChainLocation::Foreign => None,
     };
     if let Some((index, spent)) = ring {
-        let seal = row.answerable_seal(case.grace_start, shown.now).filter(|_| index == 0);
+        let seal = row.replayable_seal(case.grace_start, presentation.now).filter(|_| index == 0);
         // 7: a retry, which is allowed even after the grace window.
-        if is_retry(spent, shown) {
+        if is_retry(spent, presentation) {
             return match seal {
-                Some(seal) => RotationDecision::Replay(seal.clone(), case.origin_match(shown)),
+                Some(seal) => {
+                    RotationDecision::Replay(seal.clone(), case.origin_match(presentation))
+                }
                 None => RotationDecision::Superseded { older_than_ring: false },
             };
         }
-        let settled = row.head.confirmed_at.is_some_and(|used| used.passed(limits::SETTLE, at));
-        let awaited = index == 0
+        let settled = row
+            .head
+            .confirmed_at
+            .is_some_and(|used| used.passed(limits::SUCCESSOR_SETTLE_TIME, presented_at));
+        let has_extended_grace = index == 0
             && !settled
-            && (row.grace.is_until_used() || !case.grace_start.passed(row.grace.time(), at));
-        let begun =
+            && (row.grace.is_until_used()
+                || !case.grace_start.passed(row.grace.time(), presented_at));
+        let grace_began =
             if Fault::SlidingGrace.is_planted() { row.head.made_at } else { spent.rotated_at };
-        let within_grace = awaited || !begun.passed(row.grace.time(), at);
+        let within_grace =
+            has_extended_grace || !grace_began.passed(row.grace.time(), presented_at);
         if Fault::SecondSuccessor.is_planted() && within_grace && index == 0 {
             return RotationDecision::Rotate;
         }
@@ -175,7 +184,7 @@ pub(crate) fn apply_table(
         if let Some(seal) = seal
             && within_grace
             && !settled
-            && let Some(decision) = share(case, shown, spent, seal)
+            && let Some(decision) = decide_for_sibling(case, presentation, spent, seal)
         {
             return decision;
         }
@@ -183,34 +192,37 @@ pub(crate) fn apply_table(
         if within_grace {
             return RotationDecision::Superseded { older_than_ring: false };
         }
-    } else if case.is_late_copy {
+    } else if case.is_late_retry {
         // 7: a retry whose token has already left the ring.
         return RotationDecision::Superseded { older_than_ring: false };
-    } else if row.ring.last().is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), at))
+    } else if row
+        .ring
+        .last()
+        .is_some_and(|oldest| !oldest.rotated_at.passed(row.grace.time(), presented_at))
     {
         // 9: rotated so fast that the ring no longer contains the token.
         return RotationDecision::Superseded { older_than_ring: true };
     }
     // 10: any other authenticated ancestor.
-    RotationDecision::Reuse(reuse(case, tenant, shown, ring))
+    RotationDecision::Reuse(classify_reuse(case, tenant, presentation, ring))
 }
 
 /// Row 8: decides how a sibling shares in a rotation. Returns `None` if the successor was not
 /// sealed for the sibling's token.
-fn share(
+fn decide_for_sibling(
     case: &RotationCase,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
     spent: &Spent,
     seal: &Bytes,
 ) -> Option<RotationDecision> {
     let row = &case.loaded.row;
-    let origin_match = case.origin_match(shown);
-    if let (Losers::Adopt, Some(chain)) = (shown.command.losers, &row.opaque) {
-        match &case.taken {
-            Some(own) if own.is_head_of(case.token.family, row) => {
+    let origin_match = case.origin_match(presentation);
+    if let (Losers::Adopt, Some(chain)) = (presentation.command.losers, &row.opaque) {
+        match &case.existing_successor {
+            Some(alias) if alias.is_head_of(case.token.family, row) => {
                 return Some(RotationDecision::Adopted {
-                    since: own.position,
-                    at: own.at,
+                    since: alias.position,
+                    at: alias.at,
                     origin_match,
                 });
             }
@@ -221,87 +233,94 @@ fn share(
             None => {}
         }
     }
-    (case.is(spent) && !seal.is_empty())
+    (case.matches_spent(spent) && !seal.is_empty())
         .then(|| RotationDecision::Replay(seal.clone(), origin_match))
 }
 
 /// Whether the caller proved every key that the family is bound to. Other keys don't matter.
-pub(crate) fn proves(bound: &Binding, proved: &Binding) -> bool {
+pub(crate) fn satisfies_binding(bound: &Binding, proved: &Binding) -> bool {
     let jkt = bound.jkt.is_none() || bound.jkt == proved.jkt;
     jkt && (bound.x5t_s256.is_none() || bound.x5t_s256 == proved.x5t_s256)
 }
 
 /// Whether this request rotated `spent`. Retries are recognized for as long as replies are cached.
 /// After that, a captured request is treated like any other.
-fn is_retry(spent: &Spent, shown: &Presentation<'_>) -> bool {
-    spent.request == shown.request.id && !spent.rotated_at.passed(REMEMBERED, shown.now)
+fn is_retry(spent: &Spent, presentation: &Presentation<'_>) -> bool {
+    spent.request == presentation.request.id
+        && !spent.rotated_at.passed(REPLY_RETENTION, presentation.now)
 }
 
 /// Whether this request's id was already used to rotate another token of the family.
-fn names_another_request(case: &RotationCase, place: ChainPlace, shown: &Presentation<'_>) -> bool {
+fn reuses_request_id(
+    case: &RotationCase,
+    location: ChainLocation,
+    presentation: &Presentation<'_>,
+) -> bool {
     let ring = case.loaded.row.ring.iter().enumerate();
-    let mut named = ring.filter(|(_, spent)| is_retry(spent, shown));
-    named.any(|(index, spent)| place != ChainPlace::Ring(index) || !case.is(spent))
+    let mut same_request = ring.filter(|(_, spent)| is_retry(spent, presentation));
+    same_request
+        .any(|(index, spent)| location != ChainLocation::Ring(index) || !case.matches_spent(spent))
 }
 
-fn reuse(
+fn classify_reuse(
     case: &RotationCase,
     tenant: &Tenant,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
     ring: Option<(usize, &Spent)>,
 ) -> Reuse {
-    let spared = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
+    let is_exempt = tenant.settings.shadow || tenant.is_compromised(case.token.kid);
     let head = case.loaded.row.head.generation;
-    let OriginMatch { same_device, same_ip } = case.origin_match(shown);
+    let OriginMatch { same_device, same_ip } = case.origin_match(presentation);
     Reuse {
         class: match ring {
             Some((0, _)) => ReuseClass::Predecessor,
             Some(_) => ReuseClass::Recent,
             None => ReuseClass::Ancestor,
         },
-        age: ring.map(|(_, spent)| shown.at().since(spent.rotated_at)),
+        age: ring.map(|(_, spent)| presentation.presented_at().since(spent.rotated_at)),
         generation_gap: head.0 - case.token.generation.0,
         same_device,
         same_ip,
-        revoked: !spared,
+        revoked: !is_exempt,
     }
 }
 
 /// Applies the rate limit, using the generic cell rate algorithm (ITU-T I.371) in whole
 /// milliseconds. Returns the next arrival time if a rotation is allowed now, or else the retry
 /// delay.
-fn allowance(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, DurationMs> {
+fn check_rate_limit(arrival: UnixMs, tenant: &Tenant, now: UnixMs) -> Result<UnixMs, DurationMs> {
     let settings = &tenant.settings;
     let Some(interval) = 1_000_u64.checked_div(u64::from(settings.rotations_per_s)) else {
         return Ok(arrival);
     };
-    let slack = DurationMs(interval * u64::from(settings.rotation_burst.saturating_sub(1)));
-    let early = arrival.since(now.plus(slack));
-    match early {
+    let burst_tolerance =
+        DurationMs(interval * u64::from(settings.rotation_burst.saturating_sub(1)));
+    let delay = arrival.since(now.plus(burst_tolerance));
+    match delay {
         DurationMs(0) => Ok(arrival.max(now).plus(DurationMs(interval))),
-        early => Err(early),
+        delay => Err(delay),
     }
 }
 
 /// Reads the rows for a rotation and evaluates it. `None` if there is no such family.
 pub(crate) fn decide(
     rows: TenantRows<'_>,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
 ) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
-    if let Err(wrong) = shown.command.check() {
-        return Ok((None, RotationDecision::Refused(wrong.into())));
+    if let Err(violation) = presentation.command.check() {
+        return Ok((None, RotationDecision::Refused(violation.into())));
     }
-    let decided = decide_at(rows, shown)?;
+    let decided = decide_at(rows, presentation)?;
     // A family that expired by a clock jump may become active again, so reuse must still revoke it.
     let has_expired = match &decided.1 {
         RotationDecision::Refused(Refusal::Expired { .. } | Refusal::NotFound) => true,
-        RotationDecision::Refused(Refusal::Revoked(by)) => by.is_by_clock(),
+        RotationDecision::Refused(Refusal::Revoked(by)) => by.is_expiry(),
         _ => false,
     };
     if has_expired
         && let Some(now) = clock::without_recent_jump(rows.tables, rows.now)?
         && let theft @ (_, RotationDecision::Reuse(_)) =
-            decide_at(rows.tenant.rows(rows.tables, now), &Presentation { now, ..*shown })?
+            decide_at(rows.tenant.rows(rows.tables, now), &Presentation { now, ..*presentation })?
     {
         return Ok(theft);
     }
@@ -310,35 +329,40 @@ pub(crate) fn decide(
 
 fn decide_at(
     rows: TenantRows<'_>,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
 ) -> RowsResult<(Option<RotationCase>, RotationDecision)> {
-    let found = opaque::resolve(rows, &shown.command.token)?;
+    let found = opaque::resolve(rows, &presentation.command.token)?;
     let Some((token, loaded)) = found else {
         return Ok((None, RotationDecision::Refused(Refusal::NotFound)));
     };
-    let taken = match loaded.row.opaque {
-        Some(_) => opaque::find(rows, shown.command.successor)?,
+    let existing_successor = match loaded.row.opaque {
+        Some(_) => opaque::find(rows, presentation.command.successor)?,
         None => None,
     };
-    let taken = taken.map(|(ancestor, _)| ancestor);
-    let is_late_copy =
-        trail::contains(rows, token.family, &loaded.row, token.generation, shown.request.id)?;
+    let existing_successor = existing_successor.map(|(ancestor, _)| ancestor);
+    let is_late_retry = trail::contains(
+        rows,
+        token.family,
+        &loaded.row,
+        token.generation,
+        presentation.request.id,
+    )?;
     let head = &loaded.row.head;
     let grace_start = if head.generation.0.checked_sub(1) == Some(token.generation.0) {
         grace::start(rows, token.family, &loaded.row)?
     } else {
         head.made_at
     };
-    let case = RotationCase { loaded, token, taken, is_late_copy, grace_start };
-    let decision = apply_table(&case, rows.tenant, shown);
+    let case = RotationCase { loaded, token, existing_successor, is_late_retry, grace_start };
+    let decision = apply_table(&case, rows.tenant, presentation);
     Ok((Some(case), decision))
 }
 
 /// Builds the reply for a decision. `new_reply` creates a reply at the current position.
-pub(crate) fn answer(
+pub(crate) fn build_reply(
     case: Option<&RotationCase>,
     decision: RotationDecision,
-    plain: impl FnOnce(Result<Done, Refusal>) -> Reply,
+    new_reply: impl FnOnce(Result<Done, Refusal>) -> Reply,
 ) -> Reply {
     let row = case.map(|case| &case.loaded.row);
     let head = row.map_or(Generation(0), |row| row.head.generation);
@@ -365,7 +389,7 @@ pub(crate) fn answer(
                     (head.position, head.made_at, Done::Replayed(replayed))
                 }
                 RotationDecision::Adopt(origin_match) => {
-                    return plain(Ok(Done::Adopted(Adopted { rotated, origin_match })));
+                    return new_reply(Ok(Done::Adopted(Adopted { rotated, origin_match })));
                 }
                 RotationDecision::Adopted { since, at, origin_match } => {
                     (since, at, Done::Adopted(Adopted { rotated, origin_match }))
@@ -375,7 +399,7 @@ pub(crate) fn answer(
             return Reply { position, at, outcome: Ok(done) };
         }
     };
-    plain(outcome)
+    new_reply(outcome)
 }
 
 /// Applies `Rotate` in an entry.
@@ -385,19 +409,19 @@ pub(crate) fn rotate(
     request: RequestName,
     command: &Rotate,
 ) -> RowsResult<Reply> {
-    let shown = Presentation { command, request, now: ctx.now };
-    let (mut case, decision) = decide(ctx.rows_of(tenant), &shown)?;
+    let presentation = Presentation { command, request, now: ctx.now };
+    let (mut case, decision) = decide(ctx.tenant_rows(tenant), &presentation)?;
     if let Some(case) = &mut case {
-        carry_out(ctx, tenant, &shown, case, &decision)?;
+        apply_decision(ctx, tenant, &presentation, case, &decision)?;
     }
-    Ok(answer(case.as_ref(), decision, |outcome| ctx.reply(outcome)))
+    Ok(build_reply(case.as_ref(), decision, |outcome| ctx.reply(outcome)))
 }
 
 /// Writes the changes of a decision and emits its events.
-fn carry_out(
+fn apply_decision(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
     case: &mut RotationCase,
     decision: &RotationDecision,
 ) -> RowsResult<()> {
@@ -405,10 +429,10 @@ fn carry_out(
     let family = Some(case.token.family);
     let presented = case.token.generation;
     match decision {
-        RotationDecision::Rotate => advance(ctx, tenant, shown, case)?,
-        RotationDecision::Adopt(_) => adopt(ctx, id, shown, case)?,
+        RotationDecision::Rotate => advance_head(ctx, tenant, presentation, case)?,
+        RotationDecision::Adopt(_) => adopt(ctx, id, presentation, case)?,
         RotationDecision::ClientMismatch => {
-            let presented = shown.command.client.clone();
+            let presented = presentation.command.client.clone();
             ctx.event(id, family, EventKind::ClientMismatch { presented });
         }
         RotationDecision::BindingMismatch => ctx.event(id, family, EventKind::BindingMismatch),
@@ -422,19 +446,19 @@ fn carry_out(
         RotationDecision::Reuse(reuse) => {
             ctx.event(id, family, EventKind::Reuse(reuse.clone()));
             let row = &case.loaded.row;
-            let from = &shown.command.origin;
+            let origin = &presentation.command.origin;
             let release = row.attributes.iter().find(|(name, _)| **name == *"release");
             let event = LoginEvent {
-                client: shown.command.client.clone(),
-                device: from.device.clone(),
-                ip: from.ip.clone(),
+                client: presentation.command.client.clone(),
+                device: origin.device.clone(),
+                ip: origin.ip.clone(),
                 release: release.map(|(_, value)| value.clone()),
                 ..row.event(ctx, case.token.family, LoginEventKind::Reused(reuse.clone()))
             };
             ctx.replies.login(id, &row.subject, event);
             if reuse.revoked {
-                let by = ctx.kills(RevocationCause::Reuse, None);
-                super::revoke::kill(ctx, id, case.token.family, &mut case.loaded, by);
+                let by = ctx.revocation(RevocationCause::Reuse, None);
+                super::revoke::mark_revoked(ctx, id, case.token.family, &mut case.loaded, by);
             }
         }
         RotationDecision::Refused(_)
@@ -447,10 +471,10 @@ fn carry_out(
 }
 
 /// Row 6: the head becomes the newest predecessor, and the successor becomes the head.
-fn advance(
+fn advance_head(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
     case: &mut RotationCase,
 ) -> RowsResult<()> {
     let RotationCase { loaded, token, .. } = case;
@@ -458,37 +482,37 @@ fn advance(
     let now = ctx.now;
     assert_eq!(loaded.revoked, None, "a revoked family can't rotate");
     let before = row.head.generation;
-    let pause = now.since(row.head.made_at);
-    if let Ok(arrival) = allowance(row.arrival, tenant, now) {
+    let idle_time = now.since(row.head.made_at);
+    if let Ok(arrival) = check_rate_limit(row.arrival, tenant, now) {
         row.arrival = arrival;
     }
-    let request = shown.request.id;
-    let left = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
+    let request = presentation.request.id;
+    let evicted = if row.ring.len() == limits::RING_LEN { row.ring.pop() } else { None };
     row.ring.insert(0, Spent { digest: token.digest, request, rotated_at: now });
     row.head = super::row::Head {
         generation: before.next(),
-        digest: shown.command.successor,
+        digest: presentation.command.successor,
         kid: if row.opaque.is_some() { opaque::NO_KEY } else { tenant.kid },
         position: ctx.position,
         made_at: now,
         confirmed_at: None,
-        seal: Some(shown.command.seal.clone()),
+        seal: Some(presentation.command.seal.clone()),
     };
     row.is_brief = ctx.level >= Level::OF_BRIEF_FAMILIES;
     row.idle_expires_at = now.plus(row.idle).min(row.expires_at);
-    if shown.command.origin.ip.is_some() {
-        row.ip = shown.command.origin.ip.clone();
+    if presentation.command.origin.ip.is_some() {
+        row.ip = presentation.command.origin.ip.clone();
     }
     assert!(row.head.generation > before, "generations only grow");
-    if let Some(left) = left {
-        trail::extend(ctx, &tenant.id, token.family, row, &left)?;
+    if let Some(evicted) = evicted {
+        trail::extend(ctx, &tenant.id, token.family, row, &evicted)?;
     }
     if row.opaque.is_some() {
-        opaque::follow(ctx, &tenant.id, token.family, row)?;
+        opaque::record_rotation(ctx, &tenant.id, token.family, row)?;
     }
     row.check();
-    if pause >= limits::LOGIN_PAUSE {
-        row.note(ctx, &tenant.id, token.family, LoginEventKind::Refreshed(pause));
+    if idle_time >= limits::LOGIN_IDLE_THRESHOLD {
+        row.emit_login_event(ctx, &tenant.id, token.family, LoginEventKind::Refreshed(idle_time));
     }
     let key = std::mem::take(&mut loaded.key);
     ctx.put(key, Some(&loaded.bytes), row.encode());
@@ -499,14 +523,21 @@ fn advance(
 fn adopt(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    shown: &Presentation<'_>,
+    presentation: &Presentation<'_>,
     case: &mut RotationCase,
 ) -> RowsResult<()> {
     let RotationCase { loaded, token, .. } = case;
     assert_eq!(loaded.revoked, None, "a revoked family can't adopt a token");
     let family = token.family;
     let head = loaded.row.head.generation;
-    opaque::remember(ctx, id, family, loaded.row.created, head, shown.command.successor)?;
+    opaque::insert_digest(
+        ctx,
+        id,
+        family,
+        loaded.row.created,
+        head,
+        presentation.command.successor,
+    )?;
     let chain = loaded.row.opaque.as_mut().expect("native tokens are never adopted");
     chain.aliases += 1;
     loaded.row.check();

@@ -19,7 +19,7 @@ pub use jeton_types::read::FamilyView;
 
 use super::{LoadedFamily, opaque};
 use crate::codec::plain::{Plain as _, PlainError, Reader, plain, rare};
-use crate::codec::{BRIEF, decode_plain, encode_plain};
+use crate::codec::{COMPACT_FORM, decode_plain, encode_plain};
 use crate::command::{Binding, CreateFamily, Grace, PresentedToken};
 use crate::context::Context;
 use crate::context::level::Level;
@@ -171,7 +171,7 @@ rare!(RevokedBy, Suspended);
 
 /// The location of a presented token in its family's chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ChainPlace {
+pub(crate) enum ChainLocation {
     /// Newer than the head, or with a different secret than the row stores for its generation.
     Foreign,
     /// The head itself.
@@ -191,22 +191,22 @@ impl FamilyRow {
     /// Decodes a stored row.
     pub(crate) fn decode(bytes: &[u8]) -> RowsResult<Self> {
         let (row, links) = decode_plain(bytes)?;
-        Ok(Self { links, is_brief: bytes[0] == BRIEF, ..row })
+        Ok(Self { links, is_brief: bytes[0] == COMPACT_FORM, ..row })
     }
 
     /// Returns the idle expiry of an encoded row, if the family has rotated and is not itself
     /// revoked or suspended. Decodes only the beginning of the row.
-    pub(crate) fn prolonged_until(bytes: &[u8]) -> Result<Option<UnixMs>, PlainError> {
+    pub(crate) fn peek_idle_expiry(bytes: &[u8]) -> Result<Option<UnixMs>, PlainError> {
         let Some((form, body)) = bytes.split_first() else { return Ok(None) };
-        let from = &mut Reader::new(body, *form == BRIEF);
-        let generation = Generation::read(from)?;
-        <((SecretDigest, Kid), (Position, UnixMs))>::skip(from)?;
-        Option::<UnixMs>::skip(from)?;
-        Option::<Bytes>::skip(from)?;
-        Vec::<Spent>::skip(from)?;
-        let (idle_expires_at, _arrival) = <(UnixMs, UnixMs)>::read(from)?;
-        Option::<Bytes>::skip(from)?;
-        let is_active = <[u8; 2]>::read(from)? == [0, 0];
+        let reader = &mut Reader::new(body, *form == COMPACT_FORM);
+        let generation = Generation::read(reader)?;
+        <((SecretDigest, Kid), (Position, UnixMs))>::skip(reader)?;
+        Option::<UnixMs>::skip(reader)?;
+        Option::<Bytes>::skip(reader)?;
+        Vec::<Spent>::skip(reader)?;
+        let (idle_expires_at, _arrival) = <(UnixMs, UnixMs)>::read(reader)?;
+        Option::<Bytes>::skip(reader)?;
+        let is_active = <[u8; 2]>::read(reader)? == [0, 0];
         Ok((generation > Generation(0) && is_active).then_some(idle_expires_at))
     }
 
@@ -226,9 +226,9 @@ impl FamilyRow {
     }
 
     /// Returns the roots that the family depends on.
-    pub(crate) fn roots(&self, itself: FamilyId) -> Roots<'_> {
+    pub(crate) fn roots(&self, family: FamilyId) -> Roots<'_> {
         Roots {
-            itself: RootsOwner::Family(itself),
+            owner: RootsOwner::Family(family),
             subject: Some(&self.subject),
             client: Some(&self.client),
             device: self.device.as_ref(),
@@ -238,13 +238,13 @@ impl FamilyRow {
             origin: self.origin,
             created: self.created,
             authenticated_at: self.authenticated_at,
-            cut_by_restore: true,
+            is_revoked_by_restore: true,
         }
     }
 
     /// Returns the fields that predicates match. A rotation may change the address, and an update
     /// may change the attributes.
-    pub(crate) fn facts(&self) -> MatchedFields<'_> {
+    pub(crate) fn matched_fields(&self) -> MatchedFields<'_> {
         MatchedFields {
             subject: &self.subject,
             client: Some(&self.client),
@@ -270,25 +270,30 @@ impl FamilyRow {
 
     /// Locates `token` in the chain. Digests are compared in constant time. An opaque token was
     /// looked up by its digest, so its generation is already verified.
-    pub(crate) fn place(&self, token: &PresentedToken) -> ChainPlace {
-        let known = self.opaque.is_some();
+    pub(crate) fn locate(&self, token: &PresentedToken) -> ChainLocation {
+        let is_verified = self.opaque.is_some();
         let Some(gap) = self.head.generation.0.checked_sub(token.generation.0) else {
-            return ChainPlace::Foreign;
+            return ChainLocation::Foreign;
         };
-        let Some(behind) = gap.checked_sub(1) else {
-            let genuine = known || token.digest == self.head.digest;
-            return if genuine { ChainPlace::Head } else { ChainPlace::Foreign };
+        let Some(ring_offset) = gap.checked_sub(1) else {
+            let genuine = is_verified || token.digest == self.head.digest;
+            return if genuine { ChainLocation::Head } else { ChainLocation::Foreign };
         };
-        match usize::try_from(behind).ok().and_then(|at| Some((at, self.ring.get(at)?))) {
-            None => ChainPlace::Older,
-            Some((at, spent)) if known || spent.digest == token.digest => ChainPlace::Ring(at),
-            Some(_) => ChainPlace::Foreign,
+        match usize::try_from(ring_offset)
+            .ok()
+            .and_then(|index| Some((index, self.ring.get(index)?)))
+        {
+            None => ChainLocation::Older,
+            Some((index, spent)) if is_verified || spent.digest == token.digest => {
+                ChainLocation::Ring(index)
+            }
+            Some(_) => ChainLocation::Foreign,
         }
     }
 
     /// Returns the head's seal if a reply may still contain it. The grace counts from
     /// `grace_start`.
-    pub(crate) fn answerable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
+    pub(crate) fn replayable_seal(&self, grace_start: UnixMs, now: UnixMs) -> Option<&Bytes> {
         self.head.seal.as_ref().filter(|_| now < self.seal_ends_at(grace_start))
     }
 
@@ -301,13 +306,13 @@ impl FamilyRow {
             grace_start.plus(DurationMs(time))
         };
         match self.head.confirmed_at {
-            Some(confirmed_at) => window.min(confirmed_at.plus(limits::SETTLE)),
+            Some(confirmed_at) => window.min(confirmed_at.plus(limits::SUCCESSOR_SETTLE_TIME)),
             None => window,
         }
     }
 
     /// Marks the family as revoked, and erases its seal.
-    pub(crate) fn die(&mut self, by: RevokedBy) {
+    pub(crate) fn mark_revoked(&mut self, by: RevokedBy) {
         assert!(self.dead.is_none(), "the family is already revoked");
         self.dead = Some(by);
         self.head.seal = None;
@@ -334,7 +339,7 @@ impl FamilyRow {
     }
 
     /// Emits a login event for the family.
-    pub(crate) fn note(
+    pub(crate) fn emit_login_event(
         &self,
         ctx: &mut Context<'_>,
         tenant: &TenantId,
@@ -372,8 +377,8 @@ pub(super) fn new(
     // the family.
     let expires_at = session.map_or(expires_at, |session| expires_at.min(session.expires_at));
     let authenticated_at = match (command.authenticated_at, session) {
-        (Some(read), Some(session)) => Some(read.min(session.authenticated_at)),
-        (read, session) => read.or(session.map(|session| session.authenticated_at)),
+        (Some(checked_at), Some(session)) => Some(checked_at.min(session.authenticated_at)),
+        (checked_at, session) => checked_at.or(session.map(|session| session.authenticated_at)),
     };
     // The user of an imported token has authenticated before the import.
     let authenticated_at = authenticated_at.or(command.issued_at.map(|_| ctx.position));
@@ -413,7 +418,7 @@ pub(super) fn new(
         authenticated_at,
         expires_at,
         idle,
-        grace: command.grace.unwrap_or_else(|| Grace::default_of(settings)),
+        grace: command.grace.unwrap_or_else(|| Grace::tenant_default(settings)),
         attributes: command.attributes.clone(),
         payload: command.payload.clone(),
         links: Links { grant: command.grant.clone(), parent: command.parent, trail: Bytes::new() },

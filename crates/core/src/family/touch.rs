@@ -12,7 +12,7 @@ use crate::limits;
 use crate::reply::{Done, EventKind, Refusal};
 use crate::tenant::Tenant;
 
-use super::{ChainPlace, grace, opaque};
+use super::{ChainLocation, grace, opaque};
 
 pub(crate) fn touch(
     ctx: &mut Context<'_>,
@@ -20,22 +20,22 @@ pub(crate) fn touch(
     request: RequestName,
     command: &Touch,
 ) -> Outcome {
-    let found = opaque::resolve(ctx.rows_of(tenant), &command.token)?;
+    let found = opaque::resolve(ctx.tenant_rows(tenant), &command.token)?;
     let (token, mut loaded) = found.ok_or(Refusal::NotFound)?;
-    let at = ctx.now.minus(request.age);
-    loaded.liveness(ctx.now, at).alive()?;
+    let presented_at = ctx.now.minus(request.age);
+    loaded.liveness(ctx.now, presented_at).require_active()?;
     let head = loaded.row.head.generation;
-    match loaded.row.place(&token) {
-        ChainPlace::Foreign => {
+    match loaded.row.locate(&token) {
+        ChainLocation::Foreign => {
             let presented = token.generation;
             ctx.event(&tenant.id, Some(token.family), EventKind::Integrity { presented, head });
             Err(Refusal::Integrity { head }.into())
         }
-        ChainPlace::Ring(_) | ChainPlace::Older => Ok(Done::Superseded { head }),
-        ChainPlace::Head => {
+        ChainLocation::Ring(_) | ChainLocation::Older => Ok(Done::Superseded { head }),
+        ChainLocation::Head => {
             if loaded.row.head.confirmed_at.is_none() {
                 loaded.row.head.confirmed_at = Some(ctx.now);
-                grace::erase_old_seal(ctx.rows_of(tenant), token.family, &mut loaded.row)?;
+                grace::erase_old_seal(ctx.tenant_rows(tenant), token.family, &mut loaded.row)?;
                 ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());
             }
             Ok(Done::Touched)

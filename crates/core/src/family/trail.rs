@@ -25,7 +25,7 @@ use crate::context::{Context, expiry};
 use crate::ids::{DurationMs, FamilyId, Generation, RequestId, TenantId, UnixMs};
 use crate::limits;
 use crate::planted::Fault;
-use crate::request::REMEMBERED;
+use crate::request::REPLY_RETENTION;
 use crate::rows::keys;
 use crate::tables::RowsResult;
 use crate::tables::digest::bytes_digest;
@@ -46,18 +46,18 @@ pub(crate) struct TrailPage {
 
 impl TrailPage {
     pub(crate) fn forgotten_at(&self) -> UnixMs {
-        self.followed_at.plus(REMEMBERED)
+        self.followed_at.plus(REPLY_RETENTION)
     }
 
     /// Returns the request hash and time of the rotation `offset` generations before the page's
     /// last.
-    fn rotation(&self, behind: usize) -> Option<([u8; 4], UnixMs)> {
+    fn rotation(&self, offset: usize) -> Option<([u8; 4], UnixMs)> {
         let marks = self.marks.as_chunks::<MARK_BYTES>().0.iter().rev();
-        let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, pause @ ..]| {
-            *at = at.minus(DurationMs(u32::from_le_bytes(pause).into()));
+        let mut rotations = marks.scan(self.followed_at, |at, &[a, b, c, d, interval @ ..]| {
+            *at = at.minus(DurationMs(u32::from_le_bytes(interval).into()));
             Some(([a, b, c, d], *at))
         });
-        rotations.nth(behind)
+        rotations.nth(offset)
     }
 }
 
@@ -66,7 +66,7 @@ fn hash(request: RequestId) -> [u8; 4] {
 }
 
 /// Returns the newest generation that has left the ring, if any.
-fn newest(row: &FamilyRow) -> Option<u64> {
+fn newest_evicted(row: &FamilyRow) -> Option<u64> {
     row.head.generation.0.checked_sub(limits::RING_LEN as u64 + 1)
 }
 
@@ -76,16 +76,20 @@ pub(super) fn extend(
     id: &TenantId,
     family: FamilyId,
     row: &mut FamilyRow,
-    left: &Spent,
+    evicted: &Spent,
 ) -> RowsResult<()> {
     let earlier = std::mem::take(&mut row.links.trail);
-    let (Some(generation), Some(next)) = (newest(row), row.ring.last()) else { return Ok(()) };
-    if ctx.level < Level::OF_ROTATION_TRAILS || left.rotated_at.passed(REMEMBERED, ctx.now) {
+    let (Some(generation), Some(next)) = (newest_evicted(row), row.ring.last()) else {
+        return Ok(());
+    };
+    if ctx.level < Level::OF_ROTATION_TRAILS || evicted.rotated_at.passed(REPLY_RETENTION, ctx.now)
+    {
         return Ok(());
     }
     // The interval is shorter than the retention of replies, so it fits in 32 bits.
-    let pause = next.rotated_at.since(left.rotated_at).0 as u32;
-    let marks = Bytes::from([&earlier[..], &hash(left.request), &pause.to_le_bytes()].concat());
+    let interval = next.rotated_at.since(evicted.rotated_at).0 as u32;
+    let marks =
+        Bytes::from([&earlier[..], &hash(evicted.request), &interval.to_le_bytes()].concat());
     if generation % PAGE_LEN < PAGE_LEN - 1 {
         row.links.trail = marks;
         return Ok(());
@@ -103,23 +107,27 @@ pub(super) fn contains(
     Generation(generation): Generation,
     request: RequestId,
 ) -> RowsResult<bool> {
-    let (Some(newest), Some(next)) = (newest(row), row.ring.last()) else { return Ok(false) };
+    let (Some(newest), Some(next)) = (newest_evicted(row), row.ring.last()) else {
+        return Ok(false);
+    };
     if generation > newest || Fault::ForgottenRotation.is_planted() {
         return Ok(false);
     }
-    let number = generation / PAGE_LEN;
-    let last = number * PAGE_LEN + (PAGE_LEN - 1);
+    let page_number = generation / PAGE_LEN;
+    let last = page_number * PAGE_LEN + (PAGE_LEN - 1);
     let page = if last > newest {
         Some(TrailPage { followed_at: next.rotated_at, marks: row.links.trail.clone() })
     } else {
-        read_row(rows.tables, &keys::trail_page(rows.id(), family, number))?
+        read_row(rows.tables, &keys::trail_page(rows.id(), family, page_number))?
     };
     let found = page.and_then(|page| page.rotation((last.min(newest) - generation) as usize));
-    Ok(found.is_some_and(|(by, at)| by == hash(request) && !at.passed(REMEMBERED, rows.now)))
+    Ok(found.is_some_and(|(request_hash, at)| {
+        request_hash == hash(request) && !at.passed(REPLY_RETENTION, rows.now)
+    }))
 }
 
 /// Removes the marks in a family's row if all of them are too old. Returns whether it did.
 pub(super) fn erase_old(row: &mut FamilyRow, now: UnixMs) -> bool {
-    let is_old = row.ring.last().is_some_and(|next| next.rotated_at.passed(REMEMBERED, now));
+    let is_old = row.ring.last().is_some_and(|next| next.rotated_at.passed(REPLY_RETENTION, now));
     is_old && !std::mem::take(&mut row.links.trail).is_empty()
 }

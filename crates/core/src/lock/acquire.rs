@@ -24,7 +24,7 @@ use crate::error::Outcome;
 use crate::ids::{DurationMs, Position, TenantId};
 use crate::limits;
 use crate::reply::{Done, Refusal, Reply};
-use crate::request::{self, RecallOutcome, admission};
+use crate::request::{self, ReplyLookup, admission};
 use crate::rows::keys;
 use crate::tables::RowsResult;
 
@@ -37,36 +37,36 @@ pub(crate) fn acquire(
 ) -> RowsResult<Reply> {
     let digest = request::digest(operation);
     // If the id belongs to another request, the lock must not even be read.
-    let was_seen = match request::recall(ctx, id, name, digest)? {
-        RecallOutcome::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
-        RecallOutcome::Reply(_) => true,
-        RecallOutcome::Nothing(_) => false,
+    let is_retry = match request::find_reply(ctx, id, name, digest)? {
+        ReplyLookup::Reply(refused) if refused.outcome.is_err() => return Ok(refused),
+        ReplyLookup::Reply(_) => true,
+        ReplyLookup::Missing(_) => false,
     };
-    if let Err(wrong) = command.check() {
-        let reply = ctx.reply(Err(wrong.into()));
+    if let Err(violation) = command.check() {
+        let reply = ctx.reply(Err(violation.into()));
         let old = request::row(ctx.tables, id, name.id)?;
-        request::remember(ctx, id, name, digest, operation, &reply, old.as_ref())?;
+        request::store_reply(ctx, id, name, digest, operation, &reply, old.as_ref())?;
         return Ok(reply);
     }
     let mut lock = LoadedLock::load(ctx, id, &command.lock)?;
     lock.settle(ctx)?;
     // Settling may have granted the lock to this request.
-    let known = if was_seen { request::remembered(ctx.tables, id, name.id)? } else { None };
-    if let Some(reply) = known
-        && let Some(again) = answer_again(ctx, id, command, &mut lock, reply)?
+    let cached = if is_retry { request::stored_reply(ctx.tables, id, name.id)? } else { None };
+    if let Some(reply) = cached
+        && let Some(retry_reply) = reply_to_retry(ctx, id, command, &mut lock, reply)?
     {
         lock.store(ctx);
-        return Ok(again);
+        return Ok(retry_reply);
     }
     let reply = grant_or_queue(ctx, name, command, &mut lock);
     lock.store(ctx);
     let old = request::row(ctx.tables, id, name.id)?;
-    request::remember(ctx, id, name, digest, operation, &reply, old.as_ref())?;
+    request::store_reply(ctx, id, name, digest, operation, &reply, old.as_ref())?;
     Ok(reply)
 }
 
 /// Returns the reply to a retry, or `None` if the request is no longer in the queue.
-fn answer_again(
+fn reply_to_retry(
     ctx: &mut Context<'_>,
     id: &TenantId,
     command: &Acquire,
@@ -103,11 +103,11 @@ fn grant_or_queue(
     let holder = command.holder.clone();
     let ttl = command.ttl;
     let asked = ctx.position;
-    let left = DurationMs(command.wait.0.saturating_sub(name.age.0));
-    let deadline = ctx.lease_now.plus(left);
+    let remaining_wait = DurationMs(command.wait.0.saturating_sub(name.age.0));
+    let deadline = ctx.lease_now.plus(remaining_wait);
     let waiter = Waiter { holder, ttl, request: name.id, asked, deadline };
     let Some(held) = &lock.row.held else { return lock.grant(ctx, waiter, false) };
-    if left.0 == 0 {
+    if remaining_wait.0 == 0 {
         let refusal = held.refusal(ctx.lease_now);
         return ctx.reply(Err(refusal));
     }
@@ -126,15 +126,16 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
     }
     let id = admission::tenant(command)?;
     ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
-    let Some(reply) = request::remembered(ctx.tables, id, withdraw.acquire)? else {
+    let Some(reply) = request::stored_reply(ctx.tables, id, withdraw.acquire)? else {
         return Ok(Done::Withdrawn);
     };
     let mut lock = LoadedLock::load(ctx, id, &withdraw.lock)?;
-    let since = |asked: Position| withdraw.asked.is_none_or(|known| known == asked);
+    let is_same_attempt =
+        |attempt: Position| withdraw.asked.is_none_or(|expected| expected == attempt);
     match reply.outcome {
         Ok(Done::Granted(granted)) => {
             let held = lock.row.held.as_ref();
-            if held.is_some_and(|held| held.fence == granted.fence && since(held.asked)) {
+            if held.is_some_and(|held| held.fence == granted.fence && is_same_attempt(held.asked)) {
                 lock.vacate(ctx);
             }
         }
@@ -142,10 +143,10 @@ pub(crate) fn withdraw(ctx: &mut Context<'_>, command: &Command, withdraw: &With
             let key = keys::lock_waiter(id, &withdraw.lock, reply.position);
             if let Some(bytes) = ctx.tables.get(&key)? {
                 let waiter: Waiter = decode_row(&bytes)?;
-                if since(waiter.asked) {
+                if is_same_attempt(waiter.asked) {
                     lock.remove_waiter(ctx, &key, &bytes, &waiter);
-                    let answer = ctx.reply(Err(Refusal::Lost));
-                    lock.send_reply(ctx, &key, answer);
+                    let lost_reply = ctx.reply(Err(Refusal::Lost));
+                    lock.send_reply(ctx, &key, lost_reply);
                 }
             }
         }

@@ -21,9 +21,9 @@ use crate::{limits, tenant};
 /// Processes up to `rows_max` due entries of the lease index, earliest first.
 pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    let behind = LeaseMs(ctx.lease_now.0.saturating_add(1));
+    let scan_end = LeaseMs(ctx.lease_now.0.saturating_add(1));
     let from = keys::lease_due_from(LeaseMs(0));
-    let to = keys::lease_due_from(behind);
+    let to = keys::lease_due_from(scan_end);
     // Read one more than may be visited, to find out whether more entries are due.
     let mut due = ctx.tables.scan(&from, &to, rows_max as usize + 1)?;
     let mut more = due.len() > rows_max as usize;
@@ -41,8 +41,8 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
         let found = keys::due_target(entry);
-        let target = found.and_then(|(due, key)| Some((LeaseMs(due), key, keys::lock_of(key)?)));
-        let Some((at, key, (id, lock, _))) = target else {
+        let target = found.and_then(|(due, key)| Some((LeaseMs(due), key, keys::parse_lock(key)?)));
+        let Some((due_at, key, (id, lock, _))) = target else {
             ctx.delete(entry, value);
             continue;
         };
@@ -51,9 +51,9 @@ pub(crate) fn expire(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
             continue;
         }
         let ended = match key[0] {
-            kind::LOCK => visit_lock(ctx, &id, &lock, at, key)?,
+            kind::LOCK => visit_lock(ctx, &id, &lock, due_at, key)?,
             kind::LOCK_WAITER => visit_waiter(ctx, &id, &lock, key)?,
-            kind::LOCK_RESULT => visit_result(ctx, at, key)?,
+            kind::LOCK_RESULT => visit_result(ctx, due_at, key)?,
             other => unreachable!("no row of kind {other} is ended by lease time"),
         };
         reclaimed += u32::from(ended);
@@ -66,17 +66,17 @@ fn visit_lock(
     ctx: &mut Context<'_>,
     id: &TenantId,
     name: &LockName,
-    at: LeaseMs,
+    due_at: LeaseMs,
     key: &[u8],
 ) -> RowsResult<bool> {
     let mut lock = LoadedLock::load(ctx, id, name)?;
     let now = ctx.lease_now;
     let ended = match &mut lock.row.held {
         Some(held) if held.expires > now => {
-            assert_eq!(held.visit, at, "the lock disagrees with the lease index");
+            assert_eq!(held.visit, due_at, "the lock disagrees with the lease index");
             held.visit = held.expires;
             let due = held.expires;
-            unschedule(ctx, at, key);
+            unschedule(ctx, due_at, key);
             schedule(ctx, due, key);
             false
         }
@@ -103,9 +103,9 @@ fn visit_waiter(
     let waiter: Waiter = decode_row(&bytes)?;
     match &lock.row.held {
         Some(held) => {
-            let answer = ctx.reply(Err(held.refusal(ctx.lease_now)));
+            let reply = ctx.reply(Err(held.refusal(ctx.lease_now)));
             lock.remove_waiter(ctx, key, &bytes, &waiter);
-            lock.send_reply(ctx, key, answer);
+            lock.send_reply(ctx, key, reply);
         }
         // The lock is free and no other caller is still waiting: a late grant is better than none.
         None => lock.grant_to_waiter(ctx, key, &bytes, waiter)?,
@@ -114,8 +114,8 @@ fn visit_waiter(
     Ok(true)
 }
 
-fn visit_result(ctx: &mut Context<'_>, at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
-    unschedule(ctx, at, key);
+fn visit_result(ctx: &mut Context<'_>, due_at: LeaseMs, key: &[u8]) -> RowsResult<bool> {
+    unschedule(ctx, due_at, key);
     let Some(bytes) = ctx.tables.get(key)? else { return Ok(false) };
     ctx.delete(key, &bytes);
     Ok(true)

@@ -1,7 +1,7 @@
 //! Commands of lock holders: `Renew`, `Release`, `Publish`. All of them compare lock, holder and
 //! fence. A holder that is too late gets `LOST`, and changes nothing of the next holder's lease.
 
-use super::row::Landed;
+use super::row::FlightResult;
 use super::transitions::LoadedLock;
 use super::{schedule, unschedule};
 use crate::codec::{decode_row, encode};
@@ -17,11 +17,11 @@ use crate::rows::keys;
 pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Outcome {
     command.check()?;
     let mut lost = Vec::new();
-    for (place, lease) in (0..).zip(&command.leases) {
+    for (index, lease) in (0..).zip(&command.leases) {
         let mut lock = LoadedLock::load(ctx, id, &lease.lock)?;
         lock.settle(ctx)?;
         if !lock.is_held_by(ctx, lease) {
-            lost.push(place);
+            lost.push(index);
         } else if let Some(held) = &mut lock.row.held {
             held.expires = held.expires.max(ctx.lease_now.plus(held.ttl));
         }
@@ -33,38 +33,39 @@ pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, command: &Renew) -> Ou
 /// Releases a lock. The same command grants it to the next waiter.
 pub(crate) fn release(ctx: &mut Context<'_>, id: &TenantId, command: &Release) -> Outcome {
     let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
-    let held = lock.is_held_by(ctx, &command.lease);
-    if held {
+    let is_holder = lock.is_held_by(ctx, &command.lease);
+    if is_holder {
         lock.vacate(ctx);
     }
     lock.settle(ctx)?;
     lock.store(ctx);
-    if held { Ok(Done::Released) } else { Err(Refusal::Lost.into()) }
+    if is_holder { Ok(Done::Released) } else { Err(Refusal::Lost.into()) }
 }
 
 /// Publishes a result for the waiters. The holder keeps the lock or releases it.
 pub(crate) fn publish(ctx: &mut Context<'_>, id: &TenantId, command: &Publish) -> Outcome {
     command.check()?;
     let mut lock = LoadedLock::load(ctx, id, &command.lease.lock)?;
-    let held = lock.is_held_by(ctx, &command.lease);
-    if held {
+    let is_holder = lock.is_held_by(ctx, &command.lease);
+    if is_holder {
         let key = keys::lock_result(id, &command.lease.lock);
         let old = ctx.tables.get(&key)?;
         if let Some(old) = &old {
-            let old: Landed = decode_row(old)?;
+            let old: FlightResult = decode_row(old)?;
             assert!(old.fence <= command.lease.fence, "fences only grow");
             unschedule(ctx, old.expires, &key);
         }
         let expires = ctx.lease_now.plus(command.ttl);
-        let landed = Landed { fence: command.lease.fence, sealed: command.sealed.clone(), expires };
+        let result =
+            FlightResult { fence: command.lease.fence, sealed: command.sealed.clone(), expires };
         schedule(ctx, expires, &key);
-        ctx.put(key, old.as_ref(), encode(&landed));
-        lock.changed(ctx);
+        ctx.put(key, old.as_ref(), encode(&result));
+        lock.notify_changed(ctx);
         if command.release {
             lock.vacate(ctx);
         }
     }
     lock.settle(ctx)?;
     lock.store(ctx);
-    if held { Ok(Done::Published) } else { Err(Refusal::Lost.into()) }
+    if is_holder { Ok(Done::Published) } else { Err(Refusal::Lost.into()) }
 }

@@ -9,14 +9,14 @@ use crate::reply::{HeldView, Refusal};
 /// A lock. If it has neither a holder nor waiters, there is no row.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LockRow {
-    pub(crate) held: Option<Held>,
+    pub(crate) held: Option<CurrentLease>,
     /// The number of waiters that have a row.
     pub(crate) waiters: u32,
 }
 
 /// The current lease of a lock.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Held {
+pub(crate) struct CurrentLease {
     pub(crate) holder: HolderId,
     pub(crate) fence: Fence,
     pub(crate) ttl: DurationMs,
@@ -44,14 +44,14 @@ pub(crate) struct Waiter {
 
 /// The published result of a single flight.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Landed {
+pub(crate) struct FlightResult {
     pub(crate) fence: Fence,
     pub(crate) sealed: Bytes,
     /// When the result expires. Its entry in the lease index is due at the same time.
     pub(crate) expires: LeaseMs,
 }
 
-impl Held {
+impl CurrentLease {
     /// Returns the state of the lease at `now`, or `None` if it has expired.
     pub(crate) fn view(&self, now: LeaseMs) -> Option<HeldView> {
         (self.expires > now).then(|| HeldView {

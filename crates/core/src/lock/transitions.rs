@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::row::{Held, LockRow, Waiter};
+use super::row::{CurrentLease, LockRow, Waiter};
 use super::{schedule, unschedule};
 use crate::codec::{decode_row, encode};
 use crate::command::LeaseName;
@@ -17,7 +17,7 @@ use crate::tables::{Pages, RowsResult};
 
 /// The number of waiters per scan. Waiters that have timed out stay queued until their expiry is
 /// processed.
-const WAITERS_PAGE: usize = 32;
+const WAITER_PAGE_ROWS: usize = 32;
 
 /// A lock that a command is changing. Its row is written once, at the end.
 pub(super) struct LoadedLock<'a> {
@@ -64,33 +64,34 @@ impl<'a> LoadedLock<'a> {
     pub(super) fn vacate(&mut self, ctx: &mut Context<'_>) {
         if let Some(held) = self.row.held.take() {
             unschedule(ctx, held.visit, &self.key);
-            self.changed(ctx);
+            self.notify_changed(ctx);
         }
     }
 
     /// Notifies the callers that wait for a flight's result that the lock has changed.
-    pub(super) fn changed(&self, ctx: &mut Context<'_>) {
+    pub(super) fn notify_changed(&self, ctx: &mut Context<'_>) {
         let tenant = self.id.clone();
         let lock = self.name.clone();
         ctx.replies.lease(LeaseNotice::Changed { tenant, lock });
     }
 
     /// Grants the lock, which must be free. `waited` is whether the caller was queued.
-    pub(super) fn grant(&mut self, ctx: &mut Context<'_>, to: Waiter, waited: bool) -> Reply {
+    pub(super) fn grant(&mut self, ctx: &mut Context<'_>, waiter: Waiter, waited: bool) -> Reply {
         assert!(self.row.held.is_none(), "only a free lock can be granted");
         assert!(
             self.granted.is_none(),
             "one command grants a lock once: its position is the fence"
         );
         self.granted = Some(ctx.position);
-        let Waiter { holder, ttl, request, asked, .. } = to;
+        let Waiter { holder, ttl, request, asked, .. } = waiter;
         let mut fence = Fence::from(ctx.position);
         let expires = ctx.lease_now.plus(ttl);
         if Fault::RepeatedFence.is_planted() {
             fence.0 &= !0 << (Position::PLACE_BITS + 4);
         }
         schedule(ctx, expires, &self.key);
-        self.row.held = Some(Held { holder, fence, ttl, expires, visit: expires, request, asked });
+        self.row.held =
+            Some(CurrentLease { holder, fence, ttl, expires, visit: expires, request, asked });
         ctx.reply(Ok(Done::Granted(Granted { fence, ttl, waited })))
     }
 
@@ -99,8 +100,8 @@ impl<'a> LoadedLock<'a> {
         if self.row.held.is_some() || self.row.waiters == 0 {
             return Ok(());
         }
-        let at = |place| keys::lock_waiter(self.id, self.name, Position(place));
-        let mut waiters = Pages::new((at(0), at(u64::MAX)), WAITERS_PAGE);
+        let waiter_key = |position| keys::lock_waiter(self.id, self.name, Position(position));
+        let mut waiters = Pages::new((waiter_key(0), waiter_key(u64::MAX)), WAITER_PAGE_ROWS);
         while let Some(page) = waiters.next(ctx.tables)? {
             for (key, bytes) in &page {
                 let waiter: Waiter = decode_row(bytes)?;
@@ -123,7 +124,7 @@ impl<'a> LoadedLock<'a> {
         let request = waiter.request;
         self.remove_waiter(ctx, key, bytes, &waiter);
         let reply = self.grant(ctx, waiter, true);
-        request::amend(ctx, self.id, request, &reply)?;
+        request::replace_reply(ctx, self.id, request, &reply)?;
         self.send_reply(ctx, key, reply);
         Ok(())
     }
@@ -144,7 +145,7 @@ impl<'a> LoadedLock<'a> {
 
     /// Sends a reply to the waiter whose row has this key.
     pub(super) fn send_reply(&self, ctx: &mut Context<'_>, key: &[u8], reply: Reply) {
-        if let Some((_, _, Some(place))) = keys::lock_of(key) {
+        if let Some((_, _, Some(place))) = keys::parse_lock(key) {
             ctx.replies.lease(LeaseNotice::Settled { place, reply });
         }
     }

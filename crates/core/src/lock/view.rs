@@ -1,7 +1,7 @@
 //! Reads of locks and single flights. They use lease time as of the last entry. So they may report
 //! a lease for a moment longer than it lasts, but never for a shorter time.
 
-use super::row::{Landed, LockRow};
+use super::row::{FlightResult, LockRow};
 use crate::codec::read_row;
 use crate::error::Error;
 use crate::ids::{Fence, LockName, Position, RequestId, TenantId};
@@ -22,7 +22,7 @@ pub fn lock(
     tenant: &TenantId,
     lock: &LockName,
 ) -> Result<LockView, Error> {
-    Tenant::known(tables, tenant)?;
+    Tenant::require(tables, tenant)?;
     let row = read_row(tables, &keys::lock(tenant, lock))?;
     let LockRow { held, waiters } = row.unwrap_or_default();
     Ok(LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
@@ -41,7 +41,7 @@ pub fn flight(
     after: Fence,
 ) -> Result<Flight, Error> {
     let held = self::lock(tables, meta, tenant, lock)?.held;
-    if let Some(Landed { fence, sealed, expires }) =
+    if let Some(FlightResult { fence, sealed, expires }) =
         read_row(tables, &keys::lock_result(tenant, lock))?
         && fence > after
         && expires > meta.lease_clock
@@ -57,23 +57,25 @@ pub fn flight(
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn settled(
+pub fn acquire_result(
     tables: &dyn ReadTables,
     meta: &Meta,
     tenant: &TenantId,
     lock: &LockName,
     acquire: RequestId,
-    place: Position,
+    queued_at: Position,
 ) -> Result<Option<Reply>, TablesError> {
-    if meta.position < place || tables.get(&keys::lock_waiter(tenant, lock, place))?.is_some() {
+    if meta.position < queued_at
+        || tables.get(&keys::lock_waiter(tenant, lock, queued_at))?.is_some()
+    {
         return Ok(None);
     }
     let position = meta.position;
     let at = meta.clock;
     let row: Option<LockRow> = read_row(tables, &keys::lock(tenant, lock))?;
     let held = row.and_then(|row| row.held);
-    let remembered = request::remembered(tables, tenant, acquire)?;
-    let outcome = match (remembered, held) {
+    let cached_reply = request::stored_reply(tables, tenant, acquire)?;
+    let outcome = match (cached_reply, held) {
         (Some(reply @ Reply { outcome: Ok(Done::Granted(granted)), .. }), held) => {
             if held.is_some_and(|held| held.fence == granted.fence) {
                 return Ok(Some(reply));

@@ -59,17 +59,17 @@ use crate::tables::{Pages, Tables, TablesError};
 use crate::tenant::{self, Restored, TenantRow};
 
 pub use credentials::{Credential, CredentialKind};
-pub use restorable_records::LastingRecord;
+pub use restorable_records::RestorableRecord;
 
 /// The lifetime of proofs that a restore assumes if the operator gives none.
-pub const PROOFS_LIVE: DurationMs = DurationMs::from_secs(24 * 3_600);
+pub const DEFAULT_PROOF_LIFETIME: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// If there are more kinds of consumed records than this, all kinds count as consumed.
 const ONE_TIME_KINDS_MAX: usize = 256;
 /// The maximum size of an encoded header.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// The number of rows per scan.
-const PAGE: usize = 64;
+const PAGE_ROWS: usize = 64;
 
 /// The header of a backup, before its rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ pub fn strip(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
 }
 
 /// Returns a family's row without the seal of its newest token.
-pub(crate) fn unsealed(_: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+pub(crate) fn unseal(_: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     let mut row = FamilyRow::decode(value)?;
     Ok(Some(match row.head.seal.take() {
         Some(_) => row.encode().into(),
@@ -122,10 +122,10 @@ pub(crate) fn unsealed(_: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesE
 }
 
 /// Keeps an expiry index entry only if the backup contains its target row.
-pub(crate) fn led_to(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+pub(crate) fn keep_if_target_kept(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     let target = keys::expiry_target(key).and_then(|target| target.first());
-    let is_out = target.is_some_and(|kind| dispatch::is_left_out(*kind));
-    Ok((!is_out).then(|| value.clone()))
+    let is_omitted = target.is_some_and(|kind| dispatch::is_left_out(*kind));
+    Ok((!is_omitted).then(|| value.clone()))
 }
 
 /// A summary of a backup's content, built by decoding one row at a time.
@@ -144,9 +144,9 @@ pub struct Survey {
     /// API keys, certificate names, client secrets and streams, in the order of their rows.
     pub credentials: Vec<Credential>,
     /// Each tenant's kinds of one-time records. `None` means too many to list, so all kinds count.
-    one_time: BTreeMap<TenantId, Option<BTreeSet<RecordKind>>>,
+    one_time_kinds: BTreeMap<TenantId, Option<BTreeSet<RecordKind>>>,
     /// The number of records without an expiry, roots or a family, by tenant and kind.
-    lasting: BTreeMap<(TenantId, RecordKind), u64>,
+    permanent_counts: BTreeMap<(TenantId, RecordKind), u64>,
 }
 
 impl Survey {
@@ -160,9 +160,12 @@ impl Survey {
         *self.kinds.entry(inspect::kind_name(key)).or_default() += 1;
         if key.first() == Some(&kind::LEVEL) {
             self.level = decode_row(value)?;
-            return self.level.admit(Level::KNOWN).map_err(|beyond| TablesError(Box::new(beyond)));
+            return self
+                .level
+                .check_supported(Level::KNOWN)
+                .map_err(|error| TablesError(Box::new(error)));
         }
-        self.credentials.extend(credentials::of_row(key, value)?);
+        self.credentials.extend(credentials::from_row(key, value)?);
         let Some((first, (tenant, _))) = key.first().zip(keys::split_tenant(key)) else {
             return inspect::check(key, value);
         };
@@ -192,7 +195,7 @@ pub struct Plan {
     /// Tenants for which the operator waives the cutoff.
     pub keep: BTreeSet<TenantId>,
     /// Whether the restore revokes all [credentials](Survey::credentials).
-    pub ends_credentials: bool,
+    pub revokes_credentials: bool,
 }
 
 /// Why a backup can't be restored.
@@ -204,7 +207,7 @@ pub enum RestoreError {
         "the restore's position {new} would not be above the backup's {old}: this machine's \
          clock is behind; set it right and try again"
     )]
-    NotAbove {
+    PositionTooLow {
         /// First position of the restored cluster.
         new: Position,
         /// Position of the backup.
@@ -233,11 +236,11 @@ const CLOCK_BEHIND_MAX: DurationMs = DurationMs::from_secs(10);
 ///
 /// # Errors
 /// [`RestoreError`].
-pub fn admit(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), RestoreError> {
+pub fn check_restorable(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), RestoreError> {
     let new = Position::new(plan.base, plan.index, 0);
     let old = header.meta.position;
     if new <= old || plan.base <= header.meta.base {
-        return Err(RestoreError::NotAbove { new, old });
+        return Err(RestoreError::PositionTooLow { new, old });
     }
     let behind = header.meta.clock.since(plan.now);
     if behind > CLOCK_BEHIND_MAX {
@@ -251,7 +254,7 @@ pub fn admit(header: &Header, survey: &Survey, plan: &Plan) -> Result<(), Restor
 struct NoReplies;
 
 impl Replies for NoReplies {
-    fn wanted(&self) -> bool {
+    fn wants_replies(&self) -> bool {
         false
     }
     fn reply(&mut self, _: usize, _: Reply) {}
@@ -269,7 +272,7 @@ pub fn restore(
     survey: &Survey,
     plan: &Plan,
 ) -> Result<Meta, RestoreError> {
-    admit(header, survey, plan)?;
+    check_restorable(header, survey, plan)?;
     let mut meta = Meta {
         base: plan.base,
         clock: header.meta.clock.max(plan.now),
@@ -282,35 +285,35 @@ pub fn restore(
         tables,
         replies: &mut NoReplies,
         tenants: &mut TenantCache::new(),
-        rows: &mut meta.rows,
+        rows_digest: &mut meta.rows,
         now: meta.clock,
         lease_now: meta.lease_clock,
         level,
         position: meta.position,
-        erases: false,
+        is_erasure: false,
         changes: Vec::new(),
     };
     if survey.tenants != plan.keep {
         // Older releases can't read a mark that ends records, so none of them may join.
         let raised = level::raise(&mut ctx, Level::KNOWN);
-        ctx.answer(raised)?;
+        ctx.reply_from_outcome(raised)?;
         backfill::begin(&mut ctx, level)?;
     }
-    if plan.ends_credentials {
-        credentials::end_all(&mut ctx)?;
+    if plan.revokes_credentials {
+        credentials::revoke_all(&mut ctx)?;
     }
-    let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE);
+    let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
         for (key, row) in &page {
-            let Some(id) = keys::tenant_of(key) else { continue };
-            mark(&mut ctx, &id, decode_row(row)?, survey, plan)?;
+            let Some(id) = keys::parse_tenant(key) else { continue };
+            mark_restored(&mut ctx, &id, decode_row(row)?, survey, plan)?;
             tracked::restore(&mut ctx, &id, header.meta.clock)?;
         }
     }
     Ok(meta)
 }
 
-fn mark(
+fn mark_restored(
     ctx: &mut Context<'_>,
     id: &TenantId,
     tenant: TenantRow,
@@ -318,7 +321,7 @@ fn mark(
     plan: &Plan,
 ) -> Result<(), TablesError> {
     let kept = plan.keep.contains(id);
-    let one_time = survey.one_time.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
+    let one_time = survey.one_time_kinds.get(id).cloned().unwrap_or(Some(BTreeSet::new()));
     let restored = Restored {
         position: ctx.position,
         at: ctx.now,
@@ -327,7 +330,7 @@ fn mark(
         one_time: one_time.map(Vec::from_iter),
         ends_records: !kept,
     };
-    let until = tenant.tokens_end(ctx.now);
+    let tokens_expire_at = tenant.tokens_expired_at(ctx.now);
     // If this restore revokes nothing, the mark of an earlier restore stays.
     let restored = match tenant.restored.clone().filter(|earlier| kept && !earlier.kept) {
         Some(earlier) => Restored { at: ctx.now, ..earlier },
@@ -346,5 +349,5 @@ fn mark(
         session: None,
         except: Except::default(),
     };
-    feed::write(ctx, id, until, vec![cut])
+    feed::write(ctx, id, tokens_expire_at, vec![cut])
 }

@@ -24,7 +24,7 @@ pub(crate) type DecodeRow<T> = fn(&[u8]) -> RowsResult<T>;
 /// An operation on a row whose type is known.
 pub(crate) trait RowVisitor {
     type Output;
-    fn at<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output;
+    fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output;
 }
 
 /// The kind of a row is not known to this release.
@@ -235,42 +235,42 @@ mod which {
 
     pub(crate) fn identity<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         if *key == keys::identity_changes() {
-            visitor.at(decode_row::<u64>)
+            visitor.visit(decode_row::<u64>)
         } else {
-            visitor.at(decode_row::<identity::KeptIdentity>)
+            visitor.visit(decode_row::<identity::KeptIdentity>)
         }
     }
 
     pub(crate) fn oauth_client<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         if *key == keys::oauth_client_count() {
-            visitor.at(decode_row::<u64>)
+            visitor.visit(decode_row::<u64>)
         } else {
-            visitor.at(decode_row::<oauth_client::KeptOauthClient>)
+            visitor.visit(decode_row::<oauth_client::KeptOauthClient>)
         }
     }
 
     pub(crate) fn family_index<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
-        match keys::family_index_of(key) {
-            Some(keys::index::KEPT) => visitor.at(decode_row::<u64>),
+        match keys::parse_family_index(key) {
+            Some(keys::index::COUNT) => visitor.visit(decode_row::<u64>),
             Some(keys::index::ROSTER | keys::index::ROSTER_CLIENT) => {
-                visitor.at(decode_row::<Roster>)
+                visitor.visit(decode_row::<Roster>)
             }
-            _ => visitor.at(decode_row::<()>),
+            _ => visitor.visit(decode_row::<()>),
         }
     }
 
     pub(crate) fn ancestor<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         if keys::is_ancestor(key) {
-            visitor.at(decode_row::<Ancestor>)
+            visitor.visit(decode_row::<Ancestor>)
         } else {
-            visitor.at(decode_row::<()>)
+            visitor.visit(decode_row::<()>)
         }
     }
 
     pub(crate) fn tracked<L: RowVisitor>(key: &[u8], visitor: L) -> L::Output {
         match keys::tracked_index(key) {
-            Some(_) => visitor.at(decode_row::<Tracked>),
-            None => visitor.at(decode_row::<StatusPlaces>),
+            Some(_) => visitor.visit(decode_row::<Tracked>),
+            None => visitor.visit(decode_row::<StatusPlaces>),
         }
     }
 }

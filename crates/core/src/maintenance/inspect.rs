@@ -23,7 +23,7 @@ use crate::session::SessionRow;
 use crate::tables::TablesError;
 
 /// The name for all kinds that this release doesn't support.
-const OTHER: &str = "other";
+const UNKNOWN_KIND_NAME: &str = "other";
 
 /// Returns the names of all kinds, in key order.
 pub fn kinds() -> impl Iterator<Item = &'static str> {
@@ -33,13 +33,13 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
 /// Returns the name of a row's kind, or `other` if this release doesn't support it.
 #[must_use]
 pub fn kind_name(key: &[u8]) -> &'static str {
-    let named = KINDS.iter().find(|(kind, _)| key.first() == Some(kind));
-    named.map_or(OTHER, |(_, name)| *name)
+    let entry = KINDS.iter().find(|(kind, _)| key.first() == Some(kind));
+    entry.map_or(UNKNOWN_KIND_NAME, |(_, name)| *name)
 }
 
 /// Returns the key range of all rows of a kind, or `None` if there is no such kind.
 #[must_use]
-pub fn range_of(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+pub fn kind_range(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
     let (kind, _) = KINDS.iter().find(|(_, name)| *name == kind)?;
     Some((vec![*kind], vec![kind + 1]))
 }
@@ -50,10 +50,12 @@ pub fn range_of(kind: &str) -> Option<(Vec<u8>, Vec<u8>)> {
 pub fn tenant_of(key: &[u8]) -> Option<TenantId> {
     let target = match key.first() {
         Some(&(kind::EXPIRY | kind::LEASE_DUE)) => keys::due_target(key)?.1,
-        Some(&kind::OAUTH_CLIENT) => return keys::oauth_client_of(key).map(|(tenant, _)| tenant),
+        Some(&kind::OAUTH_CLIENT) => {
+            return keys::parse_oauth_client(key).map(|(tenant, _)| tenant);
+        }
         _ => key,
     };
-    keys::tenant_of(target)
+    keys::parse_tenant(target)
 }
 
 /// Checks whether a value can be decoded as its key requires.
@@ -64,7 +66,7 @@ pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
     struct Check<'a>(&'a Bytes);
     impl RowVisitor for Check<'_> {
         type Output = Result<(), TablesError>;
-        fn at<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
+        fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
             read(self.0).map(drop)
         }
     }
@@ -76,9 +78,9 @@ pub fn check(key: &[u8], value: &Bytes) -> Result<(), TablesError> {
 #[must_use]
 pub fn json(key: &[u8], value: &Bytes) -> String {
     let mut line = Vec::new();
-    let mut to = serde_json::Serializer::with_formatter(&mut line, Lengths);
+    let mut serializer = serde_json::Serializer::with_formatter(&mut line, RedactingFormatter);
     // Writing to a vector can't fail, and all our map keys are text.
-    match (Shown { key, value }).serialize(&mut to) {
+    match (RowDump { key, value }).serialize(&mut serializer) {
         Ok(()) => String::from_utf8_lossy(&line).into_owned(),
         Err(error) => serde_json::json!({ "damaged": error.to_string() }).to_string(),
     }
@@ -102,9 +104,9 @@ pub fn payload(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> 
 }
 
 /// A JSON formatter that replaces byte arrays with their length.
-struct Lengths;
+struct RedactingFormatter;
 
-impl serde_json::ser::Formatter for Lengths {
+impl serde_json::ser::Formatter for RedactingFormatter {
     fn write_byte_array<W: ?Sized + io::Write>(
         &mut self,
         writer: &mut W,
@@ -114,24 +116,24 @@ impl serde_json::ser::Formatter for Lengths {
     }
 }
 
-struct Shown<'a> {
+struct RowDump<'a> {
     key: &'a [u8],
     value: &'a Bytes,
 }
 
-impl Serialize for Shown<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+impl Serialize for RowDump<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         struct Value<'a, M>(&'a Bytes, &'a mut M);
         impl<M: serde::ser::SerializeMap> RowVisitor for Value<'_, M> {
             type Output = Result<(), M::Error>;
-            fn at<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
+            fn visit<T: Serialize>(self, read: DecodeRow<T>) -> Self::Output {
                 match read(self.0) {
                     Ok(row) => self.1.serialize_entry("row", &row),
                     Err(error) => self.1.serialize_entry("damaged", &error.to_string()),
                 }
             }
         }
-        let mut map = to.serialize_map(None)?;
+        let mut map = serializer.serialize_map(None)?;
         for (name, field) in key::fields(self.key) {
             map.serialize_entry(name, &field)?;
         }
@@ -146,25 +148,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_stand_in_the_order_of_their_rows() {
+    fn kinds_are_sorted_and_map_to_names_and_ranges() {
         assert!(KINDS.is_sorted_by(|(a, _), (b, _)| a < b));
         for (kind, name) in KINDS {
             assert_eq!(kind_name(&[*kind, 0, 0]), *name);
-            assert_eq!(range_of(name), Some((vec![*kind], vec![kind + 1])));
+            assert_eq!(kind_range(name), Some((vec![*kind], vec![kind + 1])));
         }
         assert_eq!(kind_name(&[0xff]), "other");
-        assert_eq!(range_of("other"), None);
+        assert_eq!(kind_range("other"), None);
     }
 
     #[test]
     fn an_unreadable_row_is_marked_as_damaged() {
-        let nonsense = Bytes::from_static(&[1, 2, 3]);
+        let garbage = Bytes::from_static(&[1, 2, 3]);
         for (kind, _) in KINDS {
             for key in [&[*kind][..], &[*kind, 0, 9, b'a'], &[*kind, 0, 1, b'a', 77, 0xff, 0xff]] {
-                let line = json(key, &nonsense);
+                let line = json(key, &garbage);
                 let row: serde_json::Value = serde_json::from_str(&line).unwrap();
                 assert_eq!(row["kind"], kind_name(key), "{line}");
-                let readable = check(key, &nonsense).is_ok();
+                let readable = check(key, &garbage).is_ok();
                 assert_eq!(row.get("damaged").is_none(), readable, "{line}");
             }
         }

@@ -18,10 +18,10 @@
 
 pub(crate) mod backfill;
 pub(crate) mod rows;
+mod scan;
 mod sources;
 mod step;
 mod unindexed;
-mod walk;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,12 +39,12 @@ use crate::revocation::{self, Cutoff, feed, suspension};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 use crate::tenant::Tenant;
-use rows::names_in;
-use step::Step;
-use walk::SubjectWalk;
+use rows::indexed_names;
+use scan::SubjectScan;
+use step::StepBudget;
 
 pub use crate::command::personal_data::{EraseSubject, SubjectCursor};
-pub use crate::context::subject_index::nobody;
+pub use crate::context::subject_index::erased_subject;
 
 /// Records a subject's erasure, and how long its cutoff must be retained.
 #[derive(Debug, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub(crate) struct ErasureMark {
 pub type SubjectRow = (Vec<u8>, Bytes);
 
 /// The bytes charged to a step for reading and removing the index entries of an erased row.
-const ENTRIES_BYTES: usize = 8 * 1024;
+const INDEX_ENTRIES_COST_BYTES: usize = 8 * 1024;
 
 /// Returns the next rows about a subject, and where to continue if there are more. It visits up to
 /// `rows_max` rows, so it may return none.
@@ -72,16 +72,16 @@ pub fn page(
     tables: &dyn ReadTables,
     id: &TenantId,
     subject: &SubjectId,
-    place: Option<&SubjectCursor>,
+    cursor: Option<&SubjectCursor>,
     rows_max: usize,
 ) -> Result<(Vec<SubjectRow>, Option<SubjectCursor>), TablesError> {
-    let step = Step::new(rows_max);
-    let mut walk = SubjectWalk::of_export(tables, id, subject, place)?;
+    let step = StepBudget::new(rows_max);
+    let mut scan = SubjectScan::for_export(tables, id, subject, cursor)?;
     let mut found = Vec::new();
-    while let Some(row) = walk.next(tables, &step)? {
+    while let Some(row) = scan.next(tables, &step)? {
         found.push(row);
     }
-    Ok((found, walk.into_place()))
+    Ok((found, scan.into_cursor()))
 }
 
 /// Performs one step of an erasure.
@@ -94,13 +94,13 @@ pub(crate) fn erase(ctx: &mut Context<'_>, command: &EraseSubject) -> Outcome {
     let tenant = ctx.tenant(id)?.ok_or(Refusal::TenantUnknown)?;
     let mark = keys::erased(id, subject);
     if place.is_none() {
-        ctx.erases = true;
+        ctx.is_erasure = true;
         let matching = Criteria { subject: Some(subject.clone()), ..Criteria::default() };
-        revocation::cut_at_once(ctx, &tenant, matching)?;
+        revocation::revoke_exact(ctx, &tenant, matching)?;
         restate_suspension(ctx, &tenant, subject)?;
-        ctx.erases = false;
-        let until = tenant.tokens_end(ctx.now);
-        let until = feed::kept_until(ctx.now, until);
+        ctx.is_erasure = false;
+        let until = tenant.tokens_expired_at(ctx.now);
+        let until = feed::retention_end(ctx.now, until);
         let open = ctx.level >= Level::OF_LASTING_REVOCATIONS;
         let erased = ErasureMark { cutoff: ctx.position, until, open };
         expiry::write(ctx, mark.clone(), &erased, until)?;
@@ -128,17 +128,17 @@ fn erase_indexed(
     EraseSubject { tenant: id, subject, place, rows_max }: &EraseSubject,
     cutoff: Position,
 ) -> Result<(u32, Option<SubjectCursor>), TablesError> {
-    let step = Step::new(*rows_max as usize);
-    let mut walk = SubjectWalk::of_erasure(id, subject, place.as_ref());
+    let step = StepBudget::new(*rows_max as usize);
+    let mut scan = SubjectScan::for_erasure(id, subject, place.as_ref());
     let mut erased = 0;
-    while let Some((key, bytes)) = &walk.next(ctx.tables, &step)? {
-        if remove(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
+    while let Some((key, bytes)) = &scan.next(ctx.tables, &step)? {
+        if erase_row(ctx, Candidate { id, subject, key, bytes }, cutoff)? {
             // The replacement is never larger than the original row.
-            step.count_bytes(bytes.len() + ENTRIES_BYTES);
+            step.count_bytes(bytes.len() + INDEX_ENTRIES_COST_BYTES);
             erased += 1;
         }
     }
-    Ok((erased, walk.into_place()))
+    Ok((erased, scan.into_cursor()))
 }
 
 /// Keeps the subject's suspension, if there is one. The erasure removes the subject's older entries
@@ -198,7 +198,7 @@ pub(crate) enum Remainder {
 }
 
 /// Erases the subject's data from a row that is older than the cutoff. Returns whether it did.
-fn remove(
+fn erase_row(
     ctx: &mut Context<'_>,
     row: Candidate<'_>,
     cutoff: Position,
@@ -207,14 +207,14 @@ fn remove(
         Remainder::Unchanged => return Ok(false),
         Remainder::AlreadyRemoved => {}
         Remainder::Nothing => {
-            rows::unlist(ctx, row.key, row.bytes)?;
+            rows::remove_from_index(ctx, row.key, row.bytes)?;
             ctx.delete(row.key, row.bytes);
         }
-        Remainder::Row(left) => {
-            let before = names_in(ctx.tables, row.key, row.bytes)?;
-            let after = names_in(ctx.tables, row.key, &left)?;
+        Remainder::Row(redacted) => {
+            let before = indexed_names(ctx.tables, row.key, row.bytes)?;
+            let after = indexed_names(ctx.tables, row.key, &redacted)?;
             subject_index::update(ctx, row.key, &before, &after)?;
-            ctx.put(row.key.to_vec(), Some(row.bytes), left);
+            ctx.put(row.key.to_vec(), Some(row.bytes), redacted);
         }
     }
     Ok(true)
@@ -227,19 +227,20 @@ pub type Erasure = ((TenantId, SubjectId), Position);
 ///
 /// # Errors
 /// [`TablesError`] if the rows can't be read.
-pub fn erased(
+pub fn list_erasures(
     tables: &dyn ReadTables,
     after: Option<&Erasure>,
     rows_max: usize,
 ) -> Result<Vec<Erasure>, TablesError> {
     let (first, to) = keys::all(kind::ERASED);
-    let from = after.map_or(first, |((id, subject), _)| keys::behind(&keys::erased(id, subject)));
-    let marks = read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::erased_of)?;
-    Ok(marks.into_iter().map(|(whose, mark)| (whose, mark.cutoff)).collect())
+    let from =
+        after.map_or(first, |((id, subject), _)| keys::successor(&keys::erased(id, subject)));
+    let marks = read_rows::<_, ErasureMark>(tables, (from, to), rows_max, keys::parse_erased)?;
+    Ok(marks.into_iter().map(|(owner, mark)| (owner, mark.cutoff)).collect())
 }
 
 /// Returns the key of the cutoff that starts a subject's erasure.
-fn cutoff_of(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
+fn erasure_cutoff_key(id: &TenantId, subject: &SubjectId) -> Vec<u8> {
     keys::cutoff(id, revocation::SUBJECT, [Some(subject.as_str()), None, None, None])
 }
 
@@ -253,8 +254,8 @@ pub(crate) fn visit(
     if ctx.now < until {
         return Ok(VisitResult::Later(until, None));
     }
-    let (id, subject) = keys::erased_of(key).expect("only keys of the erased are of their kind");
-    let key = cutoff_of(&id, &subject);
+    let (id, subject) = keys::parse_erased(key).expect("only keys of the erased are of their kind");
+    let key = erasure_cutoff_key(&id, &subject);
     if let Some(row) = ctx.tables.get(&key)? {
         let found: Cutoff = decode_row(&row)?;
         if found.position == cutoff && !open {
@@ -262,7 +263,7 @@ pub(crate) fn visit(
         } else {
             // The cutoff must stay, or a later one has replaced it, so it needs an expiry index
             // entry.
-            expiry::lead(ctx, &key, found.ends_at())?
+            expiry::schedule(ctx, &key, found.ends_at())?
         }
     }
     Ok(VisitResult::Remove)

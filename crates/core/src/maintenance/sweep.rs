@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::command::Sweep;
 use crate::context::Context;
 use crate::context::clock::{self, Jump};
-use crate::context::expiry::{self, VisitResult, lead};
+use crate::context::expiry::{self, VisitResult, schedule};
 use crate::error::Outcome;
 use crate::ids::{DurationMs, UnixMs};
 use crate::maintenance::dispatch;
@@ -52,9 +52,10 @@ fn visit_row(
     let result = dispatch::visit_due(ctx, key, row, rows_max);
     ctx.now = now;
     Ok(match result? {
-        VisitResult::Later(due, changed) if delay > DurationMs(0) => {
-            VisitResult::Later(due.plus(delay).min(now.plus(clock::LATE_CORRECTION)), changed)
-        }
+        VisitResult::Later(due, changed) if delay > DurationMs(0) => VisitResult::Later(
+            due.plus(delay).min(now.plus(clock::LATE_CORRECTION_WINDOW)),
+            changed,
+        ),
         other => other,
     })
 }
@@ -95,11 +96,12 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
         }
         // A visit to a record, or to a cut on an index key, may read more rows than the one that is
         // due.
-        if let Some(target) = target.filter(|at| matches!(at[0], kind::RECORD | kind::RECORD_CUT)) {
+        if let Some(target) = target.filter(|key| matches!(key[0], kind::RECORD | kind::RECORD_CUT))
+        {
             let visit = reclaim::visit(ctx, entry, target)?;
-            visited += visit.looked;
+            visited += visit.scanned;
             reclaimed += visit.reclaimed;
-            if visit.looked > 0 && visited >= rows_max {
+            if visit.scanned > 0 && visited >= rows_max {
                 more = true;
                 break;
             }
@@ -118,14 +120,14 @@ pub(crate) fn sweep(ctx: &mut Context<'_>, command: Sweep) -> Outcome {
                 if let Some(value) = changed {
                     ctx.put(target.to_vec(), Some(&row), value);
                 }
-                lead(ctx, target, due)?;
+                schedule(ctx, target, due)?;
             }
             VisitResult::Bulk { rows, next } => {
                 visited += rows;
                 reclaimed += rows;
                 match next {
                     Some(due) => {
-                        lead(ctx, target, due)?;
+                        schedule(ctx, target, due)?;
                         more = true;
                     }
                     None => {

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use super::backup::PROOFS_LIVE;
+use super::backup::DEFAULT_PROOF_LIFETIME;
 use super::dispatch::KINDS;
 use crate::admin::{identity, oauth_client};
 use crate::codec::read_row;
@@ -31,13 +31,13 @@ use crate::tenant::{self, DeletedTenant, Restored, Tenant};
 
 /// The kinds that the first command removes, because background tasks act on them. They have few
 /// rows.
-const REMOVED_FIRST: [u8; 5] =
+const KINDS_REMOVED_FIRST: [u8; 5] =
     [kind::TENANT, kind::TENANT_KEYS, kind::PREDICATE, kind::ISSUER, kind::STREAM];
 /// The number of rows per scan. It is small because rows may be large.
 const PAGE_ROWS: usize = 16;
 /// The last key id to assume if a deleted tenant didn't record one. Real ids stay far below it,
 /// because a tenant's keys are limited.
-const HIGHEST_OLD_KID: Kid = Kid(1 << 15);
+const FALLBACK_LAST_KID: Kid = Kid(1 << 15);
 
 /// Begins a deletion, or continues it.
 pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
@@ -46,10 +46,10 @@ pub(crate) fn delete(ctx: &mut Context<'_>, command: &DeleteTenant) -> Outcome {
         return Err(Refusal::invalid("tenant", problem).into());
     }
     if let Some(tenant) = ctx.tenant(&command.tenant)? {
-        begin(ctx, &tenant)?;
+        begin_deletion(ctx, &tenant)?;
     }
     let step = step(ctx, &command.tenant, command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX))?;
-    let Step { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
+    let StepResult { visited, reclaimed, more } = step.ok_or(Refusal::TenantUnknown)?;
     Ok(Done::Swept { visited, reclaimed, more })
 }
 
@@ -65,45 +65,45 @@ pub(crate) fn reuse_name(ctx: &mut Context<'_>, id: &TenantId, command: &CreateT
         let problem = "is still being deleted: repeat the deletion, which waits for its end";
         return Err(Refusal::invalid("tenant", problem).into());
     }
-    let (last_kid, deleted_at) = mark.last_state.unwrap_or((HIGHEST_OLD_KID, ctx.now));
+    let (last_kid, deleted_at) = mark.last_state.unwrap_or((FALLBACK_LAST_KID, ctx.now));
     let deleted_at = deleted_at.min(ctx.now);
     // Nodes cache keys by id, so an id must never be reused.
     let kid = last_kid.0.checked_add(1).map(Kid);
     let kid = kid.ok_or_else(|| Refusal::limit("Kid", usize::from(u16::MAX)))?;
     tenant::insert(ctx, id, command, kid)?;
     ctx.remove(&key)?;
-    let mut created = Tenant::known(ctx.tables, id)?;
+    let mut created = Tenant::require(ctx.tables, id)?;
     created.row.older_tokens_until = deleted_at.plus(limits::ACCESS_TTL_MAX);
     created.row.restored = Some(Restored {
         position: ctx.position,
         at: deleted_at,
         kept: false,
-        proofs_until: deleted_at.plus(PROOFS_LIVE),
+        proofs_until: deleted_at.plus(DEFAULT_PROOF_LIFETIME),
         one_time: Some(Vec::new()),
         ends_records: true,
     });
     tenant::store(ctx, id, &created.row)?;
-    revocation::cut_at_once(ctx, &created, Criteria::default())?;
+    revocation::revoke_exact(ctx, &created, Criteria::default())?;
     tracked::skip_all_earlier(ctx, id)?;
     Ok(Done::TenantCreated)
 }
 
 /// Continues a deletion. Called by the sweep when the deletion mark is due.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let id = keys::tenant_of(key).expect("the mark's key names its tenant");
+    let id = keys::parse_tenant(key).expect("the mark's key names its tenant");
     Ok(match step(ctx, &id, rows_max.max(1))?.filter(|step| step.more) {
         Some(step) => VisitResult::Bulk { rows: step.visited, next: Some(ctx.now) },
-        None => VisitResult::Later(ctx.now.plus(revocation::IN_FORCE), None),
+        None => VisitResult::Later(ctx.now.plus(revocation::CUTOFF_LIFETIME), None),
     })
 }
 
-fn begin(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
+fn begin_deletion(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
     let id = &tenant.id;
-    revocation::cut_at_once(ctx, tenant, Criteria::default())?;
+    revocation::revoke_exact(ctx, tenant, Criteria::default())?;
     feed::record(ctx)?;
     identity::withdraw_grants_in(ctx, id)?;
-    for kind in REMOVED_FIRST {
-        let mut pages = Pages::new(keys::all_of_tenant(kind, id), PAGE_ROWS);
+    for kind in KINDS_REMOVED_FIRST {
+        let mut pages = Pages::new(keys::tenant_range(kind, id), PAGE_ROWS);
         while let Some(page) = pages.next(ctx.tables)? {
             page.iter().for_each(|(key, value)| ctx.delete(key, value));
         }
@@ -115,42 +115,42 @@ fn begin(ctx: &mut Context<'_>, tenant: &Tenant) -> RowsResult<()> {
 }
 
 #[derive(Default)]
-struct Step {
+struct StepResult {
     visited: u32,
     reclaimed: u32,
     more: bool,
 }
 
 /// Removes the next batch of leftovers. Returns `None` if no such tenant was deleted.
-fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Option<Step>> {
-    let own = keys::deleted_tenant(id);
-    let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &own)? else { return Ok(None) };
+fn step(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> RowsResult<Option<StepResult>> {
+    let mark_key = keys::deleted_tenant(id);
+    let Some(mut mark) = read_row::<DeletedTenant>(ctx.tables, &mark_key)? else { return Ok(None) };
     // Watchers still need the last revocation, so its feed row expires normally.
-    let kept = [own.clone(), keys::feed(id, mark.position)];
-    let mut step = Step::default();
+    let retained = [mark_key.clone(), keys::feed(id, mark.position)];
+    let mut step = StepResult::default();
     while let Some(from) = &mark.next
         && (step.visited == 0 || step.visited < rows_max && !ctx.tables.is_spent())
     {
         let page = next_page(ctx, id, from, PAGE_ROWS.min((rows_max - step.visited) as usize))?;
         for (key, value) in &page {
             step.visited += 1;
-            if belongs_to(id, key, &kept) {
+            if belongs_to(id, key, &retained) {
                 step.reclaimed += 1;
                 remove(ctx, key, value)?;
             }
         }
-        mark.next = page.last().map(|(key, _)| keys::behind(key).into());
+        mark.next = page.last().map(|(key, _)| keys::successor(key).into());
     }
-    ctx.write(own, &mark)?;
-    Ok(Some(Step { more: mark.next.is_some(), ..step }))
+    ctx.write(mark_key, &mark)?;
+    Ok(Some(StepResult { more: mark.next.is_some(), ..step }))
 }
 
 fn remove(ctx: &mut Context<'_>, key: &[u8], value: &Bytes) -> RowsResult<()> {
     ctx.delete(key, value);
     if key[0] == kind::OAUTH_CLIENT {
-        oauth_client::count_removal(ctx)?;
+        oauth_client::decrement_count(ctx)?;
     } else if key[0] == kind::LOCK_WAITER
-        && let Some((.., Some(place))) = keys::lock_of(key)
+        && let Some((.., Some(place))) = keys::parse_lock(key)
     {
         let reply = ctx.reply(Err(Refusal::TenantUnknown));
         ctx.replies.lease(LeaseNotice::Settled { place, reply });
@@ -167,7 +167,7 @@ fn next_page(
 ) -> RowsResult<Vec<(Bytes, Bytes)>> {
     let ranges = KINDS.iter().map(|(kind, _)| match *kind {
         kind::OAUTH_CLIENT | kind::EXPIRY | kind::LEASE_DUE => keys::all(*kind),
-        kind => keys::all_of_tenant(kind, id),
+        kind => keys::tenant_range(kind, id),
     });
     for (first, end) in ranges.filter(|(_, end)| from < end.as_slice()) {
         let page = ctx.tables.scan(from.max(&first), &end, rows_max)?;
@@ -179,11 +179,14 @@ fn next_page(
 }
 
 /// Whether a row belongs to the tenant or points to one of its rows, except the `retained` keys.
-fn belongs_to(id: &TenantId, key: &[u8], kept: &[Vec<u8>]) -> bool {
+fn belongs_to(id: &TenantId, key: &[u8], retained: &[Vec<u8>]) -> bool {
     let row = match key[0] {
-        kind::OAUTH_CLIENT => return keys::oauth_client_of(key).is_some_and(|(of, _)| of == *id),
+        kind::OAUTH_CLIENT => {
+            return keys::parse_oauth_client(key).is_some_and(|(owner, _)| owner == *id);
+        }
         kind::EXPIRY | kind::LEASE_DUE => keys::expiry_target(key).unwrap_or_default(),
         _ => key,
     };
-    keys::tenant_of(row).as_ref() == Some(id) && kept.iter().all(|kept| kept != row)
+    keys::parse_tenant(row).as_ref() == Some(id)
+        && retained.iter().all(|retained_key| retained_key != row)
 }

@@ -20,28 +20,28 @@ use crate::tables::ReadTables;
 use crate::tenant::Tenant;
 
 pub use crate::revocation::last_logout;
-pub use endings::{Ending, EndingTarget, NewestEndings, suspension_of, suspensions};
+pub use endings::{Ending, EndingTarget, NewestEndings, subject_suspension, suspensions};
 pub use names::{NameSearch, clients};
-use newest::NewestFirst;
+use newest::ReverseScan;
 pub use web_sessions::{WebSession, WebSessionStore, web_sessions};
 
 /// Lists logins, the newest first.
 #[derive(Debug)]
-pub struct NewestLogins(NewestFirst);
+pub struct NewestLogins(ReverseScan);
 
 impl NewestLogins {
     /// Lists the logins of a subject that were created before the position `before`.
     #[must_use]
-    pub fn of_subject(id: &TenantId, subject: &SubjectId, before: Position) -> Self {
+    pub fn for_subject(id: &TenantId, subject: &SubjectId, before: Position) -> Self {
         let index = keys::family_index(id, index::SUBJECT, &[subject.as_str()]);
-        Self(NewestFirst::new(vec![index], before))
+        Self(ReverseScan::new(vec![index], before))
     }
 
     /// Lists the logins of the given clients that were created before the position `before`.
     #[must_use]
-    pub fn of_clients(id: &TenantId, clients: &[ClientId], before: Position) -> Self {
+    pub fn for_clients(id: &TenantId, clients: &[ClientId], before: Position) -> Self {
         let index = |client: &ClientId| keys::family_index(id, index::CLIENT, &[client.as_str()]);
-        Self(NewestFirst::new(clients.iter().map(index).collect(), before))
+        Self(ReverseScan::new(clients.iter().map(index).collect(), before))
     }
 
     /// Returns the next logins, possibly none, and the position before which the listing continues.
@@ -57,11 +57,11 @@ impl NewestLogins {
         let mut logins = Vec::new();
         for (created, key, _) in self.0.step(tables)? {
             let Some((_, family)) = keys::index_target(&key) else { continue };
-            let found = if_known(super::past_family(tables, now, id, family))?;
+            let found = ignore_not_found(super::past_family(tables, now, id, family))?;
             // A newer family may have the same id.
             logins.extend(found.filter(|login| login.created == created));
         }
-        Ok((logins, self.0.rest()))
+        Ok((logins, self.0.cursor()))
     }
 }
 
@@ -76,10 +76,10 @@ pub fn locks(
     after: Option<&LockName>,
     rows_max: usize,
 ) -> Result<Vec<(LockName, LockView)>, Error> {
-    Tenant::known(tables, id)?;
-    let (first, to) = keys::all_of_tenant(kind::LOCK, id);
-    let from = after.map_or(first, |after| keys::behind(&keys::lock(id, after)));
-    let rows: Vec<(_, LockRow)> = read_rows(tables, (from, to), rows_max, keys::lock_of)?;
+    Tenant::require(tables, id)?;
+    let (first, to) = keys::tenant_range(kind::LOCK, id);
+    let from = after.map_or(first, |after| keys::successor(&keys::lock(id, after)));
+    let rows: Vec<(_, LockRow)> = read_rows(tables, (from, to), rows_max, keys::parse_lock)?;
     let locks = rows.into_iter().map(|((_, name, _), LockRow { held, waiters })| {
         (name, LockView { held: held.and_then(|held| held.view(meta.lease_clock)), waiters })
     });
@@ -90,7 +90,7 @@ pub fn locks(
 ///
 /// # Errors
 /// Passes on every other error.
-pub fn if_known<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+pub fn ignore_not_found<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     read.map(Some).or_else(|error| match error.refusal()? {
         Refusal::NotFound => Ok(None),
         refusal => Err(refusal.into()),

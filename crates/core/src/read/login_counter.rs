@@ -23,22 +23,22 @@ use crate::codec::read_row;
 use crate::command::{Criteria, Suspendable};
 use crate::family::{self, FamilyRow};
 use crate::ids::{ClientId, DeviceId, Position, SessionId, SubjectId, TenantId, UnixMs};
-use crate::read::{DecodedTenants, KnownTenant};
+use crate::read::{DecodedTenants, TenantSnapshot};
 use crate::reply::{ActiveLogins, RevokedBy};
 use crate::revocation::predicate::Predicate;
 use crate::revocation::suspension;
-use crate::revocation::sweep::{Candidates, hits_sessions};
+use crate::revocation::sweep::{Candidates, can_match_sessions};
 use crate::rows::keys::{self, index, kind};
 use crate::tables::digest::bytes_digest;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 use crate::tenant::TenantRows;
 use crate::{limits, session};
-use active_rows::{Active, ActiveRows};
+use active_rows::{ActiveRow, ActiveRows};
 
 /// Clients without families are pruned from `owners` only once there are more than this many.
 const IDLE_OWNERS_MAX: usize = 10_000;
 /// The hint for a write that carries no new expiry.
-const NO_END: u32 = 0;
+const NO_EXPIRY_HINT: u32 = 0;
 
 /// The numbers of active families and sessions, by tenant and client.
 #[derive(Default)]
@@ -51,7 +51,7 @@ pub struct LoginCounter {
     /// Keys of written rows that still need to be evaluated.
     due: BTreeSet<Vec<u8>>,
     /// Ranges of rows that still need to be evaluated.
-    walks: VecDeque<RowsToCount>,
+    scans: VecDeque<PendingScan>,
     /// Exchanged families, as pairs of the parent's key hash and the child's key.
     children: BTreeSet<(u64, Vec<u8>)>,
     /// Each known tenant, with the position of its last restore.
@@ -61,7 +61,7 @@ pub struct LoginCounter {
 }
 
 /// Rows to evaluate, in the order of their keys.
-struct RowsToCount {
+struct PendingScan {
     tenant: TenantId,
     source: Candidates,
     kind: u8,
@@ -73,18 +73,18 @@ fn hash(key: &[u8]) -> u64 {
 }
 
 /// Converts a timestamp to Unix seconds, rounding up.
-fn seconds(at: UnixMs) -> u32 {
+fn ceil_seconds(at: UnixMs) -> u32 {
     u32::try_from(at.0.div_ceil(1_000)).unwrap_or(u32::MAX)
 }
 
 impl LoginCounter {
     /// If this write or removal may change the counts, returns a hint for [`Self::record_write`].
     #[must_use]
-    pub fn follows(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
+    pub fn write_hint(key: &[u8], value: Option<&[u8]>) -> Option<u32> {
         if let ([kind::FAMILY, ..], Some(row)) = (key, value)
-            && let Ok(Some(until)) = FamilyRow::prolonged_until(row)
+            && let Ok(Some(expiry)) = FamilyRow::peek_idle_expiry(row)
         {
-            return Some(seconds(until));
+            return Some(ceil_seconds(expiry));
         }
         let kinds = [
             kind::FAMILY,
@@ -96,15 +96,15 @@ impl LoginCounter {
             kind::PREDICATE,
             kind::TENANT,
         ];
-        key.first().is_some_and(|kind| kinds.contains(kind)).then_some(NO_END)
+        key.first().is_some_and(|kind| kinds.contains(kind)).then_some(NO_EXPIRY_HINT)
     }
 
     /// Records that the row with this key was written or removed. Writes must be recorded in order.
-    pub fn touched(&mut self, key: &[u8], note: u32) {
-        let itself = hash(key);
-        let is_done = note != NO_END
-            && self.children_of(itself).next().is_none()
-            && self.active.move_own_end(itself, note);
+    pub fn record_write(&mut self, key: &[u8], hint: u32) {
+        let key_hash = hash(key);
+        let is_done = hint != NO_EXPIRY_HINT
+            && self.children_of(key_hash).next().is_none()
+            && self.active.update_expiry(key_hash, hint);
         if !is_done && !self.due.contains(key) {
             self.due.insert(key.to_vec());
         }
@@ -116,8 +116,8 @@ impl LoginCounter {
         self.due.len()
     }
 
-    fn children_of(&self, itself: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
-        self.children.range((itself, Vec::new())..(itself.saturating_add(1), Vec::new()))
+    fn children_of(&self, key_hash: u64) -> impl Iterator<Item = &(u64, Vec<u8>)> {
+        self.children.range((key_hash, Vec::new())..(key_hash.saturating_add(1), Vec::new()))
     }
 
     /// Discards all counts and schedules a full recount.
@@ -144,18 +144,19 @@ impl LoginCounter {
         now: UnixMs,
         rows_max: usize,
     ) -> Result<bool, TablesError> {
-        let mut left = rows_max;
-        while left > 0 && !tables.is_spent() {
+        let mut remaining = rows_max;
+        while remaining > 0 && !tables.is_spent() {
             if let Some(key) = self.due.pop_first() {
                 self.recount_row(tables, now, key)?;
-                left -= 1;
-            } else if let Some(walk) = self.walks.pop_front() {
-                left = left.saturating_sub(self.walk(tables, now, walk, left)?.max(1));
+                remaining -= 1;
+            } else if let Some(scan) = self.scans.pop_front() {
+                remaining =
+                    remaining.saturating_sub(self.run_scan(tables, now, scan, remaining)?.max(1));
             } else {
                 break;
             }
         }
-        Ok(self.due.is_empty() && self.walks.is_empty())
+        Ok(self.due.is_empty() && self.scans.is_empty())
     }
 
     /// Returns each tenant's active logins at `now`, rounded down to whole seconds.
@@ -184,32 +185,32 @@ impl LoginCounter {
             logins.clients.sort_by_key(|(_, count)| Reverse(*count));
             logins.clients.truncate(limits::COUNTED_CLIENTS_MAX);
         }
-        let known: Vec<_> = rows.iter().map(|rows| rows.known).collect();
-        let idle = known.iter().filter(|known| **known == 0).count();
-        if idle > IDLE_OWNERS_MAX.max(known.len() / 2) {
-            self.forget_idle(&known);
+        let totals: Vec<_> = rows.iter().map(|rows| rows.total).collect();
+        let idle = totals.iter().filter(|totals| **totals == 0).count();
+        if idle > IDLE_OWNERS_MAX.max(totals.len() / 2) {
+            self.prune_idle_owners(&totals);
         }
         tenants
     }
 
     /// Removes the clients without a family, and renumbers the remaining owners.
-    fn forget_idle(&mut self, known: &[u64]) {
-        let mut numbers = vec![0; known.len()];
+    fn prune_idle_owners(&mut self, totals: &[u64]) {
+        let mut numbers = vec![0; totals.len()];
         let mut next = 0;
         self.owners.retain(|(_, client), owner| {
             let old = *owner as usize;
-            let stays = client.is_none() || known[old] > 0;
-            if stays {
+            let is_retained = client.is_none() || totals[old] > 0;
+            if is_retained {
                 numbers[old] = next;
                 *owner = next;
                 next += 1;
             }
-            stays
+            is_retained
         });
         self.active.renumber(&numbers);
     }
 
-    fn owner(&mut self, tenant: &TenantId, client: Option<&ClientId>) -> u32 {
+    fn owner_index(&mut self, tenant: &TenantId, client: Option<&ClientId>) -> u32 {
         let next = self.owners.len() as u32;
         *self.owners.entry((tenant.clone(), client.cloned())).or_insert(next)
     }
@@ -221,25 +222,26 @@ impl LoginCounter {
         now: UnixMs,
         key: Vec<u8>,
     ) -> RowsResult<()> {
-        let Some(id) = keys::tenant_of(&key) else { return Ok(()) };
-        let Some(KnownTenant(tenant)) = self.tenants.get(tables, &id)? else {
+        let Some(id) = keys::parse_tenant(&key) else { return Ok(()) };
+        let Some(TenantSnapshot(tenant)) = self.tenants.get(tables, &id)? else {
             // If a counted tenant was deleted, discard the counts.
             return if self.restores.contains_key(&id) { self.restart(tables) } else { Ok(()) };
         };
         let rows = tenant.rows(tables, now);
         match key[0] {
-            kind::FAMILY => return self.family(rows, key),
-            kind::SESSION => return self.session(rows, &key),
+            kind::FAMILY => return self.recount_family(rows, key),
+            kind::SESSION => return self.recount_session(rows, &key),
             kind::TENANT => {
                 let restored = tenant.restored.as_ref().map(|restored| restored.position);
                 if self.restores.get(&id) != Some(&restored) {
                     if self.restores.insert(id.clone(), restored).is_none() {
-                        self.owner(&id, None);
-                        let known = tenant.active.iter();
-                        let known = known.map(|it| keys::predicate(&id, it.position));
-                        self.predicates.extend(known);
+                        self.owner_index(&id, None);
+                        let predicates = tenant.active_predicates.iter();
+                        let predicates =
+                            predicates.map(|predicate| keys::predicate(&id, predicate.position));
+                        self.predicates.extend(predicates);
                     }
-                    self.walk_where(&id, &Criteria::default());
+                    self.queue_scans(&id, &Criteria::default());
                 }
             }
             kind::PREDICATE => match read_row::<Predicate>(tables, &key)? {
@@ -247,7 +249,7 @@ impl LoginCounter {
                 Some(_) if self.predicates.contains(&key) => {}
                 Some(predicate) => {
                     self.predicates.insert(key);
-                    self.walk_where(&id, &predicate.matching);
+                    self.queue_scans(&id, &predicate.matching);
                 }
                 // The sweep has rewritten every row that the predicate matched.
                 None => {
@@ -255,14 +257,14 @@ impl LoginCounter {
                 }
             },
             kind::GRANT_CUT => {
-                let grant = keys::name_of(&key).map(|(_, grant)| grant);
-                let index = grant.map(|it| keys::family_index(&id, index::GRANT, &[it]));
-                self.walks
-                    .extend(index.map(|index| RowsToCount::new(&id, Candidates::Index(index))));
+                let grant = keys::parse_name(&key).map(|(_, grant)| grant);
+                let index = grant.map(|name| keys::family_index(&id, index::GRANT, &[name]));
+                self.scans
+                    .extend(index.map(|index| PendingScan::new(&id, Candidates::Index(index))));
             }
             _ => {
-                if let Some(matching) = named(&key) {
-                    self.walk_where(&id, &matching);
+                if let Some(matching) = criteria_from_key(&key) {
+                    self.queue_scans(&id, &matching);
                 }
             }
         }
@@ -270,34 +272,35 @@ impl LoginCounter {
     }
 
     /// Queues scans that cover at least all rows that match the exact keys of `matching`.
-    fn walk_where(&mut self, id: &TenantId, matching: &Criteria) {
-        self.walks.push_back(RowsToCount::new(id, Candidates::of_families(id, matching)));
+    fn queue_scans(&mut self, id: &TenantId, matching: &Criteria) {
+        self.scans.push_back(PendingScan::new(id, Candidates::for_families(id, matching)));
         if let Some(session) = &matching.session {
             self.due.insert(keys::session(id, session));
-        } else if hits_sessions(matching) {
-            let source = Candidates::of_sessions(id, matching);
-            let whole =
-                |walk: &RowsToCount| matches!(walk.source, Candidates::All) && walk.tenant == *id;
-            let waits = |walk: &RowsToCount| walk.kind == kind::SESSION && walk.after.is_none();
+        } else if can_match_sessions(matching) {
+            let source = Candidates::for_sessions(id, matching);
+            let is_full_scan =
+                |scan: &PendingScan| matches!(scan.source, Candidates::All) && scan.tenant == *id;
+            let is_unstarted =
+                |scan: &PendingScan| scan.kind == kind::SESSION && scan.after.is_none();
             // One pending scan over all sessions is enough.
             if !matches!(source, Candidates::All)
-                || !self.walks.iter().any(|it| whole(it) && waits(it))
+                || !self.scans.iter().any(|pending| is_full_scan(pending) && is_unstarted(pending))
             {
-                self.walks
-                    .push_back(RowsToCount { kind: kind::SESSION, ..RowsToCount::new(id, source) });
+                self.scans
+                    .push_back(PendingScan { kind: kind::SESSION, ..PendingScan::new(id, source) });
             }
         }
     }
 
     /// Evaluates up to `rows_max` rows of a range, and returns their number.
-    fn walk(
+    fn run_scan(
         &mut self,
         tables: &dyn ReadTables,
         now: UnixMs,
-        mut walk: RowsToCount,
+        mut scan: PendingScan,
         rows_max: usize,
     ) -> RowsResult<usize> {
-        let RowsToCount { tenant: id, source, kind, after } = &walk;
+        let PendingScan { tenant: id, source, kind, after } = &scan;
         let (from, to) = source.range(id, *kind, after.as_ref());
         let found = tables.scan(&from, &to, rows_max)?;
         for (key, _) in &found {
@@ -306,20 +309,20 @@ impl LoginCounter {
                 _ => source.family(key).map(|(family, _)| keys::family(id, family)),
             };
             match key {
-                Some(key) if tables.is_spent() => self.touched(&key, NO_END),
+                Some(key) if tables.is_spent() => self.record_write(&key, NO_EXPIRY_HINT),
                 Some(key) => self.recount_row(tables, now, key)?,
                 None => {}
             }
         }
         if found.len() == rows_max {
-            walk.after = found.last().map(|(key, _)| key.to_vec());
-            self.walks.push_front(walk);
+            scan.after = found.last().map(|(key, _)| key.to_vec());
+            self.scans.push_front(scan);
         }
         Ok(found.len())
     }
 
-    fn family(&mut self, rows: TenantRows<'_>, key: Vec<u8>) -> RowsResult<()> {
-        let Some((_, family)) = keys::family_of(&key) else { return Ok(()) };
+    fn recount_family(&mut self, rows: TenantRows<'_>, key: Vec<u8>) -> RowsResult<()> {
+        let Some((_, family)) = keys::parse_family(&key) else { return Ok(()) };
         let loaded = family::load(rows, family)?;
         let mut active = None;
         if let Some(loaded) = &loaded {
@@ -327,18 +330,18 @@ impl LoginCounter {
                 let parent = hash(&keys::family(rows.id(), parent));
                 self.children.insert((parent, key.clone()));
             }
-            if only_expires(loaded.revoked.as_ref()) {
-                active = Some(Active {
-                    ends_s: seconds(ends_at(rows, &loaded.row)?),
-                    owner: self.owner(rows.id(), Some(&loaded.row.client)),
+            if is_unblocked(loaded.revoked.as_ref()) {
+                active = Some(ActiveRow {
+                    ends_s: ceil_seconds(ends_at(rows, &loaded.row)?),
+                    owner: self.owner_index(rows.id(), Some(&loaded.row.client)),
                 });
             }
         }
-        let itself = hash(&key);
+        let key_hash = hash(&key);
         let is_bound = |row: &FamilyRow| row.session.is_some() || row.links.parent.is_some();
-        let has_own_end = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
-        if self.active.set(itself, active, has_own_end) != active || loaded.is_none() {
-            for child in self.children_of(itself).cloned().collect::<Vec<_>>() {
+        let is_independent = loaded.as_ref().is_some_and(|loaded| !is_bound(&loaded.row));
+        if self.active.set(key_hash, active, is_independent) != active || loaded.is_none() {
+            for child in self.children_of(key_hash).cloned().collect::<Vec<_>>() {
                 if loaded.is_none() {
                     self.children.remove(&child);
                 }
@@ -348,23 +351,24 @@ impl LoginCounter {
         Ok(())
     }
 
-    fn session(&mut self, rows: TenantRows<'_>, key: &[u8]) -> RowsResult<()> {
-        let Some(name) = keys::session_of(key) else { return Ok(()) };
+    fn recount_session(&mut self, rows: TenantRows<'_>, key: &[u8]) -> RowsResult<()> {
+        let Some(name) = keys::parse_session(key) else { return Ok(()) };
         let loaded = session::load(rows, &name)?;
-        let active = loaded.filter(|loaded| only_expires(loaded.revoked.as_ref()));
-        let owner = self.owner(rows.id(), None);
-        let new = active.map(|it| Active { ends_s: seconds(it.row.idle_expires_at), owner });
+        let active = loaded.filter(|loaded| is_unblocked(loaded.revoked.as_ref()));
+        let owner = self.owner_index(rows.id(), None);
+        let new = active
+            .map(|session| ActiveRow { ends_s: ceil_seconds(session.row.idle_expires_at), owner });
         let old = self.active.set(hash(key), new, true);
         // Suspending a session also suspends its families, so a resume queues them anyway.
         if old.is_some() && old != new {
             let bound = keys::family_index(rows.id(), index::SESSION, &[name.as_str()]);
-            self.walks.push_back(RowsToCount::new(rows.id(), Candidates::Index(bound)));
+            self.scans.push_back(PendingScan::new(rows.id(), Candidates::Index(bound)));
         }
         Ok(())
     }
 }
 
-impl RowsToCount {
+impl PendingScan {
     /// Creates a scan over all families in `source`.
     fn new(tenant: &TenantId, source: Candidates) -> Self {
         Self { tenant: tenant.clone(), source, kind: kind::FAMILY, after: None }
@@ -372,20 +376,20 @@ impl RowsToCount {
 }
 
 /// Returns the criteria encoded in the key of a cutoff or suspension.
-fn named(key: &[u8]) -> Option<Criteria> {
+fn criteria_from_key(key: &[u8]) -> Option<Criteria> {
     let mut matching = Criteria::default();
     match key[0] {
         kind::CUTOFF => {
-            let [subject, client, device, session] = keys::cut_names(key)?;
+            let [subject, client, device, session] = keys::parse_cutoff_names(key)?;
             matching.subject = subject.and_then(|name| SubjectId::new(name).ok());
             matching.client = client.and_then(|name| ClientId::new(name).ok());
             matching.device = device.and_then(|name| DeviceId::new(name).ok());
             matching.session = session.and_then(|name| SessionId::new(name).ok());
         }
-        kind::REAUTHENTICATION => matching.subject = SubjectId::new(keys::name_of(key)?.1).ok(),
+        kind::REAUTHENTICATION => matching.subject = SubjectId::new(keys::parse_name(key)?.1).ok(),
         _ => {
-            let (kind, name) = keys::suspended(key)?;
-            match suspension::what(kind, name)? {
+            let (kind, name) = keys::parse_suspension(key)?;
+            match suspension::parse_target(kind, name)? {
                 Suspendable::Subject(subject) => matching.subject = Some(subject),
                 Suspendable::Client(client) => matching.client = Some(client),
                 _ => {}
@@ -396,26 +400,26 @@ fn named(key: &[u8]) -> Option<Criteria> {
 }
 
 /// Whether a row is neither revoked nor suspended. An expired root does not count as a revocation.
-fn only_expires(revoked: Option<&RevokedBy>) -> bool {
-    revoked.is_none_or(RevokedBy::is_by_clock)
+fn is_unblocked(revoked: Option<&RevokedBy>) -> bool {
+    revoked.is_none_or(RevokedBy::is_expiry)
 }
 
 /// Returns when a family expires: the earliest expiry of the family, its session and its parent.
 fn ends_at(rows: TenantRows<'_>, row: &FamilyRow) -> RowsResult<UnixMs> {
     // A root that is newer than the family is a different root with the same id.
-    let depends = |created: Position, revoked: &Option<RevokedBy>| {
-        created <= row.created && only_expires(revoked.as_ref())
+    let is_valid_root = |created: Position, revoked: &Option<RevokedBy>| {
+        created <= row.created && is_unblocked(revoked.as_ref())
     };
     let mut ends_at = row.idle_expires_at;
     if let Some(session) = &row.session {
         let session = session::load(rows, session)?;
-        let session = session.filter(|it| depends(it.row.created, &it.revoked));
-        ends_at = ends_at.min(session.map_or(UnixMs(0), |it| it.row.idle_expires_at));
+        let session = session.filter(|root| is_valid_root(root.row.created, &root.revoked));
+        ends_at = ends_at.min(session.map_or(UnixMs(0), |root| root.row.idle_expires_at));
     }
     if let Some(parent) = row.links.parent {
         let parent = family::load(rows, parent)?;
-        let parent = parent.filter(|it| depends(it.row.created, &it.revoked));
-        ends_at = ends_at.min(parent.map_or(Ok(UnixMs(0)), |it| self::ends_at(rows, &it.row))?);
+        let parent = parent.filter(|root| is_valid_root(root.row.created, &root.revoked));
+        ends_at = ends_at.min(parent.map_or(Ok(UnixMs(0)), |root| self::ends_at(rows, &root.row))?);
     }
     Ok(ends_at)
 }

@@ -28,17 +28,17 @@ pub(crate) struct Misses {
 
 /// The limits for a guesser, in kinds that count misses.
 #[derive(Clone, Copy)]
-pub(crate) struct Guard<'a> {
+pub(crate) struct AttemptGuard<'a> {
     limits: AttemptLimits,
     guesser: &'a KeyDigest,
 }
 
 /// Checks whether a look-up is allowed, and returns its limits.
-pub(crate) fn guard<'a>(
+pub(crate) fn check_limits<'a>(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     guesser: Option<&'a KeyDigest>,
-) -> Result<Option<Guard<'a>>, Error> {
+) -> Result<Option<AttemptGuard<'a>>, Error> {
     let TenantRows { tables, now, .. } = rows;
     let id = rows.id();
     let Some(limits) = kind::settings(tables, id, kind)?.attempts else { return Ok(None) };
@@ -46,30 +46,30 @@ pub(crate) fn guard<'a>(
         let problem = "missing: this kind counts misses; name the session or address that asks";
         return Err(Refusal::invalid("guesser", problem).into());
     };
-    let mut wait = None;
+    let mut delay = None;
     let counts = [(Some(guesser), limits.misses_per_guesser), (None, limits.misses_per_tenant)];
-    for (who, max) in counts {
-        let misses: Option<Misses> = read_row(tables, &keys::record::attempts(id, kind, who))?;
-        if let Some(misses) = misses.filter(|it| now < it.ends_at && it.count >= max) {
-            wait = wait.max(Some(misses.ends_at.since(now)));
+    for (scope, max) in counts {
+        let misses: Option<Misses> = read_row(tables, &keys::record::attempts(id, kind, scope))?;
+        if let Some(misses) = misses.filter(|window| now < window.ends_at && window.count >= max) {
+            delay = delay.max(Some(misses.ends_at.since(now)));
         }
     }
-    match wait {
+    match delay {
         Some(retry_after) => Err(Refusal::AttemptsExceeded { retry_after }.into()),
-        None => Ok(Some(Guard { limits, guesser })),
+        None => Ok(Some(AttemptGuard { limits, guesser })),
     }
 }
 
 /// Counts a failed lookup against the guesser and the tenant.
-pub(crate) fn miss(
+pub(crate) fn record_miss(
     ctx: &mut Context<'_>,
     id: &TenantId,
     kind: &RecordKind,
-    guard: Option<Guard<'_>>,
+    guard: Option<AttemptGuard<'_>>,
 ) -> RowsResult<()> {
-    let Some(Guard { limits, guesser }) = guard else { return Ok(()) };
-    for who in [Some(guesser), None] {
-        let key = keys::record::attempts(id, kind, who);
+    let Some(AttemptGuard { limits, guesser }) = guard else { return Ok(()) };
+    for scope in [Some(guesser), None] {
+        let key = keys::record::attempts(id, kind, scope);
         let earlier: Option<Misses> = read_row(ctx.tables, &key)?;
         let misses = match earlier.filter(|misses| ctx.now < misses.ends_at) {
             Some(misses) => Misses { count: misses.count.saturating_add(1), ..misses },
@@ -81,12 +81,12 @@ pub(crate) fn miss(
 }
 
 /// Whether a record existed under this key, as far as the store still knows.
-fn was_there(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
+fn record_existed(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsResult<bool> {
     let kind = &command.kind;
     match &command.by {
         RecordName::Key(key) => Ok(ctx.tables.get(&keys::record(id, kind, key))?.is_some()),
         RecordName::Index(index) => {
-            let (from, to) = keys::range(keys::record::index_of(id, kind, index));
+            let (from, to) = keys::range(keys::record::index_prefix(id, kind, index));
             Ok(!ctx.tables.scan(&from, &to, 1)?.is_empty())
         }
     }
@@ -94,7 +94,7 @@ fn was_there(ctx: &Context<'_>, id: &TenantId, command: &LookUpRecord) -> RowsRe
 
 /// Returns the first record with an index key. Earlier releases give up after one page of ended
 /// records.
-fn first(
+fn first_by_index(
     ctx: &Context<'_>,
     tenant: &Tenant,
     kind: &RecordKind,
@@ -102,7 +102,7 @@ fn first(
 ) -> Result<Option<RecordView>, Error> {
     let mut after = None;
     for _ in 0..limits::NEWEST_RECORDS_MAX.div_ceil(limits::FIND_ROWS_MAX) {
-        let page = view::page(ctx.rows_of(tenant), kind, index, after.as_ref(), 1, view::one)?;
+        let page = view::page(ctx.tenant_rows(tenant), kind, index, after.as_ref(), 1, view::get)?;
         after = page.next;
         let found = page.records.into_iter().next();
         if found.is_some() || after.is_none() || ctx.level < Level::OF_LASTING_REVOCATIONS {
@@ -117,19 +117,20 @@ fn first(
 
 /// Applies `LookUpRecord`, and counts a miss if the key is unknown.
 pub(crate) fn look_up(ctx: &mut Context<'_>, tenant: &Tenant, command: &LookUpRecord) -> Outcome {
-    let guard = guard(ctx.rows_of(tenant), &command.kind, Some(&command.guesser))?;
+    let guard = check_limits(ctx.tenant_rows(tenant), &command.kind, Some(&command.guesser))?;
     let found = match &command.by {
-        RecordName::Key(key) => view::one(ctx.rows_of(tenant), &command.kind, key)?,
-        RecordName::Index(index) => first(ctx, tenant, &command.kind, index)?,
+        RecordName::Key(key) => view::get(ctx.tenant_rows(tenant), &command.kind, key)?,
+        RecordName::Index(index) => first_by_index(ctx, tenant, &command.kind, index)?,
     };
     match found {
         Some(view) => Ok(Done::RecordFound(Box::new(view))),
         None => {
             // A caller that asks for a record that has ended knows its key, so this is not a guess:
             // for example, a device that continues to poll. Earlier releases count it.
-            let guessed = ctx.level < Level::OF_GRANTS || !was_there(ctx, &tenant.id, command)?;
+            let guessed =
+                ctx.level < Level::OF_GRANTS || !record_existed(ctx, &tenant.id, command)?;
             if guessed {
-                miss(ctx, &tenant.id, &command.kind, guard)?;
+                record_miss(ctx, &tenant.id, &command.kind, guard)?;
             }
             Err(Refusal::NotFound.into())
         }

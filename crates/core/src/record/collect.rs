@@ -19,14 +19,14 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
     let rows_max = command.rows_max.clamp(1, limits::COLLECT_ROWS_MAX) as usize;
     // Like the sweep, skip records that have expired only because of a doubted clock jump.
     let now = if ctx.level >= Level::OF_DOUBTED_JUMPS {
-        clock::surely(ctx.tables, ctx.now)?
+        clock::certain_time(ctx.tables, ctx.now)?
     } else {
         ctx.now
     };
     let before = command.before.min(now.plus(DurationMs(1)));
     let kind = &command.kind;
-    let from = keys::record::kept_from(id, kind, UnixMs(0));
-    let to = keys::record::kept_from(id, kind, before);
+    let from = keys::record::collectable_from(id, kind, UnixMs(0));
+    let to = keys::record::collectable_from(id, kind, before);
     let mut due = ctx.tables.scan(&from, &to, rows_max + 1)?;
     let mut more = due.len() > rows_max;
     due.truncate(rows_max);
@@ -37,10 +37,10 @@ pub(crate) fn collect(ctx: &mut Context<'_>, tenant: &Tenant, command: &CollectE
             break;
         }
         let Some(key) = keys::record::indexed_key(entry) else { continue };
-        let Some(loaded) = super::load(ctx.rows_of(tenant), kind, &key)? else {
+        let Some(loaded) = super::load(ctx.tenant_rows(tenant), kind, &key)? else {
             continue;
         };
-        count += u32::from(loaded.there(ctx.now).is_some());
+        count += u32::from(loaded.existing(ctx.now).is_some());
         let bytes = &loaded.bytes;
         let row: RecordRow = decode_row(bytes)?;
         super::write(ctx, RecordPath { id, kind, key: &key }, Some((bytes, &row)), None)?;

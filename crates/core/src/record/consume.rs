@@ -53,31 +53,35 @@ pub(crate) fn check_code(
     command: &Consume,
 ) -> Result<LoadedRecord, Error> {
     let id = &tenant.id;
-    let rows = ctx.rows_of(tenant);
-    let guard = attempts::guard(rows, &command.kind, command.guesser.as_ref())?;
+    let rows = ctx.tenant_rows(tenant);
+    let guard = attempts::check_limits(rows, &command.kind, command.guesser.as_ref())?;
     let loaded = super::load(rows, &command.kind, &command.key)?;
     // 1: no such record.
-    let known = loaded.filter(|it| it.unspent().is_some() || it.tombstone().is_some());
-    let Some(loaded) = known else {
-        attempts::miss(ctx, id, &command.kind, guard)?;
+    let found = loaded.filter(|record| record.unspent().is_some() || record.tombstone().is_some());
+    let Some(loaded) = found else {
+        attempts::record_miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::NotFound.into());
     };
     // 2: the caller must provide exactly the required preconditions. Additional ones are also
     // refused: a verifier for a code that was issued without a challenge is a downgrade (RFC 9700
     // §4.8.2).
     if loaded.row.preconditions != command.preconditions {
-        attempts::miss(ctx, id, &command.kind, guard)?;
+        attempts::record_miss(ctx, id, &command.kind, guard)?;
         return Err(Refusal::PreconditionFailed.into());
     }
     // 3: already consumed.
     if let Some(at) = loaded.row.consumed_at {
         let family = loaded.row.family;
         ctx.event(id, family, EventKind::RecordReplayed { kind: command.kind.clone() });
-        if command.revoke_on_replay && let Some(family) = family {
+        if command.revoke_on_replay
+            && let Some(family) = family
+        {
             revoke(ctx, tenant, family)?;
         }
-        if command.revoke_on_replay && let Some(grant) = &loaded.row.roots.grant {
-            grant::end_since(ctx, tenant, grant, loaded.row.origin)?;
+        if command.revoke_on_replay
+            && let Some(grant) = &loaded.row.roots.grant
+        {
+            grant::revoke_for_replay(ctx, tenant, grant, loaded.row.origin)?;
         }
         return Err(Refusal::Already { at, family }.into());
     }
@@ -90,20 +94,21 @@ pub(crate) fn check_code(
 
 /// Revokes the family or access tokens that were issued for a replayed code.
 fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, family: FamilyId) -> RowsResult<()> {
-    let rows = outliving::revocable(ctx, tenant)?;
+    let rows = outliving::revocable_rows(ctx, tenant)?;
     let Some(mut loaded) = family::load(rows, family)? else {
         // Earlier releases do nothing here.
-        let known = ctx.level >= Level::OF_GRANTS;
-        return if known { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
+        let can_deny = ctx.level >= Level::OF_GRANTS;
+        return if can_deny { denial::deny_family(ctx, tenant, family) } else { Ok(()) };
     };
-    let dead = loaded.revoked.as_ref().is_some_and(RevokedBy::is_for_ever);
-    let is_left = !dead || family::revoke::is_left(rows, ctx.level, family, &loaded)?;
-    let by = ctx.kills(RevocationCause::CodeReplay, None);
-    if loaded.row.dead.is_none() && is_left {
-        family::revoke::kill(ctx, &tenant.id, family, &mut loaded, by);
+    let is_revoked = loaded.revoked.as_ref().is_some_and(RevokedBy::is_permanent);
+    let needs_revocation =
+        !is_revoked || family::revoke::needs_revocation(rows, ctx.level, family, &loaded)?;
+    let by = ctx.revocation(RevocationCause::CodeReplay, None);
+    if loaded.row.dead.is_none() && needs_revocation {
+        family::revoke::mark_revoked(ctx, &tenant.id, family, &mut loaded, by);
         return Ok(());
     }
-    family::revoke::tell_views(ctx, &tenant.id, family, loaded, by)
+    family::revoke::notify_views(ctx, &tenant.id, family, loaded, by)
 }
 
 /// Row 5: replaces the record with a tombstone, which names the family that will be created from
@@ -125,8 +130,8 @@ pub(crate) fn spend(
     row.consumed_at = Some(ctx.now).filter(|_| !Fault::ReusableCode.is_planted());
     row.version = row.version.saturating_add(1);
     row.family = family.or(row.family);
-    let place = RecordPath { id, kind: &command.kind, key: &command.key };
-    super::write(ctx, place, Some((&bytes, &old)), Some(&row))?;
+    let path = RecordPath { id, kind: &command.kind, key: &command.key };
+    super::write(ctx, path, Some((&bytes, &old)), Some(&row))?;
     Ok(ConsumedRecord {
         value: old.value,
         created_at: old.created_at,
@@ -137,7 +142,7 @@ pub(crate) fn spend(
 }
 
 /// Wraps the refusal of a code in [`Refusal::Code`], for the reply to `CreateFamily`.
-pub(crate) fn of_code(error: Error) -> Error {
+pub(crate) fn wrap_code_refusal(error: Error) -> Error {
     let code = match error {
         Error::Refused(Refusal::NotFound) => CodeRefusal::NotFound,
         Error::Refused(Refusal::PreconditionFailed) => CodeRefusal::PreconditionFailed,

@@ -44,12 +44,12 @@ pub(crate) fn is_cut(
 }
 
 pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRecord) -> Outcome {
-    let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
-    let named = loaded.as_ref().filter(|loaded| loaded.is_named(command.created));
-    let there = named.and_then(|loaded| loaded.there(ctx.now));
-    let (Some(loaded), Some(row)) = (named, there) else {
-        if named.is_some() {
-            delete_if_it_may_return(ctx, tenant, command)?;
+    let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
+    let target = loaded.as_ref().filter(|loaded| loaded.matches_creation(command.created));
+    let existing = target.and_then(|loaded| loaded.existing(ctx.now));
+    let (Some(loaded), Some(row)) = (target, existing) else {
+        if target.is_some() {
+            delete_if_hidden_by_jump(ctx, tenant, command)?;
         }
         return match (command.version, command.created) {
             (None, None) => Ok(Done::RecordDeleted { existed: false }),
@@ -57,25 +57,25 @@ pub(crate) fn delete(ctx: &mut Context<'_>, tenant: &Tenant, command: &DeleteRec
         };
     };
     Refusal::check_version(command.version, row.version)?;
-    let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    super::write(ctx, place, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
+    let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
+    super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     Ok(Done::RecordDeleted { existed: true })
 }
 
 /// Deletes a record that is hidden only because the clock has jumped. The reply doesn't report it.
-fn delete_if_it_may_return(
+fn delete_if_hidden_by_jump(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     DeleteRecord { kind, key, version, .. }: &DeleteRecord,
 ) -> RowsResult<()> {
-    let earliest = clock::earliest(ctx)?;
+    let earliest = clock::earliest_time(ctx)?;
     if earliest < ctx.now
         && let Some(loaded) = super::load(tenant.rows(ctx.tables, earliest), kind, key)?
-        && let Some(row) = loaded.there(earliest)
+        && let Some(row) = loaded.existing(earliest)
         && version.is_none_or(|version| version == row.version)
     {
-        let place = RecordPath { id: &tenant.id, kind, key };
-        super::write(ctx, place, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
+        let path = RecordPath { id: &tenant.id, kind, key };
+        super::write(ctx, path, Some((&loaded.bytes, row)), tombstone(row).as_ref())?;
     }
     Ok(())
 }

@@ -59,9 +59,9 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
     let key = keys::record_kind(id, &command.kind);
     let old: Option<KindRow> = read_row(ctx.tables, &key)?;
     if old.is_none() {
-        let (from, to) = keys::all_of_tenant(kind::RECORD_KIND, id);
-        let known = ctx.tables.scan(&from, &to, limits::RECORD_KINDS_MAX)?.len();
-        if known >= limits::RECORD_KINDS_MAX {
+        let (from, to) = keys::tenant_range(kind::RECORD_KIND, id);
+        let kind_count = ctx.tables.scan(&from, &to, limits::RECORD_KINDS_MAX)?.len();
+        if kind_count >= limits::RECORD_KINDS_MAX {
             return Err(Refusal::limit("RECORD_KINDS_MAX", limits::RECORD_KINDS_MAX).into());
         }
     }
@@ -70,7 +70,7 @@ pub(crate) fn set(ctx: &mut Context<'_>, tenant: &Tenant, command: &SetRecordKin
     // Preserve the declaration if the caller omits it, as older clients do.
     if let Some(logins) = command.logins {
         let previous = row.declaration.unwrap_or_default();
-        row.declaration = Some(previous.changed(tenant, logins, ctx.position));
+        row.declaration = Some(previous.redeclare(tenant, logins, ctx.position));
     }
     ctx.write(key, &row)?;
     Ok(Done::RecordKindSet)

@@ -28,7 +28,7 @@ use crate::tables::{RowsResult, unmetered};
 use crate::tenant::{self, Tenant, TenantRows};
 
 /// The kinds in which adapters store clients, consents, lockouts, used proofs and keys.
-const KEPT_KINDS: [&str; 12] = [
+const NON_LOGIN_KINDS: [&str; 12] = [
     "authlib/nonce",
     "keycloak:chain",
     "keycloak:failures",
@@ -44,7 +44,7 @@ const KEPT_KINDS: [&str; 12] = [
 ];
 
 /// The models of node-oidc-provider that belong to no user. Their kinds may have any prefix.
-const KEPT_OIDC_MODELS: [&str; 4] =
+const NON_LOGIN_OIDC_MODELS: [&str; 4] =
     ["Client", "InitialAccessToken", "RegistrationAccessToken", "ReplayDetection"];
 
 /// The positions of the latest tenant-wide cutoffs. Stored from the first logout of all users on.
@@ -76,7 +76,7 @@ pub(crate) struct LoginDeclaration {
 impl LoginDeclaration {
     /// Returns the declaration that follows this one at `since`. It neither ends nor revives any
     /// record.
-    pub(super) fn changed(&self, tenant: &Tenant, logins: bool, since: Position) -> Self {
+    pub(super) fn redeclare(&self, tenant: &Tenant, logins: bool, since: Position) -> Self {
         Self {
             logins: Some(logins),
             since,
@@ -107,7 +107,7 @@ impl LoginDeclaration {
 
 /// Saves the position of a revocation without criteria, before its cutoff is written. Returns the
 /// tenant if its row has changed.
-pub(crate) fn note_cutoff(
+pub(crate) fn record_cutoff(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     command: &RevokeWhere,
@@ -172,7 +172,7 @@ pub(super) fn is_ended_by_restore(
     row: &RecordRow,
 ) -> RowsResult<bool> {
     let restored = rows.tenant.restored.as_ref();
-    if row.is_lasting() || !restored.is_some_and(|restored| restored.ends_record(row.rooted)) {
+    if row.is_permanent() || !restored.is_some_and(|restored| restored.ends_record(row.rooted)) {
         return Ok(false);
     }
     Ok(!row.roots.is_empty() || row.rooted < declaration(rows, kind)?.last_restore(rows.tenant))
@@ -193,7 +193,7 @@ fn roots_since<'a>(
         let by_default = is_login_by_default(kind, row);
         if declaration(rows, kind)?.last_logout(rows.tenant, by_default) <= since {
             let whole_tenant = if row.origin < previous { previous } else { whole_tenant };
-            roots.itself = RootsOwner::KeptRecord { whole_tenant };
+            roots.owner = RootsOwner::KeptRecord { whole_tenant };
         }
     }
     Ok(roots)
@@ -211,13 +211,14 @@ fn is_bound_to_login(row: &RecordRow) -> bool {
 
 fn is_login_by_default(kind: &RecordKind, row: &RecordRow) -> bool {
     let kind = kind.as_str();
-    let is_kept_model =
-        row.roots.subject.is_none() && KEPT_OIDC_MODELS.iter().any(|model| kind.ends_with(model));
+    let is_non_login_model = row.roots.subject.is_none()
+        && NON_LOGIN_OIDC_MODELS.iter().any(|model| kind.ends_with(model));
     // A consent of node-oidc-provider. An app's own `RefreshGrant` must not count as one.
     let is_consent =
         kind.strip_suffix("Grant").is_some_and(|prefix| !prefix.ends_with(char::is_alphanumeric));
     // The Go vault creates each entry from an expiring placeholder, which must not count as a
     // login.
-    let is_kept_kind = KEPT_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
-    !(row.is_lasting() || is_kept_kind || is_kept_model || is_consent)
+    let is_non_login_kind =
+        NON_LOGIN_KINDS.contains(&kind) || kind == "vault" && row.roots.is_empty();
+    !(row.is_permanent() || is_non_login_kind || is_non_login_model || is_consent)
 }

@@ -16,10 +16,10 @@ use crate::{limits, session};
 pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -> Outcome {
     let id = &tenant.id;
     command.check()?;
-    admission::authenticated_at(command.authenticated_at, ctx.position)?;
-    let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
-    replaceable(loaded.as_ref(), ctx, command)?;
-    let before = loaded.as_ref().and_then(|loaded| loaded.shown(ctx.now));
+    admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
+    let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
+    check_replaceable(loaded.as_ref(), ctx, command)?;
+    let before = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
     let keep = kind::settings(ctx.tables, id, &command.kind)?.on_expiry == OnExpiry::Keep;
     let ends_at = ends_at(ctx, command.lifetime, command.ends_at)?;
     let mut row = new_row(ctx, before, command, keep, ends_at);
@@ -27,23 +27,26 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
         inherit(ctx, tenant, source, &mut row)?;
     }
     if let Some(name) = &command.roots.session
-        && let Some(session) = session::load(ctx.rows_of(tenant), name)?
+        && let Some(session) = session::load(ctx.tenant_rows(tenant), name)?
     {
         // A record that belongs to a session inherits the session's origin.
-        let read = session.row.authenticated_at;
-        row.authenticated_at = Some(row.authenticated_at.map_or(read, |own| own.min(read)));
-        row.origin = row.origin.min(read);
+        let session_auth = session.row.authenticated_at;
+        row.authenticated_at = Some(
+            row.authenticated_at.map_or(session_auth, |record_auth| record_auth.min(session_auth)),
+        );
+        row.origin = row.origin.min(session_auth);
     }
-    let new_roots = logins::new_roots(ctx.rows_of(tenant), &command.kind, &row, before)?;
-    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &new_roots)? {
+    let new_roots = logins::new_roots(ctx.tenant_rows(tenant), &command.kind, &row, before)?;
+    if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &new_roots)? {
         return Err(by.refusal().into());
     }
     // A restore ends new records, too, if they are made from an older code or authentication.
-    if let Some(restored) = tenant.restored.as_ref().filter(|it| it.ends_record(row.origin))
+    if let Some(restored) =
+        tenant.restored.as_ref().filter(|restore| restore.ends_record(row.origin))
         && before.is_none()
-        && !row.is_lasting()
+        && !row.is_permanent()
     {
-        return Err(restored.by().refusal().into());
+        return Err(restored.to_revocation().refusal().into());
     }
     let old = loaded.as_ref().map(|loaded| (&loaded.bytes, &loaded.row));
     super::write(ctx, RecordPath { id, kind: &command.kind, key: &command.key }, old, Some(&row))?;
@@ -51,12 +54,14 @@ pub(crate) fn put(ctx: &mut Context<'_>, tenant: &Tenant, command: &PutRecord) -
 }
 
 /// Checks whether the current record can be replaced. A consumed record never can.
-fn replaceable(
+fn check_replaceable(
     loaded: Option<&LoadedRecord>,
     ctx: &Context<'_>,
     command: &PutRecord,
 ) -> Result<(), Refusal> {
-    if command.created.is_some() && !loaded.is_some_and(|it| it.is_named(command.created)) {
+    if command.created.is_some()
+        && !loaded.is_some_and(|record| record.matches_creation(command.created))
+    {
         return Err(Refusal::NotFound);
     }
     if let Some(row) = loaded.and_then(LoadedRecord::tombstone)
@@ -67,7 +72,7 @@ fn replaceable(
     if let Some(by) = loaded.and_then(|loaded| loaded.suspended(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()));
     }
-    match (loaded.and_then(|loaded| loaded.shown(ctx.now)), command.when) {
+    match (loaded.and_then(|loaded| loaded.visible(ctx.now)), command.when) {
         (None, _) if command.created.is_some() => Err(Refusal::NotFound),
         (Some(_), PutWhen::Absent) => Err(Refusal::AlreadyExists),
         (None, PutWhen::Version(_)) => Err(Refusal::NotFound),
@@ -104,8 +109,9 @@ pub(super) fn index_keys(
     position: Position,
 ) -> Vec<IndexKey> {
     let since = |digest: &KeyDigest| {
-        let known = before.and_then(|row| row.index.iter().find(|known| known.digest == *digest));
-        known.map_or(position, |known| known.since)
+        let existing =
+            before.and_then(|row| row.index.iter().find(|existing| existing.digest == *digest));
+        existing.map_or(position, |existing| existing.since)
     };
     index.iter().map(|digest| IndexKey { digest: *digest, since: since(digest) }).collect()
 }
@@ -119,20 +125,22 @@ fn inherit(
     row: &mut RecordRow,
 ) -> Result<(), Error> {
     // In kinds that count misses, naming a record that was not consumed could be a guess.
-    let guarded = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
-    let loaded = super::load(ctx.rows_of(tenant), &source.kind, &source.key)?;
-    let known = |it: &LoadedRecord| it.tombstone().is_some() || !guarded && it.known(ctx.now);
+    let counts_misses = kind::settings(ctx.tables, &tenant.id, &source.kind)?.attempts.is_some();
+    let loaded = super::load(ctx.tenant_rows(tenant), &source.kind, &source.key)?;
+    let is_usable = |record: &LoadedRecord| {
+        record.tombstone().is_some() || !counts_misses && record.is_unexpired(ctx.now)
+    };
     let source_kind = &source.kind;
-    let Some(LoadedRecord { row: source, .. }) = loaded.filter(known) else {
+    let Some(LoadedRecord { row: source, .. }) = loaded.filter(is_usable) else {
         return Err(Refusal::NotFound.into());
     };
-    let source_roots = logins::stored_roots(ctx.rows_of(tenant), source_kind, &source)?;
-    if let Some(by) = roots::dead_by(ctx.rows_of(tenant), &source_roots)? {
+    let source_roots = logins::stored_roots(ctx.tenant_rows(tenant), source_kind, &source)?;
+    if let Some(by) = roots::revoked_by(ctx.tenant_rows(tenant), &source_roots)? {
         return Err(by.refusal().into());
     }
     row.origin = row.origin.min(source.origin);
-    let known = row.authenticated_at.into_iter().chain(source.authenticated_at);
-    row.authenticated_at = known.min();
+    let authentications = row.authenticated_at.into_iter().chain(source.authenticated_at);
+    row.authenticated_at = authentications.min();
     row.roots.grant = row.roots.grant.take().or(source.roots.grant);
     Ok(())
 }

@@ -84,16 +84,16 @@ impl RecordRow {
         let handed_out = self.consumed_at.is_some() && !self.value_kept;
         assert!(!handed_out || self.value.is_empty(), "a value is handed out once");
         assert!(!self.deleted || self.consumed_at.is_some(), "only tombstones are kept deleted");
-        let ends = self.roots.is_empty()
+        let has_bounded_lifetime = self.roots.is_empty()
             || self.expires_at.is_some() && (self.idle.is_none() || self.last.is_some());
-        assert!(ends, "cutoffs would be forgotten before it");
+        assert!(has_bounded_lifetime, "cutoffs would be forgotten before it");
     }
 
     /// Returns the roots as if the record were a login. Use [`super::logins::stored_roots`]
     /// instead.
     pub(super) fn roots(&self) -> Roots<'_> {
         Roots {
-            itself: RootsOwner::Record,
+            owner: RootsOwner::Record,
             subject: self.roots.subject.as_ref(),
             client: self.roots.client.as_ref(),
             device: self.roots.device.as_ref(),
@@ -103,14 +103,14 @@ impl RecordRow {
             origin: self.origin,
             created: self.rooted,
             authenticated_at: self.authenticated_at,
-            cut_by_restore: false,
+            is_revoked_by_restore: false,
         }
     }
 
     /// Returns whether the record lasts until it is deleted, like a registered client. A record
     /// with an expiry, a root or a family may represent a login, so it is never restored from a
     /// backup.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         self.expires_at.is_none() && self.roots.is_empty() && self.family.is_none()
     }
 
@@ -118,7 +118,7 @@ impl RecordRow {
     ///
     /// The store remembers that a record was consumed as long as the record would have existed, and
     /// one retention longer.
-    pub(crate) fn forgotten_at(&self) -> Option<UnixMs> {
+    pub(crate) fn reclaimable_at(&self) -> Option<UnixMs> {
         let expires_at = self.expires_at;
         match self.consumed_at {
             Some(at) => {
@@ -155,12 +155,12 @@ impl RecordRow {
 
     /// Returns whether a use at `now` must be written: otherwise the record might expire before its
     /// idle lifetime has passed.
-    pub(crate) fn to_renew(&self, now: UnixMs) -> bool {
+    pub(crate) fn needs_renewal(&self, now: UnixMs) -> bool {
         let (Some(idle), Some(ends_at)) = (self.idle, self.expires_at) else { return false };
         now < ends_at && ends_at < now.plus(idle) && self.last.is_none_or(|last| ends_at < last)
     }
 
-    pub(crate) fn expired(&self, now: UnixMs) -> bool {
+    pub(crate) fn is_expired(&self, now: UnixMs) -> bool {
         self.expires_at.is_some_and(|at| now >= at)
     }
 
@@ -172,14 +172,14 @@ impl RecordRow {
     }
 
     /// Returns the names under which the subject index lists the record.
-    pub(crate) fn names(&self) -> Vec<NameDigest> {
+    pub(crate) fn subject_index_names(&self) -> Vec<NameDigest> {
         let RecordRoots { subject, session, .. } = &self.roots;
-        let names = [
-            subject.as_ref().map(NameDigest::of_subject),
-            session.as_ref().map(NameDigest::of_session),
-            self.owning_family().map(NameDigest::of_family),
+        let subject_index_names = [
+            subject.as_ref().map(NameDigest::from_subject),
+            session.as_ref().map(NameDigest::from_session),
+            self.owning_family().map(NameDigest::from_family),
         ];
-        names.into_iter().flatten().collect()
+        subject_index_names.into_iter().flatten().collect()
     }
 
     /// Returns the keys of the record's entries in all indexes except the subject index.
@@ -191,12 +191,15 @@ impl RecordRow {
     ) -> Vec<Vec<u8>> {
         let index = self.index.iter();
         let mut entries: Vec<_> =
-            index.map(|index| keys::record::indexed(id, kind, &index.digest, key)).collect();
-        if let Some(at) = self.forgotten_at() {
+            index.map(|index| keys::record::index_entry(id, kind, &index.digest, key)).collect();
+        if let Some(at) = self.reclaimable_at() {
             entries.push(keys::expiry(at, &keys::record(id, kind, key)));
         }
-if let Some(at) = self.expires_at && self.keep && self.consumed_at.is_none() {
-            entries.push(keys::record::kept(id, kind, at, key));
+        if let Some(at) = self.expires_at
+            && self.keep
+            && self.consumed_at.is_none()
+        {
+            entries.push(keys::record::collectable_entry(id, kind, at, key));
         }
         entries
     }

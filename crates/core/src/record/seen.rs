@@ -33,13 +33,13 @@ pub(crate) fn seen_once(ctx: &mut Context<'_>, tenant: &Tenant, command: &SeenOn
     }
     let key = keys::seen(&tenant.id, &command.kind, &command.issuer, &command.key);
     let old = ctx.tables.get(&key)?;
-    let known: Option<Seen> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let known = known.map_or(UnixMs(0), |seen| seen.expires_at);
-    if expires_at > known {
+    let stored: Option<Seen> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let stored = stored.map_or(UnixMs(0), |seen| seen.expires_at);
+    if expires_at > stored {
         // If a replay claims a later expiry, the proof is remembered until then.
         expiry::put(ctx, key, old.as_ref(), &Seen { expires_at }, expires_at)?;
     }
-    if ctx.now < known || may_predate_restore(tenant, command, ctx.now) {
+    if ctx.now < stored || may_predate_restore(tenant, command, ctx.now) {
         return Err(Refusal::Replay.into());
     }
     Ok(Done::Fresh)

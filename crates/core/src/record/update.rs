@@ -16,8 +16,8 @@ use crate::tenant::Tenant;
 
 pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRecord) -> Outcome {
     command.check()?;
-    let loaded = super::load(ctx.rows_of(tenant), &command.kind, &command.key)?;
-    let loaded = loaded.filter(|loaded| loaded.is_named(command.created));
+    let loaded = super::load(ctx.tenant_rows(tenant), &command.kind, &command.key)?;
+    let loaded = loaded.filter(|loaded| loaded.matches_creation(command.created));
     if let Some(row) = loaded.as_ref().and_then(LoadedRecord::tombstone)
         && let Some(at) = row.consumed_at
     {
@@ -26,7 +26,7 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     if let Some(by) = loaded.as_ref().and_then(|loaded| loaded.suspended(ctx.now)) {
         return Err(Refusal::Suspended(by.clone()).into());
     }
-    let Some(loaded) = loaded.filter(|loaded| loaded.shown(ctx.now).is_some()) else {
+    let Some(loaded) = loaded.filter(|loaded| loaded.visible(ctx.now).is_some()) else {
         return Err(Refusal::NotFound.into());
     };
     let old = &loaded.row;
@@ -36,11 +36,11 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
         // The expired record is only kept for collection. Using it does not make it valid again.
         return Err(Refusal::Expired { absolute: at, idle: at }.into());
     }
-    if !command.changes() && !old.to_renew(ctx.now) {
+    if !command.has_changes() && !old.needs_renewal(ctx.now) {
         return Ok(Done::RecordPut { version: old.version });
     }
     let mut row = old.clone();
-    if command.changes() {
+    if command.has_changes() {
         row.version = row.version.saturating_add(1);
         // All roots of the record are active, so none has been replaced.
         row.rooted = ctx.position;
@@ -58,12 +58,12 @@ pub(crate) fn update(ctx: &mut Context<'_>, tenant: &Tenant, command: &UpdateRec
     if ctx.level >= Level::OF_EXACT_CLOCK_CORRECTION {
         if end.is_some() {
             (row.end_set, row.is_end_absolute) = (None, command.ends_at.is_some());
-        } else if command.changes() && old.expires_at.is_some() {
+        } else if command.has_changes() && old.expires_at.is_some() {
             row.end_set = old.end_set.or(Some(old.rooted));
         }
     }
     row.renew(ctx.now, ctx.level);
-    let place = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
-    super::write(ctx, place, Some((&loaded.bytes, old)), Some(&row))?;
+    let path = RecordPath { id: &tenant.id, kind: &command.kind, key: &command.key };
+    super::write(ctx, path, Some((&loaded.bytes, old)), Some(&row))?;
     Ok(Done::RecordPut { version: row.version })
 }

@@ -10,7 +10,7 @@ use crate::tables::{Pages, RowsResult};
 use crate::tenant::TenantRows;
 
 /// Decides which records a read by an index key returns: [`get`] or [`get_deletable`].
-type ReadOne = fn(TenantRows<'_>, &RecordKind, &KeyDigest) -> RowsResult<Option<RecordView>>;
+type RecordReader = fn(TenantRows<'_>, &RecordKind, &KeyDigest) -> RowsResult<Option<RecordView>>;
 
 fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> RecordView {
     RecordView {
@@ -22,34 +22,35 @@ fn view(kind: &RecordKind, key: &KeyDigest, row: &RecordRow, now: UnixMs) -> Rec
         created_at: row.created_at,
         origin: row.origin,
         expires_at: row.expires_at,
-        expired: row.expired(now),
+        expired: row.is_expired(now),
         consumed_at: row.consumed_at,
         index: row.index.iter().map(|index| index.digest).collect(),
         roots: row.roots.clone(),
         family: row.family,
         idle: row.idle,
-        to_renew: row.to_renew(now),
+        to_renew: row.needs_renewal(now),
     }
 }
 
 /// Returns the record under `key` if reads may return it.
-pub(crate) fn one(
+pub(crate) fn get(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
     let loaded = super::load(rows, kind, key)?;
-    Ok(loaded.and_then(|loaded| loaded.shown(rows.now).map(|row| view(kind, key, row, rows.now))))
+    Ok(loaded.and_then(|loaded| loaded.visible(rows.now).map(|row| view(kind, key, row, rows.now))))
 }
 
 /// Returns the record under `key` if it can be deleted, even if it is suspended.
-pub(crate) fn to_delete(
+pub(crate) fn get_deletable(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     key: &KeyDigest,
 ) -> RowsResult<Option<RecordView>> {
     let loaded = super::load(rows, kind, key)?;
-    Ok(loaded.and_then(|loaded| loaded.there(rows.now).map(|row| view(kind, key, row, rows.now))))
+    Ok(loaded
+        .and_then(|loaded| loaded.existing(rows.now).map(|row| view(kind, key, row, rows.now))))
 }
 
 /// Returns the newest record with an index key, if reads may return one.
@@ -57,9 +58,9 @@ pub(crate) fn newest(
     rows: TenantRows<'_>,
     kind: &RecordKind,
     index: &KeyDigest,
-    read_one: ReadOne,
+    read_record: RecordReader,
 ) -> Result<Option<RecordView>, Error> {
-    let (from, to) = keys::range(keys::record::index_of(rows.id(), kind, index));
+    let (from, to) = keys::range(keys::record::index_prefix(rows.id(), kind, index));
     let max = limits::NEWEST_RECORDS_MAX;
     let entries = rows.tables.scan(&from, &to, max + 1)?;
     if entries.len() > max {
@@ -67,7 +68,7 @@ pub(crate) fn newest(
     }
     let mut newest: Option<RecordView> = None;
     for key in entries.iter().filter_map(|(entry, _)| keys::record::indexed_key(entry)) {
-        if let Some(found) = read_one(rows, kind, &key)?
+        if let Some(found) = read_record(rows, kind, &key)?
             && newest.as_ref().is_none_or(|newest| newest.created < found.created)
         {
             newest = Some(found);
@@ -87,21 +88,21 @@ pub(crate) fn page(
     index: &KeyDigest,
     after: Option<&KeyDigest>,
     rows_max: usize,
-    read_one: ReadOne,
+    read_record: RecordReader,
 ) -> RowsResult<RecordPage> {
-    let (mut from, to) = keys::range(keys::record::index_of(rows.id(), kind, index));
+    let (mut from, to) = keys::range(keys::record::index_prefix(rows.id(), kind, index));
     if let Some(after) = after {
-        from = keys::behind(&keys::record::indexed(rows.id(), kind, index, after));
+        from = keys::successor(&keys::record::index_entry(rows.id(), kind, index, after));
     }
     let mut page = RecordPage::default();
     let mut bytes = 0;
-    let mut looked = 0;
+    let mut scanned = 0;
     let mut pages = Pages::new((from, to), rows_max.clamp(1, limits::FIND_ROWS_MAX));
     while let Some(entries) = pages.next(rows.tables)? {
         for (entry, _) in &entries {
             let Some(key) = keys::record::indexed_key(entry) else { continue };
-            looked += 1;
-            if let Some(found) = read_one(rows, kind, &key)? {
+            scanned += 1;
+            if let Some(found) = read_record(rows, kind, &key)? {
                 bytes += found.value.len();
                 if bytes > limits::PAGE_BYTES_MAX && !page.records.is_empty() {
                     return Ok(page);
@@ -109,7 +110,7 @@ pub(crate) fn page(
                 page.records.push(found);
             }
             page.next = Some(key);
-            let is_full = page.records.len() >= rows_max || looked >= limits::FIND_ROWS_MAX;
+            let is_full = page.records.len() >= rows_max || scanned >= limits::FIND_ROWS_MAX;
             if is_full || rows.tables.is_spent() {
                 return Ok(page);
             }

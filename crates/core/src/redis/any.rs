@@ -6,7 +6,7 @@ use crate::ids::UnixMs;
 use crate::reply::RedisAnswer;
 
 /// Returns whether the condition `when` allows the new expiry to replace the old expiry.
-pub(super) fn replaces_end(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
+pub(super) fn should_replace_expiry(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
     match when {
         EndWhen::Always => true,
         EndWhen::Absent => old.is_none(),
@@ -41,25 +41,29 @@ impl Runnable for AnyCommand {
             }
             Self::TimeLeft { name, in_seconds } => {
                 let now = keys.now;
-                time(keys, name, |end| {
+                expiry_reply(keys, name, |end| {
                     let left = end.since(now).0;
                     if *in_seconds { (left + 500) / 1_000 } else { left }
                 })?
             }
             Self::EndTime { name, in_seconds } => {
-                time(keys, name, |end| if *in_seconds { (end.0 + 500) / 1_000 } else { end.0 })?
+                expiry_reply(
+                    keys,
+                    name,
+                    |end| if *in_seconds { (end.0 + 500) / 1_000 } else { end.0 },
+                )?
             }
             Self::SetEnd { name, end, when } => {
-                keys.delete_ended_by(name, EndChange::Set(*end))?;
+                keys.delete_hidden_if_expiring(name, EndChange::Set(*end))?;
                 let Some(key) = keys.get(name)? else { return Ok(false.into()) };
                 let old = key.end.map(|end| end.at);
                 let change = EndChange::Set(*end);
-                let new = keys.end(change, None).map_or(UnixMs(0), |end| end.at);
-                (replaces_end(*when, old, new) && keys.set_end(name, change)?).into()
+                let new = keys.resolve_expiry(change, None).map_or(UnixMs(0), |end| end.at);
+                (should_replace_expiry(*when, old, new) && keys.set_expiry(name, change)?).into()
             }
             Self::Persist { name } => {
-                let ends = keys.get(name)?.is_some_and(|key| key.end.is_some());
-                (ends && keys.set_end(name, EndChange::Remove)?).into()
+                let has_expiry = keys.get(name)?.is_some_and(|key| key.end.is_some());
+                (has_expiry && keys.set_expiry(name, EndChange::Remove)?).into()
             }
             Self::Rename { from, to, only_new } => {
                 if keys.get(from)?.is_none() {
@@ -78,11 +82,12 @@ impl Runnable for AnyCommand {
                 if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::Copy { from, to, replace } => {
-                let copies = keys.get(from)?.is_some() && (*replace || keys.get(to)?.is_none());
-                if copies && let Some(key) = keys.copy(from)? {
+                let should_copy =
+                    keys.get(from)?.is_some() && (*replace || keys.get(to)?.is_none());
+                if should_copy && let Some(key) = keys.copy(from)? {
                     keys.put(to, key)?;
                 }
-                copies.into()
+                should_copy.into()
             }
             Self::Publish { message, receivers } => {
                 RedisAnswer::count(*receivers as usize + keys.publish(message)?)
@@ -101,11 +106,11 @@ impl Runnable for AnyCommand {
 
 /// Replies with the key's converted expiry time, -2 if the key is missing, or -1 if it never
 /// expires.
-fn time(
+fn expiry_reply(
     keys: &mut Draft<'_>,
     name: &bytes::Bytes,
-    of_end: impl FnOnce(UnixMs) -> u64,
+    convert: impl FnOnce(UnixMs) -> u64,
 ) -> CommandResult {
     let Some(key) = keys.get(name)? else { return Ok(RedisAnswer::Int(-2)) };
-    Ok(RedisAnswer::Int(key.end.map_or(-1, |end| of_end(end.at) as i64)))
+    Ok(RedisAnswer::Int(key.end.map_or(-1, |end| convert(end.at) as i64)))
 }

@@ -1,8 +1,8 @@
 //! `RunKeys`: runs commands on a draft, and writes their changes.
 
-use super::draft::{Draft, Run, Stop};
-use super::owner::{Assignment, OwnedChanges};
-use super::read::{DatabaseRows, pay_for_draft};
+use super::draft::{BatchResult, CommandAbort, Draft};
+use super::owner::{OwnedChanges, OwnerAssignment};
+use super::read::{DatabaseRows, charge_for_draft};
 use super::{flush, write};
 use crate::budget::Work;
 use crate::command::{RedisError, RequestName, RunKeys};
@@ -29,8 +29,8 @@ pub(crate) fn run(
     if name.age > limits::KEYS_TTL {
         return Err(Refusal::StaleRequest.into());
     }
-    let rows = DatabaseRows::open(ctx.rows_of(tenant), command.db)?;
-    if !rows.hold(&command.guards)? {
+    let rows = DatabaseRows::open(ctx.tenant_rows(tenant), command.db)?;
+    if !rows.guards_hold(&command.guards)? {
         return Ok(Done::KeysRan(Box::default()));
     }
     let mut work = Work::NONE;
@@ -42,31 +42,33 @@ pub(crate) fn run(
             flush::begin(ctx, &tenant.id, command.db)?
         }
     }
-    let ran = match planned {
-        Ok(Plan { answers, notices, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
-            write::all(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
-            notices.into_iter().for_each(|it| ctx.replies.key_notice(&tenant.id, command.db, it));
-            KeysRan { answers: Some(answers), unreadable, late, refused: None }
+    let outcome = match planned {
+        Ok(Plan { replies, notices, changes: OwnedChanges { keys, unreadable, late }, .. }) => {
+            write::write_changes(ctx, &tenant.id, command.db, &command.owner_rules, keys)?;
+            notices
+                .into_iter()
+                .for_each(|notice| ctx.replies.key_notice(&tenant.id, command.db, notice));
+            KeysRan { answers: Some(replies), unreadable, late, refused: None }
         }
-        Err(Stop::Refused(error)) if command.whole => {
+        Err(CommandAbort::Refused(error)) if command.whole => {
             KeysRan { answers: Some(Vec::new()), refused: Some(error), ..KeysRan::default() }
         }
-        Err(Stop::Refused(error)) => {
+        Err(CommandAbort::Refused(error)) => {
             KeysRan { answers: Some(vec![error.into()]), ..KeysRan::default() }
         }
-        Err(Stop::Failed(error)) => return Err(error.into()),
+        Err(CommandAbort::Failed(error)) => return Err(error.into()),
     };
-    pay_for_draft(ctx.tables, work);
-    match ran.refused {
+    charge_for_draft(ctx.tables, work);
+    match outcome.refused {
         Some(RedisError::TooCostly) => Err(Refusal::too_costly().into()),
-        _ => Ok(Done::KeysRan(Box::new(ran))),
+        _ => Ok(Done::KeysRan(Box::new(outcome))),
     }
 }
 
 /// The replies and changes of the steps that fit in one log entry.
 #[derive(Default)]
 struct Plan {
-    answers: Vec<RedisAnswer>,
+    replies: Vec<RedisAnswer>,
     /// Set after a flush: `true` for all databases, `false` for this database.
     flushed: Option<bool>,
     changes: OwnedChanges,
@@ -80,24 +82,25 @@ fn plan(
     rows: DatabaseRows<'_>,
     command: &RunKeys,
     work: &mut Work,
-) -> Result<Plan, Stop> {
+) -> Result<Plan, CommandAbort> {
     // A long pipeline continues in another entry, so that it doesn't starve other requests.
-    let (max, enough) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
+    let (max, soft_limit) = match (ctx.level >= Level::OF_BUDGETS, command.whole) {
         (false, _) => (Work::UNLIMITED, Work::UNLIMITED),
         (true, true) => (Work::COMMAND, Work::COMMAND),
         (true, false) => (Work::COMMAND, Work::STEP),
     };
-    let searches = command.owner_rules.iter().any(|rule| rule.prefix.is_empty());
+    let searches_sessions = command.owner_rules.iter().any(|rule| rule.prefix.is_empty());
     let mut steps = &command.steps[..];
     loop {
-        let mut draft = Draft::new(rows, ctx.now, ctx.position).within(max).at_level(ctx.level);
+        let mut draft =
+            Draft::new(rows, ctx.now, ctx.position).with_budget(max).at_level(ctx.level);
         draft.owner_rules = &command.owner_rules;
-        draft.searches = (searches && !command.whole).then_some(Work::NONE);
-        let Run { answers, went_too_far } = draft.run_all(steps, enough)?;
+        draft.search_cost = (searches_sessions && !command.whole).then_some(Work::NONE);
+        let BatchResult { replies, exceeded_limit } = draft.run_all(steps, soft_limit)?;
         let budget = draft.budget().clone();
         *work = budget.spent().max(*work);
-        steps = &steps[..answers.len()];
-        match (went_too_far, command.whole || steps.is_empty(), budget.is_spent()) {
+        steps = &steps[..replies.len()];
+        match (exceeded_limit, command.whole || steps.is_empty(), budget.is_spent()) {
             (true, true, true) => return Err(RedisError::TooCostly.into()),
             (true, true, false) => return Ok(Plan::default()),
             (true, false, _) => continue,
@@ -105,10 +108,10 @@ fn plan(
         }
         let notices = std::mem::take(&mut draft.notices);
         if ctx.level < Level::OF_OWNER_RULES {
-            draft.own(&command.owners);
+            draft.assign_owners(&command.owners);
             let (flushed, keys) = draft.into_changes();
             let changes = OwnedChanges { keys, ..OwnedChanges::default() };
-            return Ok(Plan { answers, flushed, changes, notices });
+            return Ok(Plan { replies, flushed, changes, notices });
         }
         let position = ctx.position;
         let former = draft.former_owners();
@@ -116,20 +119,28 @@ fn plan(
         let changes_suspended = draft.changes_suspended_session();
         let adopted = std::mem::take(&mut draft.adopted);
         let (flushed, keys) = draft.into_changes();
-        let assignment =
-            Assignment { rows, command, steps, former, paged, adopted, position, budget: &budget };
+        let assignment = OwnerAssignment {
+            rows,
+            command,
+            steps,
+            former,
+            paged,
+            adopted,
+            position,
+            budget: &budget,
+        };
         let assigned = if changes_suspended {
-            Err(Stop::Refused(RedisError::OwnerSuspended))
+            Err(CommandAbort::Refused(RedisError::OwnerSuspended))
         } else {
             assignment.run(keys)
         };
         *work = budget.spent().max(*work);
         // Only the step that causes a refusal gets it: the steps before it are tried without it.
         steps = match assigned {
-            Err(Stop::Refused(_)) if !command.whole && steps.len() > 1 => {
+            Err(CommandAbort::Refused(_)) if !command.whole && steps.len() > 1 => {
                 &steps[..if budget.is_spent() { 1 } else { steps.len() / 2 }]
             }
-            assigned => return assigned.map(|changes| Plan { answers, flushed, changes, notices }),
+            assigned => return assigned.map(|changes| Plan { replies, flushed, changes, notices }),
         };
     }
 }

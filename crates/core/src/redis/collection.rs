@@ -8,7 +8,7 @@
 //! | set | name | – |
 //! | list | value; no name, so it stays where it is put | – |
 //! | sorted set | name, and the score as `number` | the score as `order` |
-//! | hash | name, value, and expiry as `number` | the expiry, and its write's position as `number` |
+//! | hash | name, value and expiry as `number` | the expiry, and its write's position as `number` |
 //!
 //! In pages, `members` has a digest of each name as its `order`. The cursor of a scan is such a
 //! digest, so it stays valid whatever changes.
@@ -30,11 +30,11 @@ use crate::limits::KEY_ELEMENT_BYTES;
 use crate::tables::digest::bytes_digest;
 
 /// A collection with more members or bytes moves into pages.
-const SMALL_MEMBERS: usize = 128;
-const SMALL_BYTES: usize = 16 * 1024;
+const INLINE_MEMBERS_MAX: usize = 128;
+const INLINE_BYTES_MAX: usize = 16 * 1024;
 /// Marks a field's entry in `ordered` if the client gave the expiry as a timestamp.
-const ABSOLUTE: Bytes = Bytes::from_static(b"@");
-const SIGN: u64 = 1 << 63;
+const ABSOLUTE_EXPIRY_MARKER: Bytes = Bytes::from_static(b"@");
+const SIGN_BIT: u64 = 1 << 63;
 
 /// A collection in a draft.
 #[derive(Clone)]
@@ -51,20 +51,20 @@ pub(super) struct Collection {
 }
 
 /// Encodes a score as a non-zero integer with the same sort order.
-pub(super) fn order_of(score: f64) -> u64 {
-    if score.is_sign_negative() { !score.to_bits() } else { score.to_bits() | SIGN }
+pub(super) fn encode_score(score: f64) -> u64 {
+    if score.is_sign_negative() { !score.to_bits() } else { score.to_bits() | SIGN_BIT }
 }
 
 /// Reverses [`encode_score`].
-pub(super) fn score_of(order: u64) -> f64 {
-    f64::from_bits(if order & SIGN == 0 { !order } else { order ^ SIGN })
+pub(super) fn decode_score(order: u64) -> f64 {
+    f64::from_bits(if order & SIGN_BIT == 0 { !order } else { order ^ SIGN_BIT })
 }
 
-fn digest_of(name: &[u8]) -> u64 {
+fn name_digest(name: &[u8]) -> u64 {
     u64::from(bytes_digest(name) as u32)
 }
 
-fn bytes_of(kind: KeyType, member: &Member) -> usize {
+fn member_bytes(kind: KeyType, member: &Member) -> usize {
     let elements = if matches!(kind, KeyType::Hash | KeyType::Sorted) { 2 } else { 1 };
     member.name.len() + member.value.len() + elements * KEY_ELEMENT_BYTES
 }
@@ -79,7 +79,7 @@ impl Member {
     }
 
     pub(super) fn scored((name, score): (Bytes, f64)) -> Self {
-        Self { name, number: order_of(score), ..Self::default() }
+        Self { name, number: encode_score(score), ..Self::default() }
     }
 
     fn element(value: Bytes) -> Self {
@@ -87,47 +87,53 @@ impl Member {
     }
 
     /// Returns the expiry in a field's `ordered` entry, and the position at which it was set.
-    pub(super) fn field_end(&self) -> (KeyEnd, Position) {
-        let set = Position(if self.value == ABSOLUTE { 0 } else { self.number });
+    pub(super) fn field_expiry(&self) -> (KeyEnd, Position) {
+        let set = Position(if self.value == ABSOLUTE_EXPIRY_MARKER { 0 } else { self.number });
         (KeyEnd { at: UnixMs(self.order), set }, Position(self.number))
     }
 
     /// Returns the member's entry in the `ordered` tree, if it has a score or an expiry.
-    fn twin(&self) -> Option<Self> {
-        let twin = || Self { order: self.number, ..Self::named(self.name.clone()) };
-        (self.number > 0).then(twin)
+    fn ordered_entry(&self) -> Option<Self> {
+        let ordered_entry = || Self { order: self.number, ..Self::named(self.name.clone()) };
+        (self.number > 0).then(ordered_entry)
     }
 }
 
 impl Collection {
     /// Creates a collection without pages. Member names must be unique.
-    pub(super) fn of(kind: KeyType, members: impl IntoIterator<Item = Member>) -> Self {
-        let members: Vec<_> = members.into_iter().map(|it| Member { order: 0, ..it }).collect();
-        let bytes = members.iter().map(|member| bytes_of(kind, member)).sum();
-        let twins = members.iter().filter_map(Member::twin);
-        let ordered = Tree::of(twins.collect());
-        let members = Tree::of(members);
+    pub(super) fn new(kind: KeyType, members: impl IntoIterator<Item = Member>) -> Self {
+        let members: Vec<_> =
+            members.into_iter().map(|member| Member { order: 0, ..member }).collect();
+        let bytes = members.iter().map(|member| member_bytes(kind, member)).sum();
+        let ordered_entries = members.iter().filter_map(Member::ordered_entry);
+        let ordered = Tree::new(ordered_entries.collect());
+        let members = Tree::new(members);
         Self { kind, members, ordered, bytes, field_ends: None, origin: None, last_page: 0 }
     }
 
     /// Creates a collection from a value that is stored inline in a key's row.
-    pub(super) fn of_value(value: KeyValue) -> Self {
+    pub(super) fn from_value(value: KeyValue) -> Self {
         let kind = value.kind();
         match value {
-            KeyValue::Text(_) => Self::of(kind, []),
-            KeyValue::Hash(hash) => Self::of(kind, hash.into_iter().map(Member::field)),
-            KeyValue::List(list) => Self::of(kind, list.into_iter().map(Member::element)),
-            KeyValue::Set(set) => Self::of(kind, set.into_iter().map(Member::named)),
-            KeyValue::Sorted(sorted) => Self::of(kind, sorted.into_iter().map(Member::scored)),
+            KeyValue::Text(_) => Self::new(kind, []),
+            KeyValue::Hash(hash) => Self::new(kind, hash.into_iter().map(Member::field)),
+            KeyValue::List(list) => Self::new(kind, list.into_iter().map(Member::element)),
+            KeyValue::Set(set) => Self::new(kind, set.into_iter().map(Member::named)),
+            KeyValue::Sorted(sorted) => Self::new(kind, sorted.into_iter().map(Member::scored)),
         }
     }
 
     /// Opens the paged collection of the key `name`, which was last written at `changed`.
-    pub(super) fn stored(kind: KeyType, head: &PagesHead, name: &[u8], changed: Position) -> Self {
+    pub(super) fn from_pages(
+        kind: KeyType,
+        head: &PagesHead,
+        name: &[u8],
+        changed: Position,
+    ) -> Self {
         Self {
             kind,
-            members: Tree::stored(head.members),
-            ordered: Tree::stored(head.ordered),
+            members: Tree::from_link(head.members),
+            ordered: Tree::from_link(head.ordered),
             bytes: head.bytes as usize,
             field_ends: head.field_ends,
             origin: Some(PagesOrigin {
@@ -141,14 +147,14 @@ impl Collection {
     }
 
     /// Returns whether the collection can be stored inline in its key's row.
-    pub(super) fn is_small(&self) -> bool {
-        let fits = self.members.len() <= SMALL_MEMBERS && self.bytes <= SMALL_BYTES;
+    pub(super) fn fits_inline(&self) -> bool {
+        let fits = self.members.len() <= INLINE_MEMBERS_MAX && self.bytes <= INLINE_BYTES_MAX;
         fits && self.origin.is_none() && self.field_ends.is_none()
     }
 
     /// Estimates how many bytes a change writes, excluding existing pages.
     pub(super) fn written_bytes(&self) -> usize {
-        match (&self.origin, self.is_small()) {
+        match (&self.origin, self.fits_inline()) {
             (Some(_), _) => size_of::<PagesHead>(),
             (None, true) => self.bytes,
             (None, false) => self.bytes * if self.ordered.len() > 0 { 3 } else { 2 },
@@ -160,20 +166,24 @@ impl Collection {
         let all = self.members.into_members().into_iter();
         match self.kind {
             KeyType::Text => KeyValue::empty(self.kind),
-            KeyType::Hash => KeyValue::Hash(all.map(|it| (it.name, it.value)).collect()),
-            KeyType::List => KeyValue::List(all.map(|it| it.value).collect()),
-            KeyType::Set => KeyValue::Set(all.map(|it| it.name).collect()),
-            KeyType::Sorted => {
-                KeyValue::Sorted(all.map(|it| (it.name, score_of(it.number))).collect())
+            KeyType::Hash => {
+                KeyValue::Hash(all.map(|member| (member.name, member.value)).collect())
             }
+            KeyType::List => KeyValue::List(all.map(|member| member.value).collect()),
+            KeyType::Set => KeyValue::Set(all.map(|member| member.name).collect()),
+            KeyType::Sorted => KeyValue::Sorted(
+                all.map(|member| (member.name, decode_score(member.number))).collect(),
+            ),
         }
     }
 
     /// Returns the head and the changed pages. Uses `new_id` if the collection has no pages yet.
     fn into_pages(mut self, new_id: PagesId) -> (PagesHead, PageChanges) {
         if self.origin.is_none() && self.kind != KeyType::List {
-            let placed = |member: Member| Member { order: digest_of(&member.name), ..member };
-            self.members = Tree::of(self.members.into_members().into_iter().map(placed).collect());
+            let with_digest =
+                |member: Member| Member { order: name_digest(&member.name), ..member };
+            self.members =
+                Tree::new(self.members.into_members().into_iter().map(with_digest).collect());
         }
         let mut changes = Vec::new();
         let head = PagesHead {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::collection::{Member, score_of};
-use super::draft::{Draft, Stop};
+use super::collection::{Member, decode_score};
+use super::draft::{CommandAbort, Draft};
 use super::row::KeyType;
 use crate::command::{Aggregate, Combination, SortedCombination};
 
@@ -25,21 +25,21 @@ struct Operand<'a> {
 
 impl Operand<'_> {
     fn score(&self, member: &Member) -> f64 {
-        let score = if self.kind == KeyType::Set { 1.0 } else { score_of(member.number) };
-        or_zero(score * self.weight)
+        let score = if self.kind == KeyType::Set { 1.0 } else { decode_score(member.number) };
+        nan_to_zero(score * self.weight)
     }
 }
 
 /// Redis counts infinity minus infinity, and infinity times zero, as zero.
-fn or_zero(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
-fn aggregate_scores(aggregate: Aggregate, one: f64, other: f64) -> f64 {
+fn aggregate_scores(aggregate: Aggregate, left: f64, right: f64) -> f64 {
     match aggregate {
-        Aggregate::Sum => or_zero(one + other),
-        Aggregate::Min => one.min(other),
-        Aggregate::Max => one.max(other),
+        Aggregate::Sum => nan_to_zero(left + right),
+        Aggregate::Min => left.min(right),
+        Aggregate::Max => left.max(right),
     }
 }
 
@@ -47,8 +47,8 @@ fn aggregate_scores(aggregate: Aggregate, one: f64, other: f64) -> f64 {
 pub(super) fn combine_sets(
     keys: &mut Draft<'_>,
     names: &[Bytes],
-    how: Combination,
-) -> Result<Scores, Stop> {
+    operation: Combination,
+) -> Result<Scores, CommandAbort> {
     let mut rest = Vec::from_iter(names.iter().skip(1));
     rest.sort_unstable();
     rest.dedup();
@@ -57,14 +57,14 @@ pub(super) fn combine_sets(
     for name in names.first().into_iter().chain(rest) {
         operands.push(Operand { name, kind, weight: 1.0, len: keys.members(name, kind)?.len()? });
     }
-    combine(keys, operands, how, Aggregate::Min)
+    combine(keys, operands, operation, Aggregate::Min)
 }
 
 /// Combines sorted sets, and sets whose members count with a score of 1.
 pub(super) fn combine_sorted_sets(
     combination: &SortedCombination,
     keys: &mut Draft<'_>,
-) -> Result<Scores, Stop> {
+) -> Result<Scores, CommandAbort> {
     let mut operands = Vec::new();
     for (name, weight) in &combination.weighted {
         let is_set = keys.get(name)?.is_some_and(|key| key.value.kind() == KeyType::Set);
@@ -78,41 +78,40 @@ pub(super) fn combine_sorted_sets(
 fn combine(
     keys: &mut Draft<'_>,
     mut operands: Vec<Operand<'_>>,
-    how: Combination,
+    operation: Combination,
     aggregate: Aggregate,
-) -> Result<Scores, Stop> {
-    if how != Combination::Difference {
+) -> Result<Scores, CommandAbort> {
+    if operation != Combination::Difference {
         // Redis adds scores in this order, too.
         operands.sort_by_key(|operand| operand.len);
     }
-    let mut all = Scores::new();
-    for (nth, operand) in operands.iter().enumerate() {
+    let mut scores = Scores::new();
+    for (index, operand) in operands.iter().enumerate() {
         let set = keys.members(operand.name, operand.kind)?;
-        if nth == 0 || how == Combination::Union {
+        if index == 0 || operation == Combination::Union {
             for member in set.all()? {
-                let entry = all.entry(member.name.clone());
+                let entry = scores.entry(member.name.clone());
                 let score = operand.score(member);
                 entry
                     .and_modify(|old| *old = aggregate_scores(aggregate, *old, score))
                     .or_insert(score);
             }
-        } else if how == Combination::Difference && operand.len < all.len() {
+        } else if operation == Combination::Difference && operand.len < scores.len() {
             for member in set.all()? {
-                all.remove(&member.name);
+                scores.remove(&member.name);
             }
         } else {
-            let mut kept = Vec::new();
-            for (name, old) in all {
-                match (set.get(&name)?, how == Combination::Intersection) {
-                    (Some(it), true) => {
-                        kept.push((name, aggregate_scores(aggregate, old, operand.score(it))))
-                    }
-                    (None, false) => kept.push((name, old)),
+            let mut retained = Vec::new();
+            for (name, old) in scores {
+                match (set.get(&name)?, operation == Combination::Intersection) {
+                    (Some(member), true) => retained
+                        .push((name, aggregate_scores(aggregate, old, operand.score(member)))),
+                    (None, false) => retained.push((name, old)),
                     _ => {}
                 }
             }
-            all = kept.into_iter().collect();
+            scores = retained.into_iter().collect();
         }
     }
-    Ok(all)
+    Ok(scores)
 }

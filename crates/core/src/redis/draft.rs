@@ -51,16 +51,16 @@ pub trait KeySource {
 
 /// The cached state of a key that a draft has accessed.
 #[derive(Default)]
-struct Touched {
+struct CachedKey {
     /// The current key, or `None` if it doesn't exist.
     key: Option<Key>,
     is_changed: bool,
     /// The [`version`] that was read, or `None` if the key didn't exist.
-    seen: Option<Position>,
+    read_version: Option<Position>,
     /// Whether `read_version` comes from a row. After a flush, no rows are read.
     was_read: bool,
     /// Whether the stored key has expired.
-    has_ended: bool,
+    has_expired: bool,
     /// Whether the row is a [suspended] session that no command has logged out.
     is_protected: bool,
     /// Whether the row has pages, as each hash with expiring fields does.
@@ -70,14 +70,14 @@ struct Touched {
     /// The size as counted by [`Key::written_bytes`].
     bytes: usize,
     /// The number of written bytes already charged to the budget.
-    bytes_paid: usize,
+    bytes_charged: usize,
 }
 
-impl Touched {
+impl CachedKey {
     /// Marks the key as changed, and returns the additional cost of writing it.
-    fn change(&mut self, name: &Bytes) -> Work {
-        let grown = self.bytes.saturating_sub(self.bytes_paid);
-        self.bytes_paid += grown;
+    fn mark_changed(&mut self, name: &Bytes) -> Work {
+        let grown = self.bytes.saturating_sub(self.bytes_charged);
+        self.bytes_charged += grown;
         if std::mem::replace(&mut self.is_changed, true) {
             Work::written(grown)
         } else {
@@ -92,11 +92,11 @@ pub struct Draft<'a> {
     source: Box<dyn KeySource + 'a>,
     pub(super) now: UnixMs,
     pub(super) position: Position,
-    touched: BTreeMap<Bytes, Touched>,
+    touched: BTreeMap<Bytes, CachedKey>,
     /// Set after a flush: `true` for all databases of the tenant, `false` for this database.
     flushed: Option<bool>,
     /// Bytes of the values that were read.
-    read: usize,
+    bytes_read: usize,
     budget: Budget,
     level: Level,
     /// The notifications to send to subscribers if the changes are written.
@@ -105,7 +105,7 @@ pub struct Draft<'a> {
     empty: Option<Collection>,
     /// The estimated cost of searching the hashes for user ids, if the owner rules require a
     /// search.
-    pub(super) searches: Option<Work>,
+    pub(super) search_cost: Option<Work>,
     /// The keys of `JETON.ADOPT`, each with the earliest time at which its session may have begun.
     pub(super) adopted: BTreeMap<Bytes, UnixMs>,
     /// The rules that find the users of sessions. Only apply sets them.
@@ -115,32 +115,32 @@ pub struct Draft<'a> {
 }
 
 /// The replies to the commands of a batch that fit within the limits.
-pub(super) struct Run {
-    pub(super) answers: Vec<RedisAnswer>,
+pub(super) struct BatchResult {
+    pub(super) replies: Vec<RedisAnswer>,
     /// Whether one more command ran and exceeded a limit. The draft includes its changes.
-    pub(super) went_too_far: bool,
+    pub(super) exceeded_limit: bool,
 }
 
 /// The reason why a command was aborted.
 #[derive(Debug)]
-pub(super) enum Stop {
+pub(super) enum CommandAbort {
     Refused(RedisError),
     Failed(TablesError),
 }
 
-impl From<RedisError> for Stop {
+impl From<RedisError> for CommandAbort {
     fn from(error: RedisError) -> Self {
         Self::Refused(error)
     }
 }
 
-impl From<TablesError> for Stop {
+impl From<TablesError> for CommandAbort {
     fn from(error: TablesError) -> Self {
         Self::Failed(error)
     }
 }
 
-pub(super) type CommandResult = Result<RedisAnswer, Stop>;
+pub(super) type CommandResult = Result<RedisAnswer, CommandAbort>;
 
 /// A group of Redis commands that can run on a draft.
 pub(super) trait Runnable {
@@ -148,12 +148,12 @@ pub(super) trait Runnable {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult;
 }
 
-impl From<Stop> for Error {
+impl From<CommandAbort> for Error {
     /// Converts an abort outside of a Redis command, where cost is the only reason for a refusal.
-    fn from(stop: Stop) -> Self {
+    fn from(stop: CommandAbort) -> Self {
         match stop {
-            Stop::Refused(_) => Refusal::too_costly().into(),
-            Stop::Failed(error) => error.into(),
+            CommandAbort::Refused(_) => Refusal::too_costly().into(),
+            CommandAbort::Failed(error) => error.into(),
         }
     }
 }
@@ -167,18 +167,18 @@ impl<'a> Draft<'a> {
     /// Creates a draft over the keys of `source`. `position` is the log entry's position, if any.
     #[must_use]
     pub fn new(source: impl KeySource + 'a, now: UnixMs, position: Position) -> Self {
-Self {
-source: Box::new(source),
-now,
-position,
-touched: BTreeMap::new(),
-flushed: None,
-read: 0,
-budget: Budget::new(Work::COMMAND),
-level: Level::KNOWN,
-notices: Vec::new(),
-empty: None,
-searches: None,
+        Self {
+            source: Box::new(source),
+            now,
+            position,
+            touched: BTreeMap::new(),
+            flushed: None,
+            bytes_read: 0,
+            budget: Budget::new(Work::COMMAND),
+            level: Level::KNOWN,
+            notices: Vec::new(),
+            empty: None,
+            search_cost: None,
             adopted: BTreeMap::new(),
             owner_rules: &[],
             has_suspended: false,
@@ -186,7 +186,7 @@ searches: None,
     }
 
     /// Replaces the default budget of one command with `max`.
-    pub(super) fn within(self, max: Work) -> Self {
+    pub(super) fn with_budget(self, max: Work) -> Self {
         Self { budget: Budget::new(max), ..self }
     }
 
@@ -208,7 +208,7 @@ searches: None,
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
     pub fn run(&mut self, command: &RedisCommand) -> Result<RedisAnswer, TablesError> {
-        let ran = match command {
+        let result = match command {
             _ if command.level() > self.level => Err(RedisError::BeyondLevel.into()),
             // The last command may have left a collection half changed.
             _ if self.budget.is_spent() => Err(RedisError::TooCostly.into()),
@@ -220,50 +220,55 @@ searches: None,
             RedisCommand::Set(command) => command.run(self),
             RedisCommand::Sorted(command) => command.run(self),
         };
-        let ran = ran.and_then(|answer| self.settle_suspended(command, &answer).map(|()| answer));
-        let answer = match ran {
-            Ok(answer) => answer,
-            Err(Stop::Refused(error)) => error.into(),
-            Err(Stop::Failed(error)) => return Err(error),
+        let result =
+            result.and_then(|reply| self.settle_suspended(command, &reply).map(|()| reply));
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(CommandAbort::Refused(error)) => error.into(),
+            Err(CommandAbort::Failed(error)) => return Err(error),
         };
-        let bytes = answer.bytes();
+        let bytes = reply.estimated_size();
         // A command may request the same value many times.
-        let is_too_much = bytes > limits::KEY_READ_BYTES_MAX;
+        let is_too_large = bytes > limits::KEY_READ_BYTES_MAX;
         // A reply is copied several times before it reaches the client.
-        self.budget.spend(Work::built(2) + Work::read(if is_too_much { 0 } else { 4 * bytes }));
-        Ok(match (self.budget.is_spent(), is_too_much) {
+        self.budget.spend(Work::built(2) + Work::read(if is_too_large { 0 } else { 4 * bytes }));
+        Ok(match (self.budget.is_spent(), is_too_large) {
             (true, _) => RedisError::TooCostly.into(),
             (false, true) => RedisError::TooMuch.into(),
-            (false, false) => answer,
+            (false, false) => reply,
         })
     }
 
     /// Returns whether a command was refused because the draft exceeded its budget or read limit.
-    pub(super) fn has_no_room(&self, answer: &RedisAnswer) -> bool {
-        let has_read_too_much = self.read > limits::KEY_READ_BYTES_MAX;
-        self.budget.is_spent() || has_read_too_much && *answer == RedisError::TooMuch.into()
+    pub(super) fn exceeds_limits(&self, reply: &RedisAnswer) -> bool {
+        let has_read_too_much = self.bytes_read > limits::KEY_READ_BYTES_MAX;
+        self.budget.is_spent() || has_read_too_much && *reply == RedisError::TooMuch.into()
     }
 
     /// Runs commands until their replies or reads reach the size limits, or their work exceeds
     /// `soft_limit`.
-    pub(super) fn run_all(&mut self, commands: &[RedisCommand], enough: Work) -> RowsResult<Run> {
-        let mut answers = Vec::with_capacity(commands.len());
+    pub(super) fn run_all(
+        &mut self,
+        commands: &[RedisCommand],
+        soft_limit: Work,
+    ) -> RowsResult<BatchResult> {
+        let mut replies = Vec::with_capacity(commands.len());
         let mut bytes = 0;
         for command in commands {
-            if self.budget.spent() + self.searches.unwrap_or_default() > enough {
+            if self.budget.spent() + self.search_cost.unwrap_or_default() > soft_limit {
                 break;
             }
-            let answer = self.run(command)?;
-            bytes += answer.bytes();
-            let has_no_room = self.budget.is_spent()
+            let reply = self.run(command)?;
+            bytes += reply.estimated_size();
+            let exceeds_limits = self.budget.is_spent()
                 || bytes > limits::KEY_ANSWER_BYTES_MAX
-                || !answers.is_empty() && self.has_no_room(&answer);
-            if has_no_room {
-                return Ok(Run { answers, went_too_far: true });
+                || !replies.is_empty() && self.exceeds_limits(&reply);
+            if exceeds_limits {
+                return Ok(BatchResult { replies, exceeded_limit: true });
             }
-            answers.push(answer);
+            replies.push(reply);
         }
-        Ok(Run { answers, went_too_far: false })
+        Ok(BatchResult { replies, exceeded_limit: false })
     }
 
     /// Returns a guard for each key that was read. The changes are only valid while all guards
@@ -271,17 +276,20 @@ searches: None,
     #[must_use]
     pub fn guards(&self) -> Vec<RedisKeyGuard> {
         let read = self.touched.iter().filter(|(_, touched)| touched.was_read);
-        read.map(|(name, touched)| RedisKeyGuard { name: name.clone(), changed: touched.seen })
-            .collect()
+        read.map(|(name, touched)| RedisKeyGuard {
+            name: name.clone(),
+            changed: touched.read_version,
+        })
+        .collect()
     }
 
     /// Returns whether the commands have left all keys as they were, and have published nothing.
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
-        let is_same = |touched: &Touched| {
+        let is_same = |touched: &CachedKey| {
             // Deleting a missing key changes nothing, unless the key could reappear.
-            let may_return = touched.owner.is_some() || touched.has_ended;
-            let was_absent = touched.seen.is_none() && !may_return;
+            let may_reappear = touched.owner.is_some() || touched.has_expired;
+            let was_absent = touched.read_version.is_none() && !may_reappear;
             !touched.is_changed || was_absent && touched.key.is_none()
         };
         self.flushed.is_none() && self.notices.is_empty() && self.touched.values().all(is_same)
@@ -306,21 +314,21 @@ searches: None,
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
-    pub fn holds(&mut self, guards: &[RedisKeyGuard]) -> Result<bool, TablesError> {
+    pub fn guards_hold(&mut self, guards: &[RedisKeyGuard]) -> Result<bool, TablesError> {
         for guard in guards {
             match self.touch(&guard.name) {
-                Ok(touched) if touched.is_changed || touched.seen != guard.changed => {
+                Ok(touched) if touched.is_changed || touched.read_version != guard.changed => {
                     return Ok(false);
                 }
-                Ok(_) | Err(Stop::Refused(_)) => {}
-                Err(Stop::Failed(error)) => return Err(error),
+                Ok(_) | Err(CommandAbort::Refused(_)) => {}
+                Err(CommandAbort::Failed(error)) => return Err(error),
             }
         }
         Ok(true)
     }
 
     /// Charges `work` to the budget, and aborts the command if the budget is exhausted.
-    pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
+    pub(super) fn charge(&self, work: Work) -> Result<(), CommandAbort> {
         self.budget.spend(work);
         if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
     }
@@ -338,13 +346,13 @@ searches: None,
         check_value(bytes)
     }
 
-    fn touch(&mut self, name: &Bytes) -> Result<&mut Touched, Stop> {
+    fn touch(&mut self, name: &Bytes) -> Result<&mut CachedKey, CommandAbort> {
         self.check(name, 0)?;
-        self.pay(Work::NONE)?;
+        self.charge(Work::NONE)?;
         if !self.touched.contains_key(name) {
             let was_read = self.flushed.is_none();
             let found = if was_read { self.source.find(name)? } else { None };
-            let mut touched = Touched { was_read, ..Touched::default() };
+            let mut touched = CachedKey { was_read, ..CachedKey::default() };
             self.budget.spend(Work::rows(1) + Work::read(name.len()));
             if let Some(FoundKey { key, state }) = found {
                 let bytes = key.value.bytes();
@@ -352,7 +360,7 @@ searches: None,
                 // An owned key also requires reading its owner's cutoff and suspension.
                 let roots = Work::rows(if key.owner.is_some() { 2 } else { 0 });
                 self.budget.spend(roots + Work::read(bytes) + Work::built(elements));
-                touched.has_ended = key.ends_at().is_some_and(|end| end <= self.now);
+                touched.has_expired = key.ends_at().is_some_and(|end| end <= self.now);
                 touched.owner = key.owner.clone().map(|owner| (owner, state));
                 touched.has_pages = key.pages.is_some();
                 touched.is_protected =
@@ -360,15 +368,15 @@ searches: None,
                 self.has_suspended |= touched.is_protected;
                 if state == KeyState::Exists {
                     let changed = key.changed;
-                    let mut key = Key::stored(name, key);
+                    let mut key = Key::from_row(name, key);
                     let ended = key.collection.as_mut().map_or(Ok(0), |collection| {
-                        collection.open(&*self.source, &self.budget, self.now).ended()
+                        collection.open(&*self.source, &self.budget, self.now).expired_count()
                     })?;
-                    self.searches = self.searches.map(|before| before + key.search_work());
-                    self.read += bytes;
+                    self.search_cost = self.search_cost.map(|before| before + key.search_work());
+                    self.bytes_read += bytes;
                     touched.bytes = key.written_bytes();
-touched.seen = Some(version(changed, ended));
-touched.key = Some(key);
+                    touched.read_version = Some(version(changed, ended));
+                    touched.key = Some(key);
                 }
             }
             self.touched.insert(name.clone(), touched);
@@ -377,23 +385,23 @@ touched.key = Some(key);
     }
 
     /// Returns the key `name`, if it exists.
-    pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Key>, Stop> {
+    pub(super) fn get(&mut self, name: &Bytes) -> Result<Option<&Key>, CommandAbort> {
         self.touch(name)?;
-        if self.read > limits::KEY_READ_BYTES_MAX {
+        if self.bytes_read > limits::KEY_READ_BYTES_MAX {
             return Err(RedisError::TooMuch.into());
         }
         Ok(self.touched[name].key.as_ref())
     }
 
     /// Returns the value of a string key. Fails if the key has another type.
-    pub(super) fn text(&mut self, name: &Bytes) -> Result<Option<&Bytes>, Stop> {
+    pub(super) fn text(&mut self, name: &Bytes) -> Result<Option<&Bytes>, CommandAbort> {
         let Some(key) = self.get(name)? else { return Ok(None) };
         Ok(Some(key.value.text().ok_or(RedisError::WrongType)?))
     }
 
     /// Creates or replaces a key. Its value counts as newly built.
-    pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), Stop> {
-        self.pay(Work::built(key.value.elements()))?;
+    pub(super) fn put(&mut self, name: &Bytes, key: Key) -> Result<(), CommandAbort> {
+        self.charge(Work::built(key.value.elements()))?;
         let may_have_pages = key.collection.is_some() && self.level >= Level::OF_PAGED_COLLECTIONS;
         self.check(name, if may_have_pages { 0 } else { key.bytes() })?;
         let key = Some(key).filter(|key| key.end.is_none_or(|end| end.at > self.now));
@@ -401,58 +409,59 @@ touched.key = Some(key);
         touched.bytes = key.as_ref().map_or(0, Key::written_bytes);
         let is_deleted =
             std::mem::replace(&mut touched.key, key).is_some() && touched.key.is_none();
-        let writing = touched.change(name);
+        let write_cost = touched.mark_changed(name);
         self.notices.extend(is_deleted.then(|| KeyNotice::Deleted(name.clone())));
-        self.pay(writing)
+        self.charge(write_cost)
     }
 
     /// Replaces a key's value, or creates the key. Preserves its expiry and owner.
-    pub(super) fn put_value(&mut self, name: &Bytes, value: KeyValue) -> Result<(), Stop> {
-        let (end, owner) = self.get(name)?.map(|it| (it.end, it.owner.clone())).unwrap_or_default();
+    pub(super) fn put_value(&mut self, name: &Bytes, value: KeyValue) -> Result<(), CommandAbort> {
+        let (end, owner) =
+            self.get(name)?.map(|key| (key.end, key.owner.clone())).unwrap_or_default();
         self.put(name, Key { owner, ..Key::new(value, end) })
     }
 
     /// Deletes a key, and returns whether there was one.
-    pub(super) fn delete(&mut self, name: &Bytes) -> Result<bool, Stop> {
+    pub(super) fn delete(&mut self, name: &Bytes) -> Result<bool, CommandAbort> {
         let existed = self.take(name)?.is_some();
         self.notices.extend(existed.then(|| KeyNotice::Deleted(name.clone())));
         Ok(existed)
     }
 
     /// Removes and returns a key without notifying subscribers.
-    pub(super) fn take(&mut self, name: &Bytes) -> Result<Option<Key>, Stop> {
+    pub(super) fn take(&mut self, name: &Bytes) -> Result<Option<Key>, CommandAbort> {
         let touched = self.touch(name)?;
         // Also remove the row of a hidden key, because its subject may be resumed later.
         let taken = touched.key.take();
         touched.bytes = 0;
-        let removal = touched.change(name);
-        self.budget.spend(removal);
+        let removal_cost = touched.mark_changed(name);
+        self.budget.spend(removal_cost);
         // A deleted value takes no memory.
         let in_row = taken.as_ref().filter(|key| key.origin().is_none());
-        self.read -= in_row.map_or(0, Key::bytes).min(self.read);
+        self.bytes_read -= in_row.map_or(0, Key::bytes).min(self.bytes_read);
         Ok(taken)
     }
 
     /// Records when a session began. An unowned key is marked as changed, so that it gets an owner.
-    pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), Stop> {
+    pub(super) fn adopt(&mut self, name: &Bytes, since: UnixMs) -> Result<(), CommandAbort> {
         if since > self.now.plus(limits::ACCESS_SKEW) {
-            let words = "ERR the time is in the future: give it in Unix milliseconds";
-            return Err(RedisError::new(words).into());
+            let message = "ERR the time is in the future: give it in Unix milliseconds";
+            return Err(RedisError::new(message).into());
         }
         let touched = self.touch(name)?;
         // An import may replace its copy of a suspended session.
         touched.is_protected &= touched.is_changed;
         if touched.key.is_some() && touched.owner.is_none() {
-            let writing = touched.change(name);
-            self.pay(writing)?;
+            let write_cost = touched.mark_changed(name);
+            self.charge(write_cost)?;
         }
         self.adopted.insert(name.clone(), since);
         Ok(())
     }
 
     /// Publishes a message, and returns how many subscribers the source knows of.
-    pub(super) fn publish(&mut self, message: &ChannelMessage) -> Result<usize, Stop> {
-        self.pay(Work::rows(4) + Work::written(message.channel.len() + message.text.len()))?;
+    pub(super) fn publish(&mut self, message: &ChannelMessage) -> Result<usize, CommandAbort> {
+        self.charge(Work::rows(4) + Work::written(message.channel.len() + message.text.len()))?;
         self.notices.push(KeyNotice::Published(message.clone()));
         Ok(self.source.receivers(message))
     }
@@ -460,31 +469,39 @@ touched.key = Some(key);
     /// Deletes the row of an expired or suspended key, for commands that remove all or part of a
     /// key. Otherwise the key would reappear if the clock were set back or its user resumed. For a
     /// suspended session, [`suspended`] then decides whether the deletion is refused.
-    pub(super) fn delete_ended(&mut self, name: &Bytes) -> Result<(), Stop> {
+    pub(super) fn delete_hidden(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         let level = self.level;
         let touched = self.touch(name)?;
         let is_suspended = matches!(touched.owner, Some((_, KeyState::Suspended)));
-        let may_return = touched.has_ended && level >= Level::OF_DOUBTED_JUMPS
+        let may_reappear = touched.has_expired && level >= Level::OF_DOUBTED_JUMPS
             || is_suspended && level >= Level::OF_HIDDEN_KEY_DELETION;
-        if may_return && touched.key.is_none() {
+        if may_reappear && touched.key.is_none() {
             self.delete(name)?;
         }
         Ok(())
     }
 
     /// Calls [`Self::delete_hidden`] if `change` sets an expiry that has already passed.
-    pub(super) fn delete_ended_by(&mut self, name: &Bytes, change: EndChange) -> Result<(), Stop> {
-        match self.end(change, None) {
-            Some(end) if end.at <= self.now => self.delete_ended(name),
+    pub(super) fn delete_hidden_if_expiring(
+        &mut self,
+        name: &Bytes,
+        change: EndChange,
+    ) -> Result<(), CommandAbort> {
+        match self.resolve_expiry(change, None) {
+            Some(end) if end.at <= self.now => self.delete_hidden(name),
             _ => Ok(()),
         }
     }
 
     /// Sets or removes the expiry of a key, and returns whether the key existed.
-    pub(super) fn set_end(&mut self, name: &Bytes, change: EndChange) -> Result<bool, Stop> {
-        self.delete_ended_by(name, change)?;
+    pub(super) fn set_expiry(
+        &mut self,
+        name: &Bytes,
+        change: EndChange,
+    ) -> Result<bool, CommandAbort> {
+        self.delete_hidden_if_expiring(name, change)?;
         let Some(old) = self.get(name)?.map(|key| key.end) else { return Ok(false) };
-        let end = self.end(change, old);
+        let end = self.resolve_expiry(change, old);
         if end == old {
             return Ok(true);
         }
@@ -492,17 +509,17 @@ touched.key = Some(key);
         match touched.key.as_mut().filter(|_| end.is_none_or(|end| end.at > self.now)) {
             Some(key) => key.end = end,
             None => {
-touched.key = None;
-touched.bytes = 0;
+                touched.key = None;
+                touched.bytes = 0;
                 self.notices.push(KeyNotice::Deleted(name.clone()));
             }
         }
-        self.budget.spend(touched.change(name));
+        self.budget.spend(touched.mark_changed(name));
         Ok(true)
     }
 
     /// Returns the expiry that results from applying `change` to `old`.
-    pub(super) fn end(&self, change: EndChange, old: Option<KeyEnd>) -> Option<KeyEnd> {
+    pub(super) fn resolve_expiry(&self, change: EndChange, old: Option<KeyEnd>) -> Option<KeyEnd> {
         match change {
             EndChange::Keep => old,
             EndChange::Remove => None,
@@ -519,15 +536,16 @@ touched.bytes = 0;
         self.budget.spend(Work::visited(self.touched.len()));
         for touched in self.touched.values_mut() {
             touched.is_protected = false;
-touched.key = None;
-touched.bytes = 0;
+            touched.key = None;
+            touched.bytes = 0;
         }
     }
 
     /// Returns the pending flush (`Some(true)` for all databases), and the keys to write after it.
     pub(super) fn into_changes(self) -> (Option<bool>, Vec<(Bytes, Option<Key>)>) {
         let changed = self.touched.into_iter().filter(|(_, touched)| touched.is_changed);
-        let keys = changed.map(|(name, it)| (name, it.key.map(|key| key.packed(self.level))));
+        let keys =
+            changed.map(|(name, cached)| (name, cached.key.map(|key| key.packed(self.level))));
         (self.flushed, keys.collect())
     }
 
@@ -548,7 +566,7 @@ touched.bytes = 0;
     }
 
     /// Assigns the given owners to changed keys. Used at levels that predate owner rules.
-    pub(super) fn own(&mut self, owners: &[(Bytes, SubjectId)]) {
+    pub(super) fn assign_owners(&mut self, owners: &[(Bytes, SubjectId)]) {
         for (name, subject) in owners {
             let Some(touched) = self.touched.get_mut(name) else { continue };
             let Some(key) = touched.key.as_mut().filter(|_| touched.is_changed) else { continue };
@@ -556,7 +574,7 @@ touched.bytes = 0;
                 let is_same = match state {
                     KeyState::Exists => true,
                     KeyState::Revoked(at) => self.now.since(*at) < limits::KEY_ENDED_REUSED,
-                    KeyState::Over | KeyState::Suspended => false,
+                    KeyState::Expired | KeyState::Suspended => false,
                 };
                 is_same && owner.subject == *subject
             });

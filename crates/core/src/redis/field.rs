@@ -2,46 +2,46 @@
 
 use bytes::Bytes;
 
-use super::any::replaces_end;
+use super::any::should_replace_expiry;
 use super::collection::{Member, Members};
-use super::draft::{CommandResult, Draft, Runnable, Stop};
-use super::hash::for_each;
+use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::hash::reply_for_each;
 use super::row::KeyEnd;
 use super::row::KeyType::Hash;
 use crate::command::{EndChange, FieldCommand, SetWhen};
 use crate::ids::{Position, UnixMs};
 use crate::reply::RedisAnswer;
 
-const NO_FIELD: RedisAnswer = RedisAnswer::Int(-2);
-const NO_END: RedisAnswer = RedisAnswer::Int(-1);
-const DELETED: RedisAnswer = RedisAnswer::Int(2);
+const NO_FIELD_REPLY: RedisAnswer = RedisAnswer::Int(-2);
+const NO_EXPIRY_REPLY: RedisAnswer = RedisAnswer::Int(-1);
+const DELETED_REPLY: RedisAnswer = RedisAnswer::Int(2);
 
 /// A change to the expiry of hash fields.
 #[derive(Clone, Copy, PartialEq)]
 enum FieldChange {
     Keep,
     Persist,
-    EndAt(KeyEnd, Position),
+    ExpireAt(KeyEnd, Position),
     /// The new expiry has already passed.
     Delete,
 }
 
 impl FieldChange {
-    fn of(keys: &Draft<'_>, change: EndChange) -> Self {
-        match keys.end(change, None) {
+    fn new(keys: &Draft<'_>, change: EndChange) -> Self {
+        match keys.resolve_expiry(change, None) {
             Some(end) if end.at <= keys.now => Self::Delete,
-            Some(end) => Self::EndAt(end, keys.position),
+            Some(end) => Self::ExpireAt(end, keys.position),
             None if change == EndChange::Keep => Self::Keep,
             None => Self::Persist,
         }
     }
 
     /// Writes a field with this change applied. `field.number` is its old expiry.
-    fn write(self, hash: &mut Members<'_>, field: Member) -> Result<bool, Stop> {
+    fn write(self, hash: &mut Members<'_>, field: Member) -> Result<bool, CommandAbort> {
         match self {
             Self::Keep => hash.put(field),
             Self::Persist => hash.put(Member { number: 0, ..field }),
-            Self::EndAt(end, set) => hash.put_field((field.name, field.value), end, set),
+            Self::ExpireAt(end, set) => hash.put_field((field.name, field.value), end, set),
             Self::Delete => hash.remove(&field.name),
         }
     }
@@ -57,23 +57,23 @@ impl FieldChange {
     ) -> CommandResult {
         // Only a deleting command may remove an expired key.
         if self != Self::Delete && keys.get(name)?.is_none() {
-            return for_each(fields, |_| Ok(absent.clone()));
+            return reply_for_each(fields, |_| Ok(absent.clone()));
         }
         keys.edit(name, Hash, [], |hash| {
-            for_each(fields, |name| {
+            reply_for_each(fields, |name| {
                 let field = hash.get(name)?.cloned();
-                let (changes, answer) =
+                let (should_change, reply) =
                     field.as_ref().map_or((self == Self::Delete, absent.clone()), &decide);
-                if changes {
+                if should_change {
                     self.write(hash, field.unwrap_or_else(|| Member::named(name.clone())))?;
                 }
-                Ok(answer)
+                Ok(reply)
             })
         })
     }
 }
 
-fn end_of(field: &Member) -> Option<UnixMs> {
+fn field_expiry(field: &Member) -> Option<UnixMs> {
     (field.number > 0).then_some(UnixMs(field.number))
 }
 
@@ -85,40 +85,42 @@ impl Runnable for FieldCommand {
                 let unit = if *in_seconds { 1_000 } else { 1 };
                 let time = |end: UnixMs| RedisAnswer::Int(end.since(since).0.div_ceil(unit) as i64);
                 let hash = keys.members(name, Hash)?;
-                for_each(fields, |field| {
-                    Ok(hash.get(field)?.map_or(NO_FIELD, |it| end_of(it).map_or(NO_END, time)))
+                reply_for_each(fields, |field| {
+                    Ok(hash.get(field)?.map_or(NO_FIELD_REPLY, |member| {
+                        field_expiry(member).map_or(NO_EXPIRY_REPLY, time)
+                    }))
                 })
             }
             Self::SetEnd { name, fields, end, when } => {
-                let change = FieldChange::of(keys, EndChange::Set(*end));
+                let change = FieldChange::new(keys, EndChange::Set(*end));
                 let (new, done) = match change {
-                    FieldChange::EndAt(end, _) => (end.at, true.into()),
-                    _ => (keys.now, DELETED),
+                    FieldChange::ExpireAt(end, _) => (end.at, true.into()),
+                    _ => (keys.now, DELETED_REPLY),
                 };
-                change.apply(keys, (name, fields), &NO_FIELD, |field| {
-                    let sets = replaces_end(*when, end_of(field), new);
-                    (sets, if sets { done.clone() } else { false.into() })
+                change.apply(keys, (name, fields), &NO_FIELD_REPLY, |field| {
+                    let should_set = should_replace_expiry(*when, field_expiry(field), new);
+                    (should_set, if should_set { done.clone() } else { false.into() })
                 })
             }
             Self::Persist { name, fields } => {
-                FieldChange::Persist.apply(keys, (name, fields), &NO_FIELD, |field| {
-                    end_of(field).map_or((false, NO_END), |_| (true, true.into()))
+                FieldChange::Persist.apply(keys, (name, fields), &NO_FIELD_REPLY, |field| {
+                    field_expiry(field).map_or((false, NO_EXPIRY_REPLY), |_| (true, true.into()))
                 })
             }
-            Self::Get { name, fields, end } => FieldChange::of(keys, *end).apply(
+            Self::Get { name, fields, end } => FieldChange::new(keys, *end).apply(
                 keys,
                 (name, fields),
                 &RedisAnswer::Nil,
                 |field| {
-                    let stays = *end == EndChange::Keep
-                        || *end == EndChange::Remove && end_of(field).is_none();
-                    (!stays, RedisAnswer::Text(field.value.clone()))
+                    let is_unchanged = *end == EndChange::Keep
+                        || *end == EndChange::Remove && field_expiry(field).is_none();
+                    (!is_unchanged, RedisAnswer::Text(field.value.clone()))
                 },
             ),
             Self::Set { name, pairs, when, end } => {
-                keys.delete_ended_by(name, *end)?;
-                let change = FieldChange::of(keys, *end);
-                keys.edit(name, Hash, pairs.iter().flat_map(|it| [&it.0, &it.1]), |hash| {
+                keys.delete_hidden_if_expiring(name, *end)?;
+                let change = FieldChange::new(keys, *end);
+                keys.edit(name, Hash, pairs.iter().flat_map(|pair| [&pair.0, &pair.1]), |hash| {
                     for (field, _) in pairs.iter().filter(|_| *when != SetWhen::Always) {
                         if hash.has(field)? != (*when == SetWhen::Present) {
                             return Ok(false.into());

@@ -17,7 +17,7 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult};
 
 /// The number of keys that the sweep reads per batch.
-const PAGE_ROWS: usize = 8;
+const SWEEP_BATCH_ROWS: usize = 8;
 
 /// The deletion of all keys of a database.
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,8 +34,8 @@ pub(super) fn position(tables: &dyn ReadTables, id: &TenantId, db: u8) -> RowsRe
 }
 
 /// Returns whether the key with this row was flushed.
-pub(crate) fn has_removed(tables: &dyn ReadTables, key: &[u8], head: &KeyHead) -> RowsResult<bool> {
-    let Some(key) = keys::redis::RedisKey::of(key) else { return Ok(false) };
+pub(crate) fn is_flushed(tables: &dyn ReadTables, key: &[u8], head: &KeyHead) -> RowsResult<bool> {
+    let Some(key) = keys::redis::RedisKey::parse(key) else { return Ok(false) };
     Ok(head.changed < position(tables, &key.tenant, key.db)?)
 }
 
@@ -57,17 +57,17 @@ pub(crate) fn begin_all(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> 
 
 /// Called by the sweep: removes some of the flushed rows.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (id, db) = keys::redis::flush_of(key).expect("only flushes of their kind are due");
+    let (id, db) = keys::redis::parse_flush(key).expect("only flushes of their kind are due");
     let bytes = ctx.tables.get(key)?.expect("the sweep has found it");
     let mut flush: Flush = decode_row(&bytes)?;
     let (first, to) = keys::range(keys::redis::database(&id, db));
-    let mut from = flush.swept.as_deref().map_or(first, keys::behind);
+    let mut from = flush.swept.as_deref().map_or(first, keys::successor);
     let rows_max = (rows_max as usize / 2).clamp(1, limits::FLUSH_ROWS_MAX);
     let mut rows = 0;
-    let mut left = rows_max;
-    let more = loop {
+    let mut remaining = rows_max;
+    let has_more = loop {
         // Keys may be large, so no more are read than the budget lets this step visit.
-        let page = left.min(PAGE_ROWS);
+        let page = remaining.min(SWEEP_BATCH_ROWS);
         let found = ctx.tables.scan(&from, &to, page)?;
         for (key, bytes) in &found {
             if KeyHead::decode(ctx.tables, bytes)?.changed < flush.position {
@@ -76,14 +76,14 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsRes
             }
         }
         let Some((last, _)) = found.last().filter(|_| found.len() == page) else { break false };
-from = keys::behind(last);
-flush.swept = Some(last.clone());
-left -= page;
-        if left == 0 || ctx.tables.is_spent() {
+        from = keys::successor(last);
+        flush.swept = Some(last.clone());
+        remaining -= page;
+        if remaining == 0 || ctx.tables.is_spent() {
             break true;
         }
     };
-    if !more {
+    if !has_more {
         return Ok(VisitResult::Bulk { rows, next: None });
     }
     ctx.put(key.to_vec(), Some(&bytes), encode(&flush));

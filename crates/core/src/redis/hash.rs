@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::collection::Member;
-use super::draft::{CommandResult, Draft, Runnable, Stop};
+use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
 use super::number::add_float;
 use super::row::KeyType::Hash;
 use crate::budget::Work;
@@ -16,13 +16,13 @@ impl Runnable for HashCommand {
             Self::Get { name, field } => RedisAnswer::text(keys.members(name, Hash)?.value(field)?),
             Self::GetMany { name, fields } => {
                 let hash = keys.members(name, Hash)?;
-                for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?
+                reply_for_each(fields, |field| Ok(RedisAnswer::text(hash.value(field)?)))?
             }
             Self::GetAll { name } => RedisAnswer::Map(pairs(keys.members(name, Hash)?.all()?)),
             Self::Fields { name } => RedisAnswer::List(names(keys.members(name, Hash)?.all()?)),
-            Self::Values { name } => {
-                RedisAnswer::texts(keys.members(name, Hash)?.all()?.iter().map(|it| &it.value))
-            }
+            Self::Values { name } => RedisAnswer::texts(
+                keys.members(name, Hash)?.all()?.iter().map(|field| &field.value),
+            ),
             Self::Has { name, field } => keys.members(name, Hash)?.has(field)?.into(),
             Self::Count { name } => RedisAnswer::count(keys.members(name, Hash)?.len()?),
             Self::Length { name, field } => {
@@ -34,10 +34,10 @@ impl Runnable for HashCommand {
             Self::ScanFrom(MemberScan { name, pattern, cursor, with_values }) => {
                 let hash = keys.members(name, Hash)?;
                 let (found, next) = hash.scan(*cursor, pattern.as_ref())?;
-                if with_values {
-                    page(next, pairs(found).into_iter().flat_map(<[_; 2]>::from).collect())
+                if *with_values {
+                    scan_reply(next, pairs(found).into_iter().flat_map(<[_; 2]>::from).collect())
                 } else {
-                    page(next, names(found))
+                    scan_reply(next, names(found))
                 }
             }
             Self::Random { name, count, with_values, seed } => {
@@ -68,7 +68,7 @@ impl Runnable for HashCommand {
             }
             Self::Add { name, field, by } => {
                 let old = keys.members(name, Hash)?.value(field)?.cloned();
-                keys.pay(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
+                keys.charge(Work::read(old.as_ref().map_or(0, Bytes::len)))?;
                 let old = old.map_or(Some(0), |text| integer(&text));
                 let old = old.ok_or(RedisError::FieldNotInteger)?;
                 let new = old.checked_add(*by).ok_or(RedisError::Overflow)?;
@@ -91,7 +91,7 @@ fn set_value(
     name: &Bytes,
     field: &Bytes,
     value: &Bytes,
-) -> Result<bool, Stop> {
+) -> Result<bool, CommandAbort> {
     keys.edit(name, Hash, [field, value], |hash| {
         let number = hash.get(field)?.map_or(0, |old| old.number);
         hash.put(Member { number, ..Member::field((field.clone(), value.clone())) })
@@ -99,7 +99,8 @@ fn set_value(
 }
 
 fn pairs(fields: Vec<&Member>) -> Vec<(RedisAnswer, RedisAnswer)> {
-    let pair = |it: &Member| [it.name.clone(), it.value.clone()].map(RedisAnswer::Text).into();
+    let pair =
+        |field: &Member| [field.name.clone(), field.value.clone()].map(RedisAnswer::Text).into();
     fields.into_iter().map(pair).collect()
 }
 
@@ -108,14 +109,14 @@ pub(super) fn names(members: Vec<&Member>) -> Vec<RedisAnswer> {
 }
 
 /// Builds a list with one reply for each name.
-pub(super) fn for_each(
+pub(super) fn reply_for_each(
     names: &[Bytes],
-    answer: impl FnMut(&Bytes) -> CommandResult,
+    reply: impl FnMut(&Bytes) -> CommandResult,
 ) -> CommandResult {
-    names.iter().map(answer).collect::<Result<_, _>>().map(RedisAnswer::List)
+    names.iter().map(reply).collect::<Result<_, _>>().map(RedisAnswer::List)
 }
 
 /// Builds the reply to a scan: the next cursor and the batch of results.
-pub(super) fn page(next: u64, found: Vec<RedisAnswer>) -> RedisAnswer {
+pub(super) fn scan_reply(next: u64, found: Vec<RedisAnswer>) -> RedisAnswer {
     RedisAnswer::List(vec![RedisAnswer::Text(next.to_string().into()), RedisAnswer::List(found)])
 }

@@ -40,8 +40,8 @@ enum SkippedValue {
 struct SkippedBytes;
 
 impl<'de> Deserialize<'de> for SkippedBytes {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_bytes(Self)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_bytes(Self)
     }
 }
 
@@ -66,8 +66,8 @@ impl KeyHead {
     }
 
     /// Returns the key's full name, given the name part of its row key.
-    pub(super) fn name<'a>(&'a self, in_key: &'a [u8]) -> &'a [u8] {
-        self.long_name.as_deref().unwrap_or(in_key)
+    pub(super) fn name<'a>(&'a self, key_suffix: &'a [u8]) -> &'a [u8] {
+        self.long_name.as_deref().unwrap_or(key_suffix)
     }
 
     pub(super) fn ends_at(&self) -> Option<UnixMs> {
@@ -104,7 +104,7 @@ mod tests {
     use crate::tables::MemTables;
 
     #[test]
-    fn a_head_has_all_of_a_row_but_its_value() {
+    fn head_decodes_every_field_except_the_value() {
         let one = Bytes::from("one");
         let two = Bytes::from("two");
         for value in [

@@ -22,7 +22,7 @@ impl Key {
         Self { value, collection: None, end, owner: None }
     }
 
-    pub(super) fn stored(name: &[u8], row: StoredKey) -> Self {
+    pub(super) fn from_row(name: &[u8], row: StoredKey) -> Self {
         let collection = row.collection(name).map(Box::new);
         Self { value: row.value, collection, end: row.end, owner: row.owner }
     }
@@ -34,12 +34,14 @@ impl Key {
 
     /// Returns the size that counts towards the limits.
     pub(super) fn bytes(&self) -> usize {
-        self.collection.as_ref().map_or_else(|| self.value.bytes(), |it| it.bytes)
+        self.collection.as_ref().map_or_else(|| self.value.bytes(), |collection| collection.bytes)
     }
 
     /// Estimates how many bytes a change writes, excluding existing pages.
     pub(super) fn written_bytes(&self) -> usize {
-        self.collection.as_ref().map_or_else(|| self.value.bytes(), |it| it.written_bytes())
+        self.collection
+            .as_ref()
+            .map_or_else(|| self.value.bytes(), |collection| collection.written_bytes())
     }
 
     /// Estimates the cost of searching all pages for a user id.
@@ -57,14 +59,15 @@ impl Key {
     pub(super) fn unpack(&mut self) -> &mut Collection {
         self.collection.get_or_insert_with(|| {
             let empty = KeyValue::empty(self.value.kind());
-            Box::new(Collection::of_value(std::mem::replace(&mut self.value, empty)))
+            Box::new(Collection::from_value(std::mem::replace(&mut self.value, empty)))
         })
     }
 
     /// Prepares the key for writing: moves its `collection` inline unless it belongs in pages.
     pub(super) fn packed(mut self, level: Level) -> Self {
-        if let Some(small) =
-            self.collection.take_if(|pages| pages.is_small() || level < Level::OF_PAGED_COLLECTIONS)
+        if let Some(small) = self
+            .collection
+            .take_if(|pages| pages.fits_inline() || level < Level::OF_PAGED_COLLECTIONS)
         {
             self.value = small.into_value();
         }
@@ -75,6 +78,6 @@ impl Key {
 impl StoredKey {
     /// Returns the key's paged collection, if it has one.
     pub(super) fn collection(&self, name: &[u8]) -> Option<Collection> {
-        Some(Collection::stored(self.value.kind(), self.pages.as_ref()?, name, self.changed))
+        Some(Collection::from_pages(self.value.kind(), self.pages.as_ref()?, name, self.changed))
     }
 }

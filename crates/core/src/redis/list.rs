@@ -5,27 +5,27 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::collection::Members;
-use super::draft::{CommandResult, Draft, Runnable, Stop};
+use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
 use super::row::KeyType::List;
 use crate::command::{ListCommand, RedisError};
 use crate::reply::RedisAnswer;
 
 /// Resolves an inclusive Redis index range. Negative indexes count from the end.
-pub(super) fn span(from: i64, to: i64, len: usize) -> Range<usize> {
+pub(super) fn resolve_range(from: i64, to: i64, len: usize) -> Range<usize> {
     let len = len as i64;
-    let place = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
-    let from = place(from).max(0);
-    let to = place(to).min(len - 1);
+    let resolve = |index: i64| if index < 0 { index.saturating_add(len) } else { index };
+    let from = resolve(from).max(0);
+    let to = resolve(to).min(len - 1);
     if from > to { 0..0 } else { from as usize..to as usize + 1 }
 }
 
 fn index(index: i64, len: usize) -> Option<usize> {
-    let place = if index < 0 { index.saturating_add(len as i64) } else { index };
-    usize::try_from(place).ok().filter(|place| *place < len)
+    let offset = if index < 0 { index.saturating_add(len as i64) } else { index };
+    usize::try_from(offset).ok().filter(|offset| *offset < len)
 }
 
 /// Pops up to `count` elements from one end, and returns them in pop order.
-fn take(list: &mut Members<'_>, count: usize, front: bool) -> Result<Vec<Bytes>, Stop> {
+fn take(list: &mut Members<'_>, count: usize, front: bool) -> Result<Vec<Bytes>, CommandAbort> {
     let len = list.len()?;
     if front {
         return list.drain(0..count.min(len));
@@ -33,11 +33,11 @@ fn take(list: &mut Members<'_>, count: usize, front: bool) -> Result<Vec<Bytes>,
     Ok(list.drain(len.saturating_sub(count)..len)?.into_iter().rev().collect())
 }
 
-fn push(list: &mut Members<'_>, value: &Bytes, front: bool) -> Result<(), Stop> {
+fn push(list: &mut Members<'_>, value: &Bytes, front: bool) -> Result<(), CommandAbort> {
     list.insert(if front { 0 } else { list.len()? }, value)
 }
 
-fn element(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, Stop> {
+fn element(list: &Members<'_>, at: i64) -> Result<Option<Bytes>, CommandAbort> {
     let found = list.range(index(at, list.len()?).map_or(0..0, |at| at..at + 1))?;
     Ok(found.first().map(|element| element.value.clone()))
 }
@@ -48,14 +48,14 @@ fn find(
     list: &Members<'_>,
     value: &Bytes,
     reverse: bool,
-    (max, looks_max): (u64, u64),
-) -> Result<Vec<usize>, Stop> {
+    (max, compared_max): (u64, u64),
+) -> Result<Vec<usize>, CommandAbort> {
     let mut found = Vec::new();
-    let mut looks = 0;
-    list.walk(reverse, &mut |at, element| {
-        found.extend((element.value == value).then_some(at));
-        looks += 1;
-        looks != looks_max && (max == 0 || found.len() as u64 != max)
+    let mut compared = 0;
+    list.traverse(reverse, &mut |index, element| {
+        found.extend((element.value == value).then_some(index));
+        compared += 1;
+        compared != compared_max && (max == 0 || found.len() as u64 != max)
     })?;
     Ok(found)
 }
@@ -69,7 +69,7 @@ impl Runnable for ListCommand {
             }
             Self::Range { name, from, to } => {
                 let list = keys.members(name, List)?;
-                let found = list.range(span(*from, *to, list.len()?))?;
+                let found = list.range(resolve_range(*from, *to, list.len()?))?;
                 RedisAnswer::texts(found.iter().map(|element| &element.value))
             }
             Self::Find { name, value, rank, count, looks_max } => {
@@ -95,8 +95,8 @@ impl Runnable for ListCommand {
                 if keys.get(name)?.is_none() {
                     return Ok(count.map_or(RedisAnswer::Nil, |_| RedisAnswer::NilList));
                 }
-                let many = count.unwrap_or(1) as usize;
-                let taken = keys.edit(name, List, [], |list| take(list, many, *front))?;
+                let pop_count = count.unwrap_or(1) as usize;
+                let taken = keys.edit(name, List, [], |list| take(list, pop_count, *front))?;
                 match count {
                     Some(_) => RedisAnswer::texts(&taken),
                     None => RedisAnswer::text(taken.first()),
@@ -133,20 +133,20 @@ impl Runnable for ListCommand {
             Self::Remove { name, count, value } => keys.edit(name, List, [], |list| {
                 let mut found = find(list, value, *count < 0, (count.unsigned_abs(), 0))?;
                 found.sort_unstable();
-                for run in found.chunk_by(|one, next| one + 1 == *next).rev() {
+                for run in found.chunk_by(|previous, next| previous + 1 == *next).rev() {
                     list.drain(run[0]..run[0] + run.len())?;
                 }
                 Ok(RedisAnswer::count(found.len()))
             })?,
             Self::Trim { name, from, to } => keys.edit(name, List, [], |list| {
                 let len = list.len()?;
-                let kept = span(*from, *to, len);
+                let retained = resolve_range(*from, *to, len);
                 // Copying an element costs about eight times as much as removing one.
-                if 8 * kept.len() < len {
-                    list.replace(list.range(kept)?.into_iter().cloned().collect());
+                if 8 * retained.len() < len {
+                    list.replace(list.range(retained)?.into_iter().cloned().collect());
                 } else {
-                    list.drain(kept.end..len)?;
-                    list.drain(0..kept.start)?;
+                    list.drain(retained.end..len)?;
+                    list.drain(0..retained.start)?;
                 }
                 Ok(RedisAnswer::Ok)
             })?,
@@ -159,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_span_is_cut_to_what_there_is() {
-        assert_eq!(span(0, -1, 5), 0..5);
-        assert_eq!(span(-3, -2, 5), 2..4);
-        assert_eq!(span(1, 99, 5), 1..5);
-        assert_eq!(span(-99, 0, 5), 0..1);
-        assert_eq!(span(3, 1, 5), 0..0);
-        assert_eq!(span(5, 9, 5), 0..0);
-        assert_eq!(span(0, -1, 0), 0..0);
-        assert_eq!(span(i64::MIN, i64::MAX, 5), 0..5);
+    fn range_is_clamped_to_list_length() {
+        assert_eq!(resolve_range(0, -1, 5), 0..5);
+        assert_eq!(resolve_range(-3, -2, 5), 2..4);
+        assert_eq!(resolve_range(1, 99, 5), 1..5);
+        assert_eq!(resolve_range(-99, 0, 5), 0..1);
+        assert_eq!(resolve_range(3, 1, 5), 0..0);
+        assert_eq!(resolve_range(5, 9, 5), 0..0);
+        assert_eq!(resolve_range(0, -1, 0), 0..0);
+        assert_eq!(resolve_range(i64::MIN, i64::MAX, 5), 0..5);
     }
 }

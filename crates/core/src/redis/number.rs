@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::draft::{Draft, Stop};
+use super::draft::{CommandAbort, Draft};
 use crate::budget::Work;
 use crate::command::{RedisError, float};
 
@@ -13,22 +13,23 @@ pub(super) fn add_float(
     keys: &Draft<'_>,
     text: Option<&Bytes>,
     by: f64,
-    no_number: RedisError,
-) -> Result<Bytes, Stop> {
-    keys.pay(Work::visited(text.map_or(0, Bytes::len)))?;
-    let old = text.map_or(Some(0.0), |text| float(text)).ok_or(no_number)?;
+    parse_error: RedisError,
+) -> Result<Bytes, CommandAbort> {
+    keys.charge(Work::visited(text.map_or(0, Bytes::len)))?;
+    let old = text.map_or(Some(0.0), |text| float(text)).ok_or(parse_error)?;
     // Printing is slow for numbers like 1e-300.
-    keys.pay(Work::built(old.to_string().len() + by.to_string().len()))?;
+    keys.charge(Work::built(old.to_string().len() + by.to_string().len()))?;
     Ok(sum(old, by).ok_or(RedisError::NotFinite)?.into())
 }
 
 /// Adds two numbers with decimal rounding, so 0.1 + 0.2 is 0.3. Returns `None` if the sum is not
 /// finite.
-fn sum(one: f64, other: f64) -> Option<String> {
-    let sum = Some(one + other).filter(|sum| sum.is_finite())?;
-    let places = |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
+fn sum(left: f64, right: f64) -> Option<String> {
+    let sum = Some(left + right).filter(|sum| sum.is_finite())?;
+    let decimal_places =
+        |number: f64| number.to_string().split_once('.').map_or(0, |(_, rest)| rest.len());
     // The exact sum has no more decimal places than its operands.
-    let text = format!("{sum:.*}", places(one).max(places(other)));
+    let text = format!("{sum:.*}", decimal_places(left).max(decimal_places(right)));
     let text =
         if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { &text };
     Some(if text == "-0" { "0".to_owned() } else { text.to_owned() })
@@ -39,26 +40,26 @@ pub(super) struct SeededRandom(pub(super) u64);
 
 impl SeededRandom {
     /// Returns a random number in `0..bound`.
-    fn below(&mut self, sides: usize) -> usize {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^= mixed >> 31;
-        ((u128::from(mixed) * sides as u128) >> 64) as usize
+        ((u128::from(mixed) * bound as u128) >> 64) as usize
     }
 
     /// Returns a random permutation of `0..len`, or endless random picks if `repeats` is set.
     pub(super) fn indexes(mut self, len: usize, repeats: bool) -> impl Iterator<Item = usize> {
         // A lazy Fisher-Yates shuffle that stores only the swapped indexes.
         let mut moved = BTreeMap::new();
-        (0..if repeats { usize::MAX } else { len }).map(move |at| {
+        (0..if repeats { usize::MAX } else { len }).map(move |index| {
             if repeats {
                 return self.below(len);
             }
-            let own = moved.get(&at).copied().unwrap_or(at);
-            let other = at + self.below(len - at);
-            moved.insert(other, own).unwrap_or(other)
+            let current = moved.get(&index).copied().unwrap_or(index);
+            let other = index + self.below(len - index);
+            moved.insert(other, current).unwrap_or(other)
         })
     }
 }
@@ -68,8 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_have_no_more_places_than_their_parts() {
-        for (one, other, is) in [
+    fn sum_has_no_more_decimal_places_than_its_operands() {
+        for (left, right, expected) in [
             (0.1, 0.2, "0.3"),
             (10.5, 0.1, "10.6"),
             (5000.0, 200.0, "5200"),
@@ -78,20 +79,20 @@ mod tests {
             (1e20, 1.0, "100000000000000000000"),
             (1e-9, 1e-9, "0.000000002"),
         ] {
-            assert_eq!(sum(one, other).as_deref(), Some(is), "{one} + {other}");
+            assert_eq!(sum(left, right).as_deref(), Some(expected), "{left} + {right}");
         }
         assert_eq!(sum(f64::MAX, f64::MAX), None);
         assert_eq!(sum(f64::INFINITY, 1.0), None);
     }
 
     #[test]
-    fn indexes_come_in_the_order_of_a_shuffled_list() {
+    fn indexes_match_a_fisher_yates_shuffle() {
         for seed in 0..100 {
             let mut all = Vec::from_iter(0..9);
             let mut random = SeededRandom(seed);
-            (0..9).for_each(|at| all.swap(at, at + random.below(9 - at)));
+            (0..9).for_each(|index| all.swap(index, index + random.below(9 - index)));
             assert_eq!(Vec::from_iter(SeededRandom(seed).indexes(9, false)), all);
-            assert!(SeededRandom(seed).indexes(9, true).nth(99).is_some_and(|at| at < 9));
+            assert!(SeededRandom(seed).indexes(9, true).nth(99).is_some_and(|index| index < 9));
         }
     }
 }

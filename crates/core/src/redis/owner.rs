@@ -12,9 +12,9 @@ mod finding;
 mod formats;
 mod report;
 
-pub(super) use assign::{Assignment, OwnedChanges};
+pub(super) use assign::{OwnedChanges, OwnerAssignment};
 pub(crate) use ended::EndedKey;
 pub(super) use ended::mark_if_ended;
 pub use finding::{KeyRules, OwnerFinding};
-pub use formats::{PlaceContent, read_place};
+pub use formats::{PathContent, read_path};
 pub use report::{OwnerReport, report};

@@ -7,31 +7,32 @@ use crate::budget::{Budget, Work};
 /// the command.
 #[must_use]
 pub fn matches(pattern: &[u8], text: &[u8], budget: &Budget) -> bool {
-    let mut at = 0;
-    let mut read = 0;
+    let mut offset = 0;
+    let mut text_offset = 0;
     // The backtracking point: the offsets in the pattern and text after the last `*`.
     let mut star = None;
     while !budget.is_spent() {
         budget.spend(Work::pattern(1));
-        if pattern.get(at) == Some(&b'*') {
-            at += 1;
-            star = Some((at, read));
+        if pattern.get(offset) == Some(&b'*') {
+            offset += 1;
+            star = Some((offset, text_offset));
             continue;
         }
-        if at == pattern.len() && read == text.len() {
+        if offset == pattern.len() && text_offset == text.len() {
             return true;
         }
-        let len = text.get(read).and_then(|byte| first_matches(&pattern[at..], *byte, budget));
+        let len =
+            text.get(text_offset).and_then(|byte| first_matches(&pattern[offset..], *byte, budget));
         if let Some(len) = len {
-at += len;
-read += 1;
+            offset += len;
+            text_offset += 1;
             continue;
         }
         // Backtrack: let the last `*` match one more byte.
         let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
-at = after;
-read = from + 1;
-        star = Some((at, read));
+        offset = after;
+        text_offset = from + 1;
+        star = Some((offset, text_offset));
     }
     false
 }
@@ -40,39 +41,39 @@ read = from + 1;
 fn first_matches(pattern: &[u8], byte: u8, budget: &Budget) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
-        [b'\\', plain, ..] => (*plain == byte).then_some(2),
+        [b'\\', literal, ..] => (*literal == byte).then_some(2),
         [b'[', rest @ ..] => {
-            let (is_in, len) = class(rest, byte);
+            let (is_in, len) = match_class(rest, byte);
             budget.spend(Work::pattern(len));
             is_in.then_some(len + 1)
         }
-        [plain, ..] => (*plain == byte).then_some(1),
+        [literal, ..] => (*literal == byte).then_some(1),
         [] => None,
     }
 }
 
 /// Returns whether `byte` is in the character class after `[`, and the class's remaining length.
-fn class(rest: &[u8], byte: u8) -> (bool, usize) {
-    let excludes = rest.first() == Some(&b'^');
-    let mut at = usize::from(excludes);
+fn match_class(rest: &[u8], byte: u8) -> (bool, usize) {
+    let is_negated = rest.first() == Some(&b'^');
+    let mut offset = usize::from(is_negated);
     let mut found = false;
-    while let Some(next) = rest.get(at).filter(|next| **next != b']') {
-        match rest[at..] {
-            [b'\\', plain, ..] => {
-                found |= plain == byte;
-                at += 2;
+    while let Some(next) = rest.get(offset).filter(|next| **next != b']') {
+        match rest[offset..] {
+            [b'\\', literal, ..] => {
+                found |= literal == byte;
+                offset += 2;
             }
             [from, b'-', to, ..] => {
                 found |= (from.min(to)..=from.max(to)).contains(&byte);
-                at += 3;
+                offset += 3;
             }
             _ => {
                 found |= *next == byte;
-                at += 1;
+                offset += 1;
             }
         }
     }
-    (found != excludes, (at + 1).min(rest.len()))
+    (found != is_negated, (offset + 1).min(rest.len()))
 }
 
 #[cfg(test)]
@@ -80,8 +81,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_mean_what_they_mean_in_redis() {
-        for (pattern, text, is) in [
+    fn glob_matching_agrees_with_redis() {
+        for (pattern, text, is_match) in [
             ("*", "", true),
             ("*", "anything", true),
             ("", "", true),
@@ -107,26 +108,26 @@ mod tests {
             let budget = Budget::new(Work::STEP);
             assert_eq!(
                 matches(pattern.as_bytes(), text.as_bytes(), &budget),
-                is,
+                is_match,
                 "{pattern} {text}"
             );
         }
     }
 
     /// Returns whether the text matches, and whether the budget is spent afterwards.
-    fn try_long(pattern: &str, text: &str) -> (bool, bool) {
+    fn match_with_budget(pattern: &str, text: &str) -> (bool, bool) {
         let budget = Budget::new(Work::STEP);
-        let is = matches(pattern.as_bytes(), text.as_bytes(), &budget);
+        let is_match = matches(pattern.as_bytes(), text.as_bytes(), &budget);
         assert!(budget.spent() <= Work::STEP + Work::pattern(pattern.len() + 1));
-        (is, budget.is_spent())
+        (is_match, budget.is_spent())
     }
 
     #[test]
-    fn many_stars_cost_little_and_endless_searches_end_with_the_budget() {
+    fn many_stars_are_cheap_and_budget_bounds_backtracking() {
         let long = "a".repeat(250_000);
-        assert_eq!(try_long(&("a*".repeat(500) + "c"), &long), (false, false));
-        assert_eq!(try_long("*a", &long), (true, false));
-        assert_eq!(try_long(&format!("*{}b", &long[..125_000]), &long), (false, true));
-        assert_eq!(try_long(&format!("*[{}]", "b".repeat(100_000)), &long), (false, true));
+        assert_eq!(match_with_budget(&("a*".repeat(500) + "c"), &long), (false, false));
+        assert_eq!(match_with_budget("*a", &long), (true, false));
+        assert_eq!(match_with_budget(&format!("*{}b", &long[..125_000]), &long), (false, true));
+        assert_eq!(match_with_budget(&format!("*[{}]", "b".repeat(100_000)), &long), (false, true));
     }
 }

@@ -36,11 +36,11 @@ impl<'a> DatabaseRows<'a> {
     }
 
     pub(super) fn state(&self, key: &StoredKey) -> RowsResult<KeyState> {
-        self.state_of(key.changed, key.ends_at(), key.owner.as_ref())
+        self.compute_state(key.changed, key.ends_at(), key.owner.as_ref())
     }
 
-    pub(super) fn state_of_head(&self, head: &KeyHead) -> RowsResult<KeyState> {
-        self.state_of(head.changed, head.ends_at(), head.owner.as_ref())
+    pub(super) fn head_state(&self, head: &KeyHead) -> RowsResult<KeyState> {
+        self.compute_state(head.changed, head.ends_at(), head.owner.as_ref())
     }
 
     pub(super) fn is_flushed(&self, head: &KeyHead) -> bool {
@@ -54,46 +54,47 @@ impl<'a> DatabaseRows<'a> {
     }
 
     /// Returns the head of a row if its key exists.
-    fn existing(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
+    fn existing_head(&self, row: &[u8]) -> RowsResult<Option<KeyHead>> {
         let head = KeyHead::decode(self.rows.tables, row)?;
-        Ok((self.state_of_head(&head)? == KeyState::Exists).then_some(head))
+        Ok((self.head_state(&head)? == KeyState::Exists).then_some(head))
     }
 
-    fn state_of(
+    fn compute_state(
         &self,
         changed: Position,
         end: Option<UnixMs>,
         owner: Option<&KeyOwner>,
     ) -> RowsResult<KeyState> {
         if changed < self.flushed || end.is_some_and(|end| self.rows.now >= end) {
-            return Ok(KeyState::Over);
+            return Ok(KeyState::Expired);
         }
         let Some(owner) = owner else { return Ok(KeyState::Exists) };
-        Ok(match roots::dead_by(self.rows, &owner.roots())? {
+        Ok(match roots::revoked_by(self.rows, &owner.roots())? {
             None => KeyState::Exists,
-            Some(by) if by.is_for_ever() => KeyState::Revoked(by.at),
+            Some(by) if by.is_permanent() => KeyState::Revoked(by.at),
             Some(_) => KeyState::Suspended,
         })
     }
 
     /// Returns a key's [`version`] if the key exists.
-    fn changed(&self, name: &[u8]) -> Result<Option<Position>, Error> {
+    fn key_version(&self, name: &[u8]) -> Result<Option<Position>, Error> {
         if self.rows.tables.is_spent() {
             return Err(Refusal::too_costly().into());
         }
         let key = keys::redis::key(self.rows.id(), self.db, name);
         let Some(row) = self.rows.tables.get(&key)? else { return Ok(None) };
-        let Some(head) = self.existing(&row)? else { return Ok(None) };
+        let Some(head) = self.existing_head(&row)? else { return Ok(None) };
         let Some(pages) = &head.pages else { return Ok(Some(head.changed)) };
-        let mut collection = Collection::stored(head.kind(), pages, name, head.changed);
-        let ended = collection.open(self, &Budget::new(Work::COMMAND), self.rows.now).ended()?;
+        let mut collection = Collection::from_pages(head.kind(), pages, name, head.changed);
+        let ended =
+            collection.open(self, &Budget::new(Work::COMMAND), self.rows.now).expired_count()?;
         Ok(Some(version(head.changed, ended)))
     }
 
     /// Returns whether all guarded keys are unchanged.
-    pub(super) fn hold(&self, guards: &[RedisKeyGuard]) -> Result<bool, Error> {
+    pub(super) fn guards_hold(&self, guards: &[RedisKeyGuard]) -> Result<bool, Error> {
         for guard in guards {
-            if self.changed(&guard.name)? != guard.changed {
+            if self.key_version(&guard.name)? != guard.changed {
                 return Ok(false);
             }
         }
@@ -123,7 +124,7 @@ pub(crate) fn unexpired_head(
 ) -> RowsResult<Option<KeyHead>> {
     let Some(row) = rows.tables.get(row_key)? else { return Ok(None) };
     let head = KeyHead::decode(rows.tables, &row)?;
-    Ok((DatabaseRows::open(rows, db)?.state_of_head(&head)? != KeyState::Over).then_some(head))
+    Ok((DatabaseRows::open(rows, db)?.head_state(&head)? != KeyState::Expired).then_some(head))
 }
 
 /// Runs read-only commands in order, and returns at least the first reply. Stops early if the
@@ -132,7 +133,7 @@ pub(crate) fn unexpired_head(
 /// # Errors
 /// Returns [`Refusal::TenantUnknown`], [`Refusal::LimitReached`] if the budget is exceeded, or a
 /// storage error.
-pub fn answer(
+pub fn run_reads(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
@@ -140,33 +141,33 @@ pub fn answer(
     commands: &[RedisCommand],
     whole: bool,
 ) -> Result<Vec<RedisAnswer>, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let rows = DatabaseRows::open(known.rows(tables, now), db)?;
-    let mut answers = Vec::with_capacity(commands.len());
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
+    let mut replies = Vec::with_capacity(commands.len());
     let mut bytes = 0;
     // Share one draft, so that a large value that many commands read is decoded once.
     let mut draft = Draft::new(rows, now, Position::default());
     for command in commands {
-        let answer = draft.run(command)?;
-        if !answers.is_empty() && draft.has_no_room(&answer) {
+        let reply = draft.run(command)?;
+        if !replies.is_empty() && draft.exceeds_limits(&reply) {
             break;
         }
-        bytes += answer.bytes();
-        answers.push(answer);
+        bytes += reply.estimated_size();
+        replies.push(reply);
         if bytes >= limits::PAGE_BYTES_MAX || !whole && draft.budget().spent() > Work::STEP {
             break;
         }
     }
-    pay_for_draft(tables, draft.budget().spent());
+    charge_for_draft(tables, draft.budget().spent());
     if whole && draft.budget().is_spent() {
         return Err(Refusal::too_costly().into());
     }
-    Ok(answers)
+    Ok(replies)
 }
 
 /// Charges a draft's work to the budget of `tables`. Both have counted the draft's row accesses, so
 /// only the difference is charged.
-pub(super) fn pay_for_draft(tables: &dyn ReadTables, work: Work) {
+pub(super) fn charge_for_draft(tables: &dyn ReadTables, work: Work) {
     if let Some(budget) = tables.budget() {
         budget.spend(work - budget.spent());
     }
@@ -183,8 +184,8 @@ pub fn guard(
     db: u8,
     name: &[u8],
 ) -> Result<RedisKeyGuard, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let changed = DatabaseRows::open(known.rows(tables, now), db)?.changed(name)?;
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let changed = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?.key_version(name)?;
     Ok(RedisKeyGuard { name: Bytes::copy_from_slice(name), changed })
 }
 
@@ -199,8 +200,8 @@ pub fn find(
     db: u8,
     name: &[u8],
 ) -> Result<Option<FoundKey>, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    Ok(DatabaseRows::open(known.rows(tables, now), db)?.find(name)?)
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    Ok(DatabaseRows::open(loaded_tenant.rows(tables, now), db)?.find(name)?)
 }
 
 /// Reads a page for a [`Draft`] on a node. Returns `None` if the key has changed since the draft
@@ -227,15 +228,15 @@ pub fn find_page(
 ///
 /// # Errors
 /// Fails if the tenant is unknown, the budget is exceeded, or storage fails.
-pub fn holds(
+pub fn guards_hold(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     db: u8,
     guards: &[RedisKeyGuard],
 ) -> Result<bool, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    DatabaseRows::open(known.rows(tables, now), db)?.hold(guards)
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    DatabaseRows::open(loaded_tenant.rows(tables, now), db)?.guards_hold(guards)
 }
 
 /// One page of a scan over the keys of a database.
@@ -244,7 +245,7 @@ pub struct KeyPage {
     /// Names and types.
     pub keys: Vec<(Bytes, KeyType)>,
     /// The number of keys on this page that have an expiry.
-    pub ending: usize,
+    pub expiring: usize,
     /// The cursor of the next page, or 0 after the last page.
     pub next: u64,
 }
@@ -253,12 +254,12 @@ impl KeyPage {
     /// Estimates the fraction of all keys scanned so far.
     #[must_use]
     pub fn progress(&self) -> f64 {
-        if self.next == 0 { 1.0 } else { self.next as f64 / keys::redis::PLACES as f64 }
+        if self.next == 0 { 1.0 } else { self.next as f64 / keys::redis::HASH_SPACE_SIZE as f64 }
     }
 }
 
 /// The maximum number of names with the same hash. Hashes have 48 bits, so collisions are rare.
-const NEIGHBOURS_MAX: usize = 1_000;
+const HASH_COLLISIONS_MAX: usize = 1_000;
 
 /// Returns a page of keys starting at `cursor`. Reads about `rows_max` rows, so the page may have
 /// fewer keys. A key that exists during the whole scan is returned at least once.
@@ -274,29 +275,29 @@ pub fn page(
     rows_max: usize,
     includes_suspended: bool,
 ) -> Result<KeyPage, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let rows = DatabaseRows::open(known.rows(tables, now), db)?;
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
     let (_, end) = keys::range(keys::redis::database(tenant, db));
-    let mut page = KeyPage { keys: Vec::new(), ending: 0, next: 0 };
-    let Some(from) = keys::redis::from_place(tenant, db, cursor) else { return Ok(page) };
+    let mut page = KeyPage { keys: Vec::new(), expiring: 0, next: 0 };
+    let Some(from) = keys::redis::hash_prefix(tenant, db, cursor) else { return Ok(page) };
     let mut found = tables.scan(&from, &end, rows_max)?;
     if let Some((last, _)) = found.last().filter(|_| found.len() >= rows_max)
-        && let Some(RedisKey { place, .. }) = RedisKey::of(last)
+        && let Some(RedisKey { hash, .. }) = RedisKey::parse(last)
     {
         // Names with the same hash share a page, since the cursor can't point between them.
-        let next = keys::redis::from_place(tenant, db, place + 1);
-        page.next = if next.is_some() { place + 1 } else { 0 };
+        let next = keys::redis::hash_prefix(tenant, db, hash + 1);
+        page.next = if next.is_some() { hash + 1 } else { 0 };
         let to = next.unwrap_or(end);
-        found.extend(tables.scan(&keys::behind(last), &to, NEIGHBOURS_MAX)?);
+        found.extend(tables.scan(&keys::successor(last), &to, HASH_COLLISIONS_MAX)?);
     }
     for (key, bytes) in &found {
-        let Some(RedisKey { name, .. }) = RedisKey::of(key) else { continue };
+        let Some(RedisKey { name, .. }) = RedisKey::parse(key) else { continue };
         let head = KeyHead::decode(tables, bytes)?;
-        let state = rows.state_of_head(&head)?;
+        let state = rows.head_state(&head)?;
         if state == KeyState::Exists || includes_suspended && state == KeyState::Suspended {
             // Copy the name, because a slice would keep the whole read buffer alive.
             page.keys.push((Bytes::copy_from_slice(head.name(name)), head.kind()));
-            page.ending += usize::from(head.end.is_some());
+            page.expiring += usize::from(head.end.is_some());
         }
     }
     Ok(page)

@@ -36,18 +36,18 @@ mod pairs {
 
     pub(super) fn serialize<K: Serialize, V: Serialize, S: Serializer>(
         map: &BTreeMap<K, V>,
-        to: S,
+        serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        to.collect_seq(map)
+        serializer.collect_seq(map)
     }
 
-    pub(super) fn deserialize<'de, K, V, D>(from: D) -> Result<BTreeMap<K, V>, D::Error>
+    pub(super) fn deserialize<'de, K, V, D>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
     where
         K: Deserialize<'de> + Ord,
         V: Deserialize<'de>,
         D: Deserializer<'de>,
     {
-        Vec::<(K, V)>::deserialize(from).map(|pairs| pairs.into_iter().collect())
+        Vec::<(K, V)>::deserialize(deserializer).map(|pairs| pairs.into_iter().collect())
     }
 }
 
@@ -96,15 +96,19 @@ impl KeyValue {
     /// Returns the size that counts towards the limits, including a fixed overhead per element.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let all = |texts: &mut dyn Iterator<Item = &Bytes>| {
+        let total_bytes = |texts: &mut dyn Iterator<Item = &Bytes>| {
             texts.map(|text| text.len() + KEY_ELEMENT_BYTES).sum()
         };
         match self {
             Self::Text(text) => text.len(),
-            Self::Hash(hash) => all(&mut hash.iter().flat_map(|(field, value)| [field, value])),
-            Self::List(list) => all(&mut list.iter()),
-            Self::Set(set) => all(&mut set.iter()),
-            Self::Sorted(sorted) => all(&mut sorted.keys()) + sorted.len() * size_of::<f64>(),
+            Self::Hash(hash) => {
+                total_bytes(&mut hash.iter().flat_map(|(field, value)| [field, value]))
+            }
+            Self::List(list) => total_bytes(&mut list.iter()),
+            Self::Set(set) => total_bytes(&mut set.iter()),
+            Self::Sorted(sorted) => {
+                total_bytes(&mut sorted.keys()) + sorted.len() * size_of::<f64>()
+            }
         }
     }
 
@@ -203,13 +207,13 @@ pub struct PagesOrigin {
 
 /// Returns the key's own expiry or the expiry of its last field, whichever is earlier.
 pub(super) fn ends_at(end: Option<KeyEnd>, pages: Option<&PagesHead>) -> Option<UnixMs> {
-    end.map(|end| end.at).into_iter().chain(pages.and_then(|it| it.field_ends?.last)).min()
+    end.map(|end| end.at).into_iter().chain(pages.and_then(|head| head.field_ends?.last)).min()
 }
 
 /// Returns the version that guards compare. A hash also changes when a field expires, so the number
 /// of expired fields is mixed into the high bits of the position.
-pub(super) fn version(changed: Position, ended_fields: usize) -> Position {
-    Position(changed.0 ^ (ended_fields as u64).reverse_bits())
+pub(super) fn version(changed: Position, expired_fields: usize) -> Position {
+    Position(changed.0 ^ (expired_fields as u64).reverse_bits())
 }
 
 impl StoredKey {
@@ -218,7 +222,7 @@ impl StoredKey {
     }
 
     /// Returns the earliest expiry of any hash field.
-    pub(super) fn first_field_end(&self) -> Option<UnixMs> {
+    pub(super) fn first_field_expiry(&self) -> Option<UnixMs> {
         Some(self.pages.as_ref()?.field_ends?.first)
     }
 }
@@ -255,13 +259,13 @@ impl KeyOwner {
 
     /// Returns the name under which the subject index lists the key.
     pub(crate) fn name(&self) -> NameDigest {
-        NameDigest::of_subject(&self.subject)
+        NameDigest::from_subject(&self.subject)
     }
 
     /// Returns the roots whose revocation removes the key.
     pub(crate) fn roots(&self) -> Roots<'_> {
         Roots {
-            itself: RootsOwner::Record,
+            owner: RootsOwner::Record,
             subject: Some(&self.subject),
             client: None,
             device: None,
@@ -271,7 +275,7 @@ impl KeyOwner {
             origin: self.since,
             created: self.since,
             authenticated_at: Some(self.since),
-            cut_by_restore: false,
+            is_revoked_by_restore: false,
         }
     }
 }
@@ -288,7 +292,7 @@ pub struct FoundKey {
 pub(super) enum KeyState {
     Exists,
     /// The key has expired, or its database was flushed.
-    Over,
+    Expired,
     /// The key's owner is suspended.
     Suspended,
     /// The key's owner was revoked at this time.

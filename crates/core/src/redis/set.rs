@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::collection::{Member, Members};
 use super::combine::combine_sets;
-use super::draft::{CommandResult, Draft, Runnable, Stop};
-use super::hash::{for_each, names, page};
+use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::hash::{names, reply_for_each, scan_reply};
 use super::row::KeyType::Set;
 use super::row::KeyValue;
 use crate::command::{Combination, MemberScan, SetCommand};
@@ -18,7 +18,7 @@ impl Runnable for SetCommand {
             Self::Has { name, member } => keys.members(name, Set)?.has(member)?.into(),
             Self::HasMany { name, members } => {
                 let set = keys.members(name, Set)?;
-                for_each(members, |member| Ok(set.has(member)?.into()))?
+                reply_for_each(members, |member| Ok(set.has(member)?.into()))?
             }
             Self::Count { name } => RedisAnswer::count(keys.members(name, Set)?.len()?),
             Self::Scan { name, pattern } => {
@@ -27,7 +27,7 @@ impl Runnable for SetCommand {
             Self::ScanFrom(MemberScan { name, pattern, cursor, .. }) => {
                 let set = keys.members(name, Set)?;
                 let (found, next) = set.scan(*cursor, pattern.as_ref())?;
-                page(next, names(found))
+                scan_reply(next, names(found))
             }
             Self::Random { name, count, seed } => {
                 let mut chosen = names(keys.members(name, Set)?.choose(*seed, count.unwrap_or(1))?);
@@ -56,9 +56,10 @@ impl Runnable for SetCommand {
                 RedisAnswer::count(keys.edit(name, Set, [], |set| set.remove_all(members))?)
             }
             Self::Pop { name, count, seed } => keys.edit(name, Set, [], |set| {
-                let many = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-                let chosen =
-                    Vec::from_iter(set.choose(*seed, many)?.iter().map(|it| it.name.clone()));
+                let pop_count = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
+                let chosen = Vec::from_iter(
+                    set.choose(*seed, pop_count)?.iter().map(|member| member.name.clone()),
+                );
                 set.remove_all(&chosen)?;
                 Ok(match count {
                     None => RedisAnswer::text(chosen.first()),
@@ -71,21 +72,21 @@ impl Runnable for SetCommand {
                 if keys.members(from, Set)?.len()? == 0 {
                     return Ok(false.into());
                 }
-                let has = keys.members(from, Set)?.has(member)?;
+                let is_member = keys.members(from, Set)?.has(member)?;
                 // Check the destination's type before moving anything.
                 keys.members(to, Set)?;
-                if has && from != to {
+                if is_member && from != to {
                     // Add first, because only the addition can be refused.
                     keys.edit(to, Set, [member], |set| add(set, member))?;
                     keys.edit(from, Set, [], |set| set.remove(member))?;
                 }
-                has.into()
+                is_member.into()
             }
         })
     }
 }
 
 /// Adds a member unless it exists, and returns whether it was added.
-fn add(set: &mut Members<'_>, member: &Bytes) -> Result<bool, Stop> {
+fn add(set: &mut Members<'_>, member: &Bytes) -> Result<bool, CommandAbort> {
     Ok(!set.has(member)? && set.put(Member::named(member.clone()))?)
 }

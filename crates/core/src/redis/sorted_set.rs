@@ -4,44 +4,48 @@ use std::ops::{Bound, Range, RangeBounds as _};
 
 use bytes::Bytes;
 
-use super::collection::{Member, Members, order_of, score_of};
+use super::collection::{Member, Members, decode_score, encode_score};
 use super::combine::combine_sorted_sets;
-use super::draft::{CommandResult, Draft, Runnable, Stop};
-use super::hash::{for_each, page};
-use super::list::span;
+use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
+use super::hash::{reply_for_each, scan_reply};
+use super::list::resolve_range;
 use super::row::KeyType::Sorted;
 use super::row::KeyValue;
 use crate::command::{MemberScan, RedisError, ScoreWhen, SortedCommand, SortedRange, SortedSpan};
-use crate::reply::{RedisAnswer, float_text};
+use crate::reply::{RedisAnswer, format_float};
 
 /// Members with their scores.
-type Scored = Vec<(Bytes, f64)>;
+type ScoredMembers = Vec<(Bytes, f64)>;
 
 /// The members that a range selects, in ascending score order.
 enum Selection {
     Ranks(Range<usize>),
     /// A lexicographic range over different scores, whose members need not be adjacent.
-    Scattered(Scored),
+    Scattered(ScoredMembers),
 }
 
-fn ranked(sorted: &Members<'_>, ranks: Range<usize>) -> Result<Scored, Stop> {
-    Ok(sorted.ranked(ranks)?.iter().map(|it| (it.name.clone(), score_of(it.order))).collect())
+fn ranked(sorted: &Members<'_>, ranks: Range<usize>) -> Result<ScoredMembers, CommandAbort> {
+    Ok(sorted
+        .ranked(ranks)?
+        .iter()
+        .map(|member| (member.name.clone(), decode_score(member.order)))
+        .collect())
 }
 
 /// Returns the ranks between two bounds. `rank` counts the members below a value, and includes
 /// equal members if its flag is set.
-fn between<T>(
+fn ranks_between<T>(
     (from, to): (&Bound<T>, &Bound<T>),
     len: usize,
-    rank: impl Fn(&T, bool) -> Result<usize, Stop>,
-) -> Result<Range<usize>, Stop> {
-    let of = |bound: &Bound<T>, is_end: bool| match bound {
+    rank: impl Fn(&T, bool) -> Result<usize, CommandAbort>,
+) -> Result<Range<usize>, CommandAbort> {
+    let bound_rank = |bound: &Bound<T>, is_end: bool| match bound {
         Bound::Included(value) => rank(value, is_end),
         Bound::Excluded(value) => rank(value, !is_end),
         Bound::Unbounded => Ok(if is_end { len } else { 0 }),
     };
-    let start = of(from, false)?;
-    Ok(start..of(to, true)?.max(start))
+    let start = bound_rank(from, false)?;
+    Ok(start..bound_rank(to, true)?.max(start))
 }
 
 /// Mirrors `indexes` to count from the other end if `reverse` is set.
@@ -51,22 +55,26 @@ fn mirrored(indexes: Range<usize>, len: usize, reverse: bool) -> Range<usize> {
 
 /// Selects the members within `bounds`. `reverse` affects rank bounds, but not score or name
 /// bounds.
-fn select(bounds: &SortedSpan, sorted: &Members<'_>, reverse: bool) -> Result<Selection, Stop> {
+fn select(
+    bounds: &SortedSpan,
+    sorted: &Members<'_>,
+    reverse: bool,
+) -> Result<Selection, CommandAbort> {
     let len = sorted.len()?;
     Ok(Selection::Ranks(match bounds {
         SortedSpan::Nothing => 0..0,
-        SortedSpan::Ranks(from, to) => mirrored(span(*from, *to, len), len, reverse),
-        SortedSpan::Scores(from, to) => between((from, to), len, |score, behind| {
-            sorted.rank(order_of(*score).saturating_add(behind.into()), b"")
+        SortedSpan::Ranks(from, to) => mirrored(resolve_range(*from, *to, len), len, reverse),
+        SortedSpan::Scores(from, to) => ranks_between((from, to), len, |score, inclusive| {
+            sorted.rank(encode_score(*score).saturating_add(inclusive.into()), b"")
         })?,
         SortedSpan::Names(from, to) => {
-            let Some((order, _)) = sorted.extremes()?.filter(|(low, high)| low == high) else {
+            let Some((order, _)) = sorted.order_bounds()?.filter(|(low, high)| low == high) else {
                 let mut all = ranked(sorted, 0..len)?;
                 all.retain(|(name, _)| (from.as_ref(), to.as_ref()).contains(&name));
                 return Ok(Selection::Scattered(all));
             };
-            between((from, to), len, |name, behind| {
-                Ok(sorted.rank(order, name)? + usize::from(behind && sorted.has(name)?))
+            ranks_between((from, to), len, |name, inclusive| {
+                Ok(sorted.rank(order, name)? + usize::from(inclusive && sorted.has(name)?))
             })?
         }
     }))
@@ -86,7 +94,7 @@ impl Selection {
         sorted: &Members<'_>,
         (skip, max): (u64, u64),
         reverse: bool,
-    ) -> Result<Scored, Stop> {
+    ) -> Result<ScoredMembers, CommandAbort> {
         let [from, to] = [skip, skip.saturating_add(max)].map(|at| self.len().min(at as usize));
         let part = mirrored(from..to, self.len(), reverse);
         let mut found = match self {
@@ -99,18 +107,18 @@ impl Selection {
         Ok(found)
     }
 
-    fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, Stop> {
+    fn remove(&self, sorted: &mut Members<'_>) -> Result<usize, CommandAbort> {
         let len = sorted.len()?;
         // When most members are removed, rebuilding from the rest is cheaper.
-        if let Self::Ranks(gone) = self
-            && 2 * gone.len() > len
+        if let Self::Ranks(removed) = self
+            && 2 * removed.len() > len
         {
-            let kept = [ranked(sorted, 0..gone.start)?, ranked(sorted, gone.end..len)?];
-            sorted.replace(kept.into_iter().flatten().map(Member::scored).collect());
-            return Ok(gone.len());
+            let retained = [ranked(sorted, 0..removed.start)?, ranked(sorted, removed.end..len)?];
+            sorted.replace(retained.into_iter().flatten().map(Member::scored).collect());
+            return Ok(removed.len());
         }
-        let gone = self.read(sorted, (0, u64::MAX), false)?;
-        sorted.remove_all(gone.iter().map(|(name, _)| name))
+        let removed = self.read(sorted, (0, u64::MAX), false)?;
+        sorted.remove_all(removed.iter().map(|(name, _)| name))
     }
 }
 
@@ -126,9 +134,9 @@ fn pair((member, score): (Bytes, f64)) -> [RedisAnswer; 2] {
     [RedisAnswer::Text(member), RedisAnswer::Float(score)]
 }
 
-fn listed(members: Scored, with_scores: bool) -> RedisAnswer {
+fn members_reply(members: ScoredMembers, with_scores: bool) -> RedisAnswer {
     if with_scores {
-        RedisAnswer::Pairs(members.into_iter().map(|it| pair(it).into()).collect())
+        RedisAnswer::Pairs(members.into_iter().map(|member| pair(member).into()).collect())
     } else {
         RedisAnswer::texts(members.iter().map(|(member, _)| member))
     }
@@ -151,7 +159,7 @@ impl Runnable for SortedCommand {
             Self::Score { name, member } => score(&keys.members(name, Sorted)?, member)?,
             Self::Scores { name, members } => {
                 let sorted = keys.members(name, Sorted)?;
-                for_each(members, |member| score(&sorted, member))?
+                reply_for_each(members, |member| score(&sorted, member))?
             }
             Self::Rank { name, member, reverse } => {
                 rank(&keys.members(name, Sorted)?, member, *reverse)?
@@ -169,7 +177,7 @@ impl Runnable for SortedCommand {
             Self::Range(SortedRange { name, span, reverse, skip, max, with_scores }) => {
                 let sorted = keys.members(name, Sorted)?;
                 let part = (*skip, max.unwrap_or(u64::MAX));
-                listed(
+                members_reply(
                     select(span, &sorted, *reverse)?.read(&sorted, part, *reverse)?,
                     *with_scores,
                 )
@@ -181,17 +189,19 @@ impl Runnable for SortedCommand {
                 let sorted = keys.members(name, Sorted)?;
                 let (mut found, next) = sorted.scan(*cursor, pattern.as_ref())?;
                 found.sort_by_key(|member| member.number);
-                let texts = |it: &Member| [it.name.clone(), float_text(score_of(it.number)).into()];
-                page(next, found.into_iter().flat_map(texts).map(RedisAnswer::Text).collect())
+                let texts = |member: &Member| {
+                    [member.name.clone(), format_float(decode_score(member.number)).into()]
+                };
+                scan_reply(next, found.into_iter().flat_map(texts).map(RedisAnswer::Text).collect())
             }
             Self::Combine(combination) => {
                 let scores = combine_sorted_sets(combination, keys)?;
                 if let Some(into) = &combination.into {
                     return keys.store(into, KeyValue::Sorted(scores));
                 }
-                let mut members = Scored::from_iter(scores);
-                members.sort_by_key(|(_, score)| order_of(*score));
-                listed(members, combination.with_scores)
+                let mut members = ScoredMembers::from_iter(scores);
+                members.sort_by_key(|(_, score)| encode_score(*score));
+                members_reply(members, combination.with_scores)
             }
             Self::Add { name, pairs, when, changes } => {
                 keys.edit(name, Sorted, pairs.iter().map(|(_, member)| member), |sorted| {
@@ -221,7 +231,9 @@ impl Runnable for SortedCommand {
                 })?
             }
             Self::Remove { name, members } => {
-                RedisAnswer::count(keys.edit(name, Sorted, [], |it| it.remove_all(members))?)
+                RedisAnswer::count(
+                    keys.edit(name, Sorted, [], |sorted| sorted.remove_all(members))?,
+                )
             }
             Self::RemoveRange { name, span } => keys.edit(name, Sorted, [], |sorted| {
                 select(span, sorted, false)?.remove(sorted).map(RedisAnswer::count)
@@ -231,7 +243,7 @@ impl Runnable for SortedCommand {
                 let taken = all.read(sorted, (0, count.unwrap_or(1)), *max)?;
                 sorted.remove_all(taken.iter().map(|(member, _)| member))?;
                 Ok(match count {
-                    Some(_) => listed(taken, true),
+                    Some(_) => members_reply(taken, true),
                     None => RedisAnswer::List(taken.into_iter().flat_map(pair).collect()),
                 })
             })?,

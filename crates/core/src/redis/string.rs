@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::draft::{CommandResult, Draft, Runnable, Stop};
+use super::draft::{CommandAbort, CommandResult, Draft, Runnable};
 use super::key::Key;
-use super::list::span;
+use super::list::resolve_range;
 use super::number::add_float;
 use super::row::KeyValue;
 use crate::budget::Work;
@@ -28,7 +28,7 @@ impl Runnable for TextCommand {
             Self::Length { name } => RedisAnswer::count(keys.text(name)?.map_or(0, Bytes::len)),
             Self::Range { name, from, to } => {
                 let text = keys.text(name)?.cloned().unwrap_or_default();
-                RedisAnswer::Text(text.slice(span(*from, *to, text.len())))
+                RedisAnswer::Text(text.slice(resolve_range(*from, *to, text.len())))
             }
             Self::Set(set) => set.run(keys)?,
             Self::SetMany { pairs, only_new } => {
@@ -44,7 +44,7 @@ impl Runnable for TextCommand {
                 if *only_new { true.into() } else { RedisAnswer::Ok }
             }
             Self::GetDelete { name } => {
-                keys.delete_ended(name)?;
+                keys.delete_hidden(name)?;
                 let text = RedisAnswer::text(keys.text(name)?);
                 if text != RedisAnswer::Nil {
                     keys.delete(name)?;
@@ -53,7 +53,7 @@ impl Runnable for TextCommand {
             }
             Self::GetSetEnd { name, end } => {
                 let text = RedisAnswer::text(keys.text(name)?);
-                keys.set_end(name, *end)?;
+                keys.set_expiry(name, *end)?;
                 text
             }
             Self::Append { name, value } => {
@@ -96,9 +96,9 @@ impl Runnable for TextCommand {
 }
 
 /// Returns a string value, and charges the budget for reading all of it.
-fn read_whole(keys: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, Stop> {
+fn read_whole(keys: &mut Draft<'_>, name: &Bytes) -> Result<Option<Bytes>, CommandAbort> {
     let text = keys.text(name)?.cloned();
-    keys.pay(Work::read(text.as_ref().map_or(0, Bytes::len))).map(|()| text)
+    keys.charge(Work::read(text.as_ref().map_or(0, Bytes::len))).map(|()| text)
 }
 
 /// Replaces a string, and replies with its length.
@@ -110,23 +110,23 @@ fn write_whole(keys: &mut Draft<'_>, name: &Bytes, text: Vec<u8>) -> CommandResu
 impl Runnable for SetText {
     fn run(&self, keys: &mut Draft<'_>) -> CommandResult {
         let old = keys.get(&self.name)?.map(|key| key.end);
-        let shown = match self.answer {
+        let old_value = match self.answer {
             SetAnswer::Old => RedisAnswer::text(keys.text(&self.name)?),
             _ => RedisAnswer::Nil,
         };
-        let sets = match self.when {
+        let should_set = match self.when {
             SetWhen::Always => true,
             SetWhen::Absent => old.is_none(),
             SetWhen::Present => old.is_some(),
         };
-        if sets {
-            let end = keys.end(self.end, old.flatten());
+        if should_set {
+            let end = keys.resolve_expiry(self.end, old.flatten());
             keys.put(&self.name, Key::new(self.value.clone().into(), end))?;
         }
         Ok(match self.answer {
-            SetAnswer::Done if sets => RedisAnswer::Ok,
-            SetAnswer::Done | SetAnswer::Old => shown,
-            SetAnswer::Number => sets.into(),
+            SetAnswer::Done if should_set => RedisAnswer::Ok,
+            SetAnswer::Done | SetAnswer::Old => old_value,
+            SetAnswer::Number => should_set.into(),
         })
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::collection::{Members, pages};
-use super::draft::Stop;
+use super::draft::CommandAbort;
 use super::flush;
 use super::head::KeyHead;
 use super::key::Key;
@@ -30,41 +30,41 @@ use crate::rows::keys::redis::RedisKey;
 use crate::tables::{RowsResult, TablesError};
 
 /// How long an expired row may linger, to avoid moving its entry in the expiry index.
-const SLACK: DurationMs = DurationMs::from_secs(1);
+const EXPIRY_SLACK: DurationMs = DurationMs::from_secs(1);
 /// The expiry slack at older levels, where no subscriber waits for expiry notifications.
-const OLDER_SLACK: DurationMs = DurationMs::from_secs(60);
+const LEGACY_EXPIRY_SLACK: DurationMs = DurationMs::from_secs(60);
 /// The interval between sweep visits to an owned key. A revocation stays in force much longer, but
 /// possibly not until the key expires.
-pub(crate) const VISIT_EVERY: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
+pub(crate) const OWNED_KEY_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(30 * 24 * 60 * 60);
 /// The sweep time of a key whose expiry was removed.
-const NEVER: UnixMs = UnixMs(u64::MAX);
+const NEVER_DUE: UnixMs = UnixMs(u64::MAX);
 /// The work limit for removing expired fields in one sweep visit.
-const FIELDS_WORK: Work = Work(Work::STEP.0 / 8);
+const FIELD_SWEEP_WORK_MAX: Work = Work(Work::STEP.0 / 8);
 
 /// Writes the keys that a command has changed, or removes their rows.
-pub(super) fn all(
+pub(super) fn write_changes(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
     db: u8,
     rules: &[OwnerRule],
     changes: Vec<(Bytes, Option<Key>)>,
 ) -> RowsResult<()> {
-    let kept_pages = changes.iter().filter_map(|(_, key)| Some(key.as_ref()?.origin()?.id));
-    let kept_pages = BTreeSet::from_iter(kept_pages);
-    for (nth, (name, key)) in changes.into_iter().enumerate() {
-        let at = keys::redis::key(tenant, db, &name);
-        let old = ctx.tables.get(&at)?;
-        let mut was = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
-        if let Some(was) = &mut was {
-            if was.ends_at().is_some_and(|end| end <= ctx.now) {
-                announce_end(ctx, &at, was)?;
+    let retained_pages = changes.iter().filter_map(|(_, key)| Some(key.as_ref()?.origin()?.id));
+    let retained_pages = BTreeSet::from_iter(retained_pages);
+    for (index, (name, key)) in changes.into_iter().enumerate() {
+        let row_key = keys::redis::key(tenant, db, &name);
+        let old = ctx.tables.get(&row_key)?;
+        let mut old_head = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
+        if let Some(old_head) = &mut old_head {
+            if old_head.ends_at().is_some_and(|end| end <= ctx.now) {
+                notify_removal(ctx, &row_key, old_head)?;
             }
-            was.pages.take_if(|pages| kept_pages.contains(&pages.id));
-            drop_pages(ctx, &at, was)?;
-            if let Some(old_owner) = &mut was.owner {
+            old_head.pages.take_if(|pages| retained_pages.contains(&pages.id));
+            drop_pages(ctx, &row_key, old_head)?;
+            if let Some(old_owner) = &mut old_head.owner {
                 match key.as_ref().and_then(|key| key.owner.as_ref()) {
                     // The row may predate the rule's `names=unique` option.
-                    None => old_owner.closes_name |= KeyRules::of(rules, &name).closes_name(),
+                    None => old_owner.closes_name |= KeyRules::new(rules, &name).closes_name(),
                     // This is not a logout: a user who impersonates another user switches back
                     // later.
                     Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
@@ -73,31 +73,35 @@ pub(super) fn all(
             }
         }
         let Some(Key { value, collection, end, owner }) = key else {
-            old.zip(was).map_or(Ok(()), |(old, was)| remove_row(ctx, &at, &old, &was))?;
+            old.zip(old_head)
+                .map_or(Ok(()), |(old, old_head)| remove_row(ctx, &row_key, &old, &old_head))?;
             continue;
         };
-        if let Some(was) = was.as_ref().filter(|was| was.owner != owner) {
-            mark_if_ended(ctx, &at, was)?;
+        if let Some(old_head) = old_head.as_ref().filter(|old_head| old_head.owner != owner) {
+            mark_if_ended(ctx, &row_key, old_head)?;
         }
-        let (due, old_owner) = was.map(|was| (was.due, was.owner)).unwrap_or_default();
-        change_owner(ctx, &at, old_owner.as_ref(), owner.as_ref())?;
-        let pages = collection.map(|it| pages::write(ctx, tenant, *it, nth)).transpose()?;
+        let (due, old_owner) =
+            old_head.map(|old_head| (old_head.due, old_head.owner)).unwrap_or_default();
+        change_owner(ctx, &row_key, old_owner.as_ref(), owner.as_ref())?;
+        let pages = collection
+            .map(|collection| pages::write(ctx, tenant, *collection, index))
+            .transpose()?;
         let long_name = (name.len() > limits::KEY_SHORT_NAME_BYTES).then_some(name);
         let mut row = StoredKey { value, end, changed: ctx.position, owner, due, pages, long_name };
-        schedule(ctx, &at, &mut row)?;
-        ctx.put(at, old.as_ref(), encode(&row));
+        schedule(ctx, &row_key, &mut row)?;
+        ctx.put(row_key, old.as_ref(), encode(&row));
     }
     Ok(())
 }
 
-fn parts(key: &[u8]) -> RedisKey<'_> {
-    RedisKey::of(key).expect("it is of its kind")
+fn parse_key(key: &[u8]) -> RedisKey<'_> {
+    RedisKey::parse(key).expect("it is of its kind")
 }
 
 /// Notifies subscribers that a key expired or was revoked. As in Redis, flushed keys are skipped.
-fn announce_end(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
-    if !flush::has_removed(ctx.tables, key, head)? {
-        let RedisKey { tenant, db, name, .. } = parts(key);
+fn notify_removal(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
+    if !flush::is_flushed(ctx.tables, key, head)? {
+        let RedisKey { tenant, db, name, .. } = parse_key(key);
         let has_expired = head.end.is_some_and(|end| end.at <= ctx.now);
         let notice = if has_expired { KeyNotice::Expired } else { KeyNotice::Deleted };
         ctx.replies.key_notice(&tenant, db, notice(Bytes::copy_from_slice(head.name(name))));
@@ -106,7 +110,9 @@ fn announce_end(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult
 }
 
 fn drop_pages(ctx: &mut Context<'_>, key: &[u8], head: &KeyHead) -> RowsResult<()> {
-    head.pages.as_ref().map_or(Ok(()), |it| pages::drop_later(ctx, &parts(key).tenant, it.id))
+    head.pages
+        .as_ref()
+        .map_or(Ok(()), |pages| pages::drop_later(ctx, &parse_key(key).tenant, pages.id))
 }
 
 /// Updates the index by subject, which lists a key under its owner.
@@ -125,22 +131,22 @@ fn change_owner(
 }
 
 /// Returns when the sweep must next visit a key, or `None` if never.
-fn visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
-    let next = row.owner.as_ref().map(|_| now.plus(VISIT_EVERY));
-    [row.ends_at(), row.first_field_end(), next].into_iter().flatten().min()
+fn next_visit_at(row: &StoredKey, now: UnixMs) -> Option<UnixMs> {
+    let next = row.owner.as_ref().map(|_| now.plus(OWNED_KEY_SWEEP_INTERVAL));
+    [row.ends_at(), row.first_field_expiry(), next].into_iter().flatten().min()
 }
 
 /// Reschedules the sweep's visit to a key if the current one would be too late.
 fn schedule(ctx: &mut Context<'_>, key: &[u8], row: &mut StoredKey) -> RowsResult<()> {
-    let slack = if ctx.level >= Level::OF_PUBLISH { SLACK } else { OLDER_SLACK };
+    let slack = if ctx.level >= Level::OF_PUBLISH { EXPIRY_SLACK } else { LEGACY_EXPIRY_SLACK };
     // While the sweep removes expired fields, the key stays queued behind the other due rows.
     let is_due = row.pages.is_some() && row.due.is_some_and(|due| due <= ctx.now);
     let is_earlier = |at: &UnixMs| !is_due && row.due.is_none_or(|due| due > at.plus(slack));
-    let Some(at) = visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };
+    let Some(at) = next_visit_at(row, ctx.now).filter(is_earlier) else { return Ok(()) };
     if let Some(due) = row.due.replace(at) {
         ctx.remove(&keys::expiry(due, key))?;
     }
-    expiry::lead(ctx, key, at)
+    expiry::schedule(ctx, key, at)
 }
 
 /// Removes a key, and leaves its pages to the sweep.
@@ -155,10 +161,12 @@ pub(super) fn remove(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRe
 pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<()> {
     let mut head = KeyHead::decode(ctx.tables, bytes)?;
     let mut next = 0;
-    if let Some(few) = head.pages.take_if(|it| it.bytes <= limits::KEY_VALUE_BYTES_MAX as u64) {
-        while pages::drop_some(ctx, &parts(key).tenant, few.id, &mut next)? > 0 {}
+    if let Some(small_pages) =
+        head.pages.take_if(|pages| pages.bytes <= limits::KEY_VALUE_BYTES_MAX as u64)
+    {
+        while pages::drop_batch(ctx, &parse_key(key).tenant, small_pages.id, &mut next)? > 0 {}
     }
-    announce_end(ctx, key, &head)?;
+    notify_removal(ctx, key, &head)?;
     drop_pages(ctx, key, &head)?;
     remove_row(ctx, key, bytes, &head)
 }
@@ -175,11 +183,11 @@ fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) 
 
 /// Called by the sweep for a key that is due.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
-    let RedisKey { tenant: id, db, .. } = parts(key);
+    let RedisKey { tenant: id, db, .. } = parse_key(key);
     let mut row: StoredKey = decode_row(bytes)?;
     ctx.tables.spend(Work::built(row.value.elements()));
     let Some(tenant) = ctx.tenant(&id)? else { return Ok(VisitResult::Remove) };
-    let state = DatabaseRows::open(ctx.rows_of(&tenant), db)?.state(&row)?;
+    let state = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?.state(&row)?;
     let due = match state {
         // A request in progress may write the key again: it must find that its owner is revoked.
         KeyState::Revoked(at)
@@ -188,28 +196,28 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         {
             at.plus(limits::KEY_ENDED_REUSED)
         }
-        KeyState::Over | KeyState::Revoked(_) => {
+        KeyState::Expired | KeyState::Revoked(_) => {
             let head = KeyHead::decode(ctx.tables, bytes)?;
             mark_if_ended(ctx, key, &head)?;
-            announce_end(ctx, key, &head)?;
+            notify_removal(ctx, key, &head)?;
             drop_pages(ctx, key, &head)?;
             return Ok(VisitResult::Remove);
         }
-        _ if row.first_field_end().is_some_and(|end| end <= ctx.now) => {
-            let rows = edit_fields(ctx, key, &mut row, ctx.now, remove_ended_fields)?;
-            row.due = Some(visit_at(&row, ctx.now).unwrap_or(NEVER).max(ctx.now));
+        _ if row.first_field_expiry().is_some_and(|end| end <= ctx.now) => {
+            let rows = edit_fields(ctx, key, &mut row, ctx.now, remove_expired_fields)?;
+            row.due = Some(next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE).max(ctx.now));
             ctx.put(key.to_vec(), Some(bytes), encode(&row));
             return Ok(VisitResult::Bulk { rows, next: row.due });
         }
-        KeyState::Exists | KeyState::Suspended => visit_at(&row, ctx.now).unwrap_or(NEVER),
+        KeyState::Exists | KeyState::Suspended => next_visit_at(&row, ctx.now).unwrap_or(NEVER_DUE),
     };
     row.due = Some(due);
     Ok(VisitResult::Later(due, Some(encode(&row))))
 }
 
-fn remove_ended_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, Stop> {
+fn remove_expired_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, CommandAbort> {
     let mut removed = 0;
-    while hash.ended()? > 0 && (removed == 0 || budget.spent() < FIELDS_WORK) {
+    while hash.expired_count()? > 0 && (removed == 0 || budget.spent() < FIELD_SWEEP_WORK_MAX) {
         let first = hash.ranked(0..1)?[0].name.clone();
         hash.remove(&first)?;
         removed += 1;
@@ -219,25 +227,25 @@ fn remove_ended_fields(hash: &mut Members<'_>, budget: &Budget) -> Result<u32, S
 
 /// Corrects the expiry of hash fields after the clock was set back. `correct` receives each expiry
 /// and the position at which it was set, and returns whether it changed the expiry.
-pub(crate) fn correct_field_ends(
+pub(crate) fn correct_field_expiries(
     ctx: &mut Context<'_>,
     key: &[u8],
     bytes: &Bytes,
     correct: impl Fn(&mut KeyEnd, Position) -> bool,
 ) -> RowsResult<()> {
     let head = KeyHead::decode(ctx.tables, bytes)?;
-    let Some(pages) = head.pages.as_ref().filter(|it| it.field_ends.is_some()) else {
+    let Some(pages) = head.pages.as_ref().filter(|pages| pages.field_ends.is_some()) else {
         return Ok(());
     };
-    if flush::has_removed(ctx.tables, key, &head)? {
+    if flush::is_flushed(ctx.tables, key, &head)? {
         return Ok(());
     }
     let mut row: StoredKey = decode_row(bytes)?;
     // At time 0 no field has expired, so all fields are visible.
     edit_fields(ctx, key, &mut row, UnixMs(0), |hash, _| {
-        let ending = hash.ranked(0..pages.ordered.members as usize)?;
-        for field in Vec::from_iter(ending.into_iter().cloned()) {
-            let (mut end, set) = field.field_end();
+        let expiring = hash.ranked(0..pages.ordered.members as usize)?;
+        for field in Vec::from_iter(expiring.into_iter().cloned()) {
+            let (mut end, set) = field.field_expiry();
             if correct(&mut end, set)
                 && let Some(value) = hash.value(&field.name)?.cloned()
             {
@@ -257,23 +265,23 @@ fn edit_fields<A: Default>(
     key: &[u8],
     row: &mut StoredKey,
     now: UnixMs,
-    edit: impl FnOnce(&mut Members<'_>, &Budget) -> Result<A, Stop>,
+    edit: impl FnOnce(&mut Members<'_>, &Budget) -> Result<A, CommandAbort>,
 ) -> RowsResult<A> {
-    let RedisKey { tenant: id, db, name, .. } = parts(key);
+    let RedisKey { tenant: id, db, name, .. } = parse_key(key);
     let Some((tenant, mut hash)) = ctx.tenant(&id)?.zip(row.collection(name)) else {
         return Ok(A::default());
     };
-    let rows = DatabaseRows::open(ctx.rows_of(&tenant), db)?;
+    let rows = DatabaseRows::open(ctx.tenant_rows(&tenant), db)?;
     let budget = Budget::new(Work::UNLIMITED);
     let mut members = hash.open(&rows, &budget, now);
-    let edited = edit(&mut members, &budget).and_then(|answer| Ok((answer, members.finish()?)));
-    let (answer, is_changed) = edited.map_err(|stop| match stop {
-        Stop::Failed(error) => error,
-        Stop::Refused(error) => TablesError(Box::new(error)),
+    let edited = edit(&mut members, &budget).and_then(|result| Ok((result, members.finish()?)));
+    let (result, is_changed) = edited.map_err(|abort| match abort {
+        CommandAbort::Failed(error) => error,
+        CommandAbort::Refused(error) => TablesError(Box::new(error)),
     })?;
     if is_changed {
-row.pages = Some(pages::write(ctx, &id, hash, 0)?);
-row.changed = ctx.position;
+        row.pages = Some(pages::write(ctx, &id, hash, 0)?);
+        row.changed = ctx.position;
     }
-    Ok(answer)
+    Ok(result)
 }

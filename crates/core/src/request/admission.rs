@@ -19,7 +19,7 @@ pub(crate) fn request(name: Option<&RequestName>) -> Result<RequestName, Refusal
 }
 
 /// Returns the request id and tenant of a mutation, and refuses it if either is missing.
-pub(crate) fn mutation(command: &Command) -> Result<(RequestName, &TenantId), Refusal> {
+pub(crate) fn check_mutation(command: &Command) -> Result<(RequestName, &TenantId), Refusal> {
     Ok((request(command.request.as_ref())?, tenant(command)?))
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn tenant(command: &Command) -> Result<&TenantId, Refusal> {
 }
 
 /// Refuses an authentication position that is in the future.
-pub(crate) fn authenticated_at(read: Option<Position>, now: Position) -> Result<(), Refusal> {
+pub(crate) fn check_authenticated_at(read: Option<Position>, now: Position) -> Result<(), Refusal> {
     if read.is_some_and(|read| read > now) {
         let problem = "beyond the present: give the position that was read at authentication";
         return Err(Refusal::invalid("authenticated_at", problem));
@@ -39,7 +39,10 @@ pub(crate) fn authenticated_at(read: Option<Position>, now: Position) -> Result<
 
 /// Refuses a lifetime above the tenant's limit, which may be lower than the global limit. The
 /// refusal's exact text is part of the replicated state.
-pub(crate) fn lifetime(span: Option<DurationMs>, tenant: &TenantSettings) -> Result<(), Refusal> {
+pub(crate) fn check_lifetime(
+    span: Option<DurationMs>,
+    tenant: &TenantSettings,
+) -> Result<(), Refusal> {
     if span.is_some_and(|span| span > tenant.family_lifetime_max) {
         let problem = "give 1 ms up to the tenant's family_lifetime_max";
         return Err(Refusal::invalid("lifetime", problem));

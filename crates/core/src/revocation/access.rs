@@ -29,7 +29,7 @@ impl RevocationFacts for TenantRows<'_> {
             if let Some(denied) = denial::in_force(*self, &key)? {
                 return Ok(Some(denied.mark(RevocationCause::Family)));
             }
-            return Ok(denial::of_replay(*self, family)?.as_ref().map(Mark::from));
+            return Ok(denial::find_code_replay(*self, family)?.as_ref().map(Mark::from));
         };
         let row = family::read(self.tenant, family, &row)?;
         let suspended = row.suspended.clone().map(Suspended::by);
@@ -68,9 +68,9 @@ impl RevocationFacts for TenantRows<'_> {
                 return Ok(Lineage::Unknown);
             };
             match loaded.revoked {
-                Some(by) if by.is_by_clock() => match family::killed(*self, family)? {
+                Some(by) if by.is_expiry() => match family::find_revocation(*self, family)? {
                     None => return Ok(Lineage::Unknown),
-                    killed => (Basis::Family, killed),
+                    revocation => (Basis::Family, revocation),
                 },
                 revoked => (Basis::Family, revoked),
             }
@@ -84,9 +84,9 @@ impl RevocationFacts for TenantRows<'_> {
             return Ok(Lineage::Unknown);
         };
         Ok(match &revoked {
-            Some(by) if by.is_by_clock() => Lineage::Unknown,
-            Some(by) => Lineage::Dead(basis, by.into()),
-            None => Lineage::Alive,
+            Some(by) if by.is_expiry() => Lineage::Unknown,
+            Some(by) => Lineage::Revoked(basis, by.into()),
+            None => Lineage::Active,
         })
     }
 
@@ -104,9 +104,9 @@ impl RevocationFacts for TenantRows<'_> {
     ) -> RowsResult<Option<Mark>> {
         let key = keys::cutoff(self.id(), mask, names);
         let cause = RevocationCause::Cutoff;
-        let cut = revocation::mark(*self, &key, cause, claims)?;
-        let restored = self.tenant.restored.as_ref().filter(|it| mask == 0 && !it.kept);
-        let restored = restored.map(|restored| Mark::from(&restored.by()));
+        let cut = revocation::cutoff_mark(*self, &key, cause, claims)?;
+        let restored = self.tenant.restored.as_ref().filter(|restore| mask == 0 && !restore.kept);
+        let restored = restored.map(|restored| Mark::from(&restored.to_revocation()));
         Ok(cut.into_iter().chain(restored).max_by_key(|mark| mark.position))
     }
 
@@ -116,6 +116,6 @@ impl RevocationFacts for TenantRows<'_> {
         }
         let key = keys::reauthentication(self.id(), subject);
         let cause = RevocationCause::Reauthentication;
-        revocation::mark(*self, &key, cause, &Claims::default())
+        revocation::cutoff_mark(*self, &key, cause, &Claims::default())
     }
 }

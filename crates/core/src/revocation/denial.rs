@@ -34,7 +34,7 @@ impl Denial {
     }
 
     /// Converts this denial to the revocation that replies report.
-    pub(crate) fn killed_by(&self, cause: RevocationCause) -> RevokedBy {
+    pub(crate) fn to_revocation(&self, cause: RevocationCause) -> RevokedBy {
         RevokedBy { cause, position: self.position, at: self.at, reason: None }
     }
 }
@@ -42,7 +42,7 @@ impl Denial {
 /// Returns the denial under this key, if it is in force.
 pub(crate) fn in_force(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<Denial>> {
     let Some(denial) = read_row::<Denial>(rows.tables, key)? else { return Ok(None) };
-    Ok(clock::lasts(rows.tables, rows.now, denial.until)?.then_some(denial))
+    Ok(clock::is_in_force(rows.tables, rows.now, denial.until)?.then_some(denial))
 }
 
 /// Denies all access tokens of a family that was never created in this store.
@@ -53,7 +53,7 @@ pub(crate) fn deny_family(
 ) -> RowsResult<()> {
     let key = keys::denied_family(&tenant.id, family);
     if ctx.tables.get(&key)?.is_none() {
-        let until = tenant.tokens_end(ctx.now);
+        let until = tenant.tokens_expired_at(ctx.now);
         let denial = Denial { position: ctx.position, at: ctx.now, until };
         expiry::write(ctx, key, &denial, until)?;
         let cause = RevocationCause::CodeReplay;
@@ -63,16 +63,22 @@ pub(crate) fn deny_family(
 }
 
 /// Returns the revocation if an authorization code replay denied a family before its creation.
-pub(crate) fn of_replay(rows: TenantRows<'_>, family: FamilyId) -> RowsResult<Option<RevokedBy>> {
+pub(crate) fn find_code_replay(
+    rows: TenantRows<'_>,
+    family: FamilyId,
+) -> RowsResult<Option<RevokedBy>> {
     let denial = in_force(rows, &keys::denied_family(rows.id(), family))?;
-    Ok(denial.map(|denial| denial.killed_by(RevocationCause::CodeReplay)))
+    Ok(denial.map(|denial| denial.to_revocation(RevocationCause::CodeReplay)))
 }
 
 /// Returns when an access token has expired on all clocks. Refuses an expiry beyond
 /// `latest_expiry`.
-pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, Refusal> {
-    let expires_at = expires_at.unwrap_or(last);
-    if expires_at > last.plus(limits::ACCESS_SKEW) {
+pub(crate) fn denial_expiry(
+    expires_at: Option<UnixMs>,
+    latest_expiry: UnixMs,
+) -> Result<UnixMs, Refusal> {
+    let expires_at = expires_at.unwrap_or(latest_expiry);
+    if expires_at > latest_expiry.plus(limits::ACCESS_SKEW) {
         let problem = "beyond the tenant's access_ttl_max: no access token may live so long; raise \
                        the setting, or correct the expiry";
         return Err(Refusal::invalid("expires_at", problem));
@@ -81,9 +87,9 @@ pub(crate) fn until(expires_at: Option<UnixMs>, last: UnixMs) -> Result<UnixMs, 
 }
 
 /// Returns a time that has passed even if a recent clock jump is undone.
-fn certain_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
+fn confirmed_time(ctx: &Context<'_>) -> RowsResult<UnixMs> {
     if ctx.level < Level::OF_LATE_CLOCK_CORRECTION {
-        return clock::surely(ctx.tables, ctx.now);
+        return clock::certain_time(ctx.tables, ctx.now);
     }
     Ok(clock::without_recent_jump(ctx.tables, ctx.now)?.unwrap_or(ctx.now))
 }
@@ -93,16 +99,16 @@ pub(crate) fn revoke_access_token(
     tenant: &Tenant,
     command: &RevokeAccessToken,
 ) -> Outcome {
-    let last = tenant.last_token(ctx.now);
-    let until = until(command.expires_at, last)?;
-    if until <= ctx.now && until <= certain_time(ctx)? {
+    let latest_expiry = tenant.latest_token_expiry(ctx.now);
+    let until = denial_expiry(command.expires_at, latest_expiry)?;
+    if until <= ctx.now && until <= confirmed_time(ctx)? {
         return Ok(Done::NothingToRevoke);
     }
     let key = keys::denied(&tenant.id, command.jti.as_str(), command.client.as_str());
     let old = ctx.tables.get(&key)?;
-    let known: Option<Denial> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let known = known.filter(|known| ctx.now < known.until);
-    if known.as_ref().is_some_and(|known| until <= known.until) {
+    let existing: Option<Denial> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let existing = existing.filter(|existing| ctx.now < existing.until);
+    if existing.as_ref().is_some_and(|existing| until <= existing.until) {
         return Ok(Done::Revoked { already: true });
     }
     let denial = Denial { position: ctx.position, at: ctx.now, until };
@@ -110,5 +116,5 @@ pub(crate) fn revoke_access_token(
     let jti = command.jti.clone();
     let client = command.client.clone();
     ctx.event(&tenant.id, None, EventKind::AccessTokenRevoked { jti, client, until });
-    Ok(Done::Revoked { already: known.is_some() })
+    Ok(Done::Revoked { already: existing.is_some() })
 }

@@ -110,7 +110,7 @@ pub(crate) fn insert(
             None => None,
         };
         let session_device = session.and_then(|session| session.device);
-        let named = [
+        let ancestor_roots = [
             Some(AncestorRoot::Family(parent)),
             Some(AncestorRoot::Subject(&ancestor.subject)),
             Some(AncestorRoot::Client(&ancestor.client)),
@@ -118,7 +118,7 @@ pub(crate) fn insert(
             ancestor.session.as_ref().map(AncestorRoot::Session),
             session_device.as_ref().map(AncestorRoot::Device),
         ];
-        roots.extend(named.into_iter().flatten().map(AncestorRoot::digest));
+        roots.extend(ancestor_roots.into_iter().flatten().map(AncestorRoot::digest));
         Ok(())
     })?;
     roots.sort_unstable();

@@ -8,8 +8,8 @@
 //! Every command that revokes something writes one row with its own position, together with its
 //! other changes. Rotations write none. So the feed is part of the replicated state, and a reader
 //! can continue at any node from its last position. A row is kept for at least
-//! [`limits::FEED_KEPT`], and until all access tokens that were issued before it have expired. So
-//! the kept rows and the suspensions are a complete snapshot of everything in force.
+//! [`limits::FEED_RETENTION`], and until all access tokens that were issued before it have expired.
+//! So the kept rows and the suspensions are a complete snapshot of everything in force.
 //!
 //! Whether the feed still reaches back to a position depends only on that position's time. So a
 //! sweep never changes a response.
@@ -29,7 +29,7 @@ use crate::rows::keys::{self, kind};
 use crate::rows::meta::Meta;
 use crate::tables::{ReadTables, TablesError};
 
-pub(crate) use jeton_types::feed::kept_until;
+pub(crate) use jeton_types::feed::retention_end;
 pub use jeton_types::feed::{Change, Ended, FeedEntry, Horizon};
 
 /// The stored value of a feed entry. The row's key contains the position.
@@ -42,13 +42,13 @@ pub(crate) struct FeedRow {
 
 impl FeedRow {
     pub(crate) fn ends_at(&self) -> UnixMs {
-        kept_until(self.at, self.until)
+        retention_end(self.at, self.until)
     }
 
     /// Returns the names under which the subject index lists this entry.
     pub(crate) fn names(&self) -> Vec<NameDigest> {
         let subjects = self.changes.iter().filter_map(Change::subject);
-        let mut names: Vec<_> = subjects.map(NameDigest::of_subject).collect();
+        let mut names: Vec<_> = subjects.map(NameDigest::from_subject).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -57,7 +57,7 @@ impl FeedRow {
 
 /// Writes the current command's changes to the feed, including logins that they end indirectly.
 pub(crate) fn record(ctx: &mut Context<'_>) -> Result<(), TablesError> {
-    report::to_views(ctx)?;
+    report::start_for_views(ctx)?;
     write_changes(ctx)
 }
 
@@ -69,11 +69,12 @@ pub(super) fn write_changes(ctx: &mut Context<'_>) -> Result<(), TablesError> {
     }
     while let Some((id, _)) = changed.first() {
         let id = id.clone();
-        let (here, rest): (Vec<_>, Vec<_>) = changed.into_iter().partition(|(of, _)| *of == id);
+        let (tenant_changes, rest): (Vec<_>, Vec<_>) =
+            changed.into_iter().partition(|(change_tenant, _)| *change_tenant == id);
         changed = rest;
         let Some(tenant) = ctx.tenant(&id)? else { continue };
-        let until = tenant.tokens_end(ctx.now);
-        let changes = here.into_iter().map(|(_, change)| change).collect();
+        let until = tenant.tokens_expired_at(ctx.now);
+        let changes = tenant_changes.into_iter().map(|(_, change)| change).collect();
         write(ctx, &id, until, changes)?;
     }
     Ok(())
@@ -95,14 +96,14 @@ pub(crate) fn write(
 /// Returns whether the feed still contains everything after a position that was reached at `at`.
 #[must_use]
 pub fn reaches_back_to(at: UnixMs, now: UnixMs) -> bool {
-    !is_undone(at, now) && !at.passed(limits::FEED_KEPT, now)
+    !is_undone(at, now) && !at.passed(limits::FEED_RETENTION, now)
 }
 
 /// Returns whether a position's time is wrong, because the clock was set back since. A reader with
 /// that time may have removed revocations that are still in force.
 #[must_use]
 pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
-    at > now.plus(clock::DOUBTED)
+    at > now.plus(clock::JUMP_DOUBT_PERIOD)
 }
 
 /// The cluster's clock for feed readers.
@@ -113,7 +114,7 @@ pub fn is_undone(at: UnixMs, now: UnixMs) -> bool {
 pub struct FeedClock {
     now: UnixMs,
     /// The size of the clock jump that may still be undone.
-    doubted: DurationMs,
+    unconfirmed_jump: DurationMs,
     set_back_at: Option<Position>,
 }
 
@@ -122,21 +123,21 @@ impl FeedClock {
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
-    pub fn of(tables: &dyn ReadTables, meta: &Meta) -> Result<Self, TablesError> {
-        let doubted = meta.clock.since(clock::surely(tables, meta.clock)?);
-        Ok(Self { now: meta.clock, doubted, set_back_at: clock::set_back_at(tables)? })
+    pub fn load(tables: &dyn ReadTables, meta: &Meta) -> Result<Self, TablesError> {
+        let unconfirmed_jump = meta.clock.since(clock::certain_time(tables, meta.clock)?);
+        Ok(Self { now: meta.clock, unconfirmed_jump, set_back_at: clock::set_back_at(tables)? })
     }
 
     /// Returns the current time minus any clock jump that may still be undone.
     #[must_use]
-    pub fn surely(&self) -> UnixMs {
-        self.now.minus(self.doubted)
+    pub fn confirmed_now(&self) -> UnixMs {
+        self.now.minus(self.unconfirmed_jump)
     }
 
     /// Returns the later of this clock and the reader's time `seen`, minus any unconfirmed jump.
     #[must_use]
-    pub fn surely_after(&self, seen: UnixMs) -> UnixMs {
-        self.now.max(seen).minus(self.doubted)
+    pub fn confirmed_now_after(&self, seen: UnixMs) -> UnixMs {
+        self.now.max(seen).minus(self.unconfirmed_jump)
     }
 
     /// Returns whether the clock was set back after `position`, which was reached at `at`. A clock
@@ -149,7 +150,8 @@ impl FeedClock {
     /// Returns whether a reader can continue after a position that was reached at `at`.
     #[must_use]
     pub fn reaches_back_to(&self, position: Position, at: UnixMs) -> bool {
-        !self.was_set_back_after(position, at) && !at.passed(limits::FEED_KEPT, self.surely())
+        !self.was_set_back_after(position, at)
+            && !at.passed(limits::FEED_RETENTION, self.confirmed_now())
     }
 }
 
@@ -163,7 +165,7 @@ pub fn entries(
     after: Position,
     rows_max: usize,
 ) -> Result<Vec<FeedEntry>, TablesError> {
-    let (_, to) = keys::all_of_tenant(kind::FEED, tenant);
+    let (_, to) = keys::tenant_range(kind::FEED, tenant);
     let from = keys::feed(tenant, Position(after.0.saturating_add(1)));
     let rows: Vec<(_, FeedRow)> = read_rows(tables, (from, to), rows_max, keys::feed_position)?;
     let entry =
@@ -175,12 +177,12 @@ pub fn entries(
 /// come first, then the rows of the feed in order. Changes that are made meanwhile come last. So
 /// the result is the state at one position: that of the last part.
 ///
-/// The reader must finish within [`limits::FEED_KEPT`].
+/// The reader must finish within [`limits::FEED_RETENTION`].
 #[derive(Debug, Default)]
 pub struct Snapshot {
     /// Position and time of the first part. All parts use this time. Otherwise the snapshot could
     /// contain a suspension, but not its end.
-    began: Option<(Position, UnixMs)>,
+    start: Option<(Position, UnixMs)>,
     /// The cursor of the scan over suspensions.
     cursor: Option<Vec<u8>>,
     suspensions_done: bool,
@@ -193,15 +195,15 @@ impl Snapshot {
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
-    pub fn part(
+    pub fn next_part(
         &mut self,
         tables: &dyn ReadTables,
         meta: &Meta,
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<(Vec<FeedEntry>, bool), TablesError> {
-        let (began, clock) =
-            *self.began.get_or_insert((meta.position, clock::surely(tables, meta.clock)?));
+        let (start, clock) =
+            *self.start.get_or_insert((meta.position, clock::certain_time(tables, meta.clock)?));
         if !self.suspensions_done {
             let (found, next) = suspensions(tables, tenant, self.cursor.as_deref(), rows_max)?;
             self.suspensions_done = next.is_none();
@@ -209,15 +211,15 @@ impl Snapshot {
             return Ok((found, false));
         }
         let mut found = entries(tables, tenant, self.after, rows_max)?;
-        let last = found.len() < rows_max;
+        let is_last = found.len() < rows_max;
         self.after = found.last().map_or(self.after, |entry| entry.position);
         // If the settings have changed, a resumption may expire before its suspension does.
-        let takes_back = |change: &Change| matches!(change, Change::Resumed { .. });
+        let is_resumption = |change: &Change| matches!(change, Change::Resumed { .. });
         found.retain(|entry| {
-            let matters = entry.position > began || clock < entry.until;
-            entry.is_of_revocations() && (matters || entry.changes.iter().any(takes_back))
+            let is_relevant = entry.position > start || clock < entry.until;
+            entry.is_of_revocations() && (is_relevant || entry.changes.iter().any(is_resumption))
         });
-        Ok((found, last))
+        Ok((found, is_last))
     }
 }
 
@@ -232,14 +234,14 @@ pub fn suspensions(
     after: Option<&[u8]>,
     rows_max: usize,
 ) -> Result<(Vec<FeedEntry>, Option<Vec<u8>>), TablesError> {
-    let (first, to) = keys::all_of_tenant(kind::SUSPENSION, tenant);
-    let from = after.map_or(first, keys::behind);
+    let (first, to) = keys::tenant_range(kind::SUSPENSION, tenant);
+    let from = after.map_or(first, keys::successor);
     let rows = tables.scan(&from, &to, rows_max)?;
     let next = (rows.len() == rows_max).then(|| rows.last().map(|(key, _)| key.to_vec())).flatten();
     let mut found = Vec::new();
     for (key, row) in rows {
-        let Some(what) =
-            keys::suspended(&key).and_then(|(kind, name)| suspension::what(kind, name))
+        let Some(what) = keys::parse_suspension(&key)
+            .and_then(|(kind, name)| suspension::parse_target(kind, name))
         else {
             continue;
         };

@@ -25,7 +25,13 @@ use crate::tenant::Tenant;
 /// Applies the `RevokeGrant` command.
 pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGrant) -> Outcome {
     command.check()?;
-    end(ctx, tenant, &command.grant, command.reason.as_ref(), RevocationCause::Cutoff)?;
+    revoke_with_cause(
+        ctx,
+        tenant,
+        &command.grant,
+        command.reason.as_ref(),
+        RevocationCause::Cutoff,
+    )?;
     let predicate = false;
     let kept = Except::default();
     Ok(Done::RevokedWhere(Box::new(RevokedWhere { predicate, kept })))
@@ -34,7 +40,7 @@ pub(crate) fn revoke(ctx: &mut Context<'_>, tenant: &Tenant, command: &RevokeGra
 /// Revokes the grant of a replayed code, unless the grant was already revoked since the code was
 /// created. The grant's current logins are newer than that revocation, and a spent code must not be
 /// able to revoke them repeatedly.
-pub(crate) fn end_since(
+pub(crate) fn revoke_for_replay(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     grant: &GrantId,
@@ -44,11 +50,11 @@ pub(crate) fn end_since(
     if cutoff.is_some_and(|cutoff| cutoff.position > origin) {
         return Ok(());
     }
-    end(ctx, tenant, grant, None, RevocationCause::CodeReplay)
+    revoke_with_cause(ctx, tenant, grant, None, RevocationCause::CodeReplay)
 }
 
 /// Revokes a grant. `cause` is the cause that its families report.
-fn end(
+fn revoke_with_cause(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     grant: &GrantId,
@@ -56,22 +62,22 @@ fn end(
     cause: RevocationCause,
 ) -> RowsResult<()> {
     let index = keys::family_index(&tenant.id, keys::index::GRANT, &[grant.as_str()]);
-    let then = outliving::revocable(ctx, tenant)?.now;
+    let as_of = outliving::revocable_rows(ctx, tenant)?.now;
     for found in index::scan(ctx.tables, &index, None, limits::GRANT_FAMILIES_MAX)? {
         if ctx.tables.is_spent() {
             ctx.event(&tenant.id, Some(found.family), EventKind::FamilyRevoked { cause });
             continue;
         }
-        let rows = tenant.rows(ctx.tables, then);
+        let rows = tenant.rows(ctx.tables, as_of);
         let loaded = family::load(rows, found.family)?;
         let Some(mut loaded) = loaded.filter(|loaded| loaded.row.created == found.created) else {
             continue;
         };
-        let by = ctx.kills(cause, reason.cloned());
-        if family::revoke::is_left(rows, ctx.level, found.family, &loaded)? {
-            family::revoke::kill(ctx, &tenant.id, found.family, &mut loaded, by);
-        } else if loaded.liveness(then, then) != Liveness::Gone {
-            family::revoke::tell_views(ctx, &tenant.id, found.family, loaded, by)?;
+        let by = ctx.revocation(cause, reason.cloned());
+        if family::revoke::needs_revocation(rows, ctx.level, found.family, &loaded)? {
+            family::revoke::mark_revoked(ctx, &tenant.id, found.family, &mut loaded, by);
+        } else if loaded.liveness(as_of, as_of) != Liveness::Gone {
+            family::revoke::notify_views(ctx, &tenant.id, found.family, loaded, by)?;
         }
     }
     super::put(ctx, tenant, keys::grant_cut(&tenant.id, grant), reason, Spared::default())

@@ -39,7 +39,7 @@ impl FeedStart {
 
 /// Starts tracking feed removals for a tenant that an earlier release created.
 pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResult<()> {
-    let recorded_since = ctx.now.minus(limits::FEED_KEPT);
+    let recorded_since = ctx.now.minus(limits::FEED_RETENTION);
     ctx.write(keys::feed_start(id), &FeedStart { recorded_since, ..FeedStart::default() })
 }
 
@@ -48,8 +48,9 @@ pub(super) fn begin_recording(ctx: &mut Context<'_>, id: &TenantId) -> RowsResul
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
 pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, TablesError> {
-    let (from, to) = keys::all_of_tenant(keys::kind::PREDICATE, id);
-    Ok(!tables.scan(&from, &to, 1)?.is_empty() || report::views_wait_since(tables, id)?.is_some())
+    let (from, to) = keys::tenant_range(keys::kind::PREDICATE, id);
+    Ok(!tables.scan(&from, &to, 1)?.is_empty()
+        || report::views_pending_since(tables, id)?.is_some())
 }
 
 /// Follows the horizon for one watcher, and reads the feed only when an entry may have expired.
@@ -57,7 +58,7 @@ pub fn is_incomplete(tables: &dyn ReadTables, id: &TenantId) -> Result<bool, Tab
 #[derive(Debug, Default)]
 pub struct HorizonCursor {
     horizon: Horizon,
-    search_at: UnixMs,
+    next_search_at: UnixMs,
 }
 
 impl HorizonCursor {
@@ -73,8 +74,8 @@ impl HorizonCursor {
         now: UnixMs,
     ) -> Result<Horizon, TablesError> {
         let start = FeedStart::load(tables, id)?;
-        self.pass(start.removed, start.removed_at);
-        if now >= self.search_at {
+        self.advance_past(start.removed, start.removed_at);
+        if now >= self.next_search_at {
             self.search(tables, id, meta.position, now)?;
         }
         // Revocations write no event for a login whose tokens should all have expired.
@@ -85,7 +86,7 @@ impl HorizonCursor {
         Ok(Horizon { issued_at: self.horizon.issued_at.max(expired), ..self.horizon })
     }
 
-    fn pass(&mut self, position: Position, at: UnixMs) {
+    fn advance_past(&mut self, position: Position, at: UnixMs) {
         if position > self.horizon.position {
             self.horizon = Horizon { issued_at: at.plus(limits::ACCESS_SKEW), position };
         }
@@ -105,13 +106,13 @@ impl HorizonCursor {
         };
         while let Some(next) = entry_after(self.horizon.position)? {
             if now < next.until {
-                self.search_at = next.until;
+                self.next_search_at = next.until;
                 break;
             }
-            self.pass(next.position, next.at);
+            self.advance_past(next.position, next.at);
             let middle = Position(next.position.0.midpoint(last.0));
             match entry_after(middle)?.filter(|entry| entry.until <= now) {
-                Some(entry) => self.pass(entry.position, entry.at),
+                Some(entry) => self.advance_past(entry.position, entry.at),
                 None => last = middle,
             }
         }

@@ -11,7 +11,7 @@ use crate::reply::{Refusal, RevokedBy};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Liveness {
     /// Active.
-    Alive,
+    Active,
     /// The login ended so long ago that replies no longer name the cause.
     Gone,
     /// The login or one of its roots is revoked.
@@ -27,7 +27,7 @@ impl Liveness {
     /// Returns the refusal for this state, or `None` if it is active.
     pub(crate) fn refusal(self) -> Option<Refusal> {
         match self {
-            Self::Alive => None,
+            Self::Active => None,
             Self::Gone => Some(Refusal::NotFound),
             Self::Revoked(by) | Self::Suspended(by) => Some(Refusal::Revoked(by)),
             Self::Expired { absolute, idle } => Some(Refusal::Expired { absolute, idle }),
@@ -35,7 +35,7 @@ impl Liveness {
     }
 
     /// Fails with this state's refusal unless the login is active.
-    pub(crate) fn alive(self) -> Result<(), Refusal> {
+    pub(crate) fn require_active(self) -> Result<(), Refusal> {
         self.refusal().map_or(Ok(()), Err)
     }
 }
@@ -49,17 +49,17 @@ pub(crate) fn liveness(
     now: UnixMs,
     at: UnixMs,
 ) -> Liveness {
-    let killed = revoked.filter(|by| by.is_for_ever());
-    let ended_at = killed.map_or(idle, |by| by.at.min(idle));
+    let permanent = revoked.filter(|by| by.is_permanent());
+    let ended_at = permanent.map_or(idle, |by| by.at.min(idle));
     if ended_at.passed(limits::RETENTION, now) {
         Liveness::Gone
-    } else if let Some(by) = killed {
+    } else if let Some(by) = permanent {
         Liveness::Revoked(by.clone())
     } else if let Some(by) = revoked {
         Liveness::Suspended(by.clone())
     } else if at >= idle || at >= absolute {
         Liveness::Expired { absolute, idle }
     } else {
-        Liveness::Alive
+        Liveness::Active
     }
 }

@@ -22,7 +22,7 @@ use crate::{family, limits, session};
 
 /// Returns the latest time at which a login can issue an access token. A delayed request may still
 /// rotate a family after its expiry.
-fn last_issue(ended_at: UnixMs) -> UnixMs {
+fn last_issued_at(ended_at: UnixMs) -> UnixMs {
     ended_at.plus(limits::REQUEST_TTL)
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn last_end(mark: Option<&RevokedBy>, ended_at: UnixMs) -> UnixMs {
 
 /// Returns until when the sweep must preserve a login whose retention has passed. A login marked as
 /// revoked after it ended is preserved while views hold that mark, so that its id stays reserved.
-pub(crate) fn kept_until(
+pub(crate) fn retained_until(
     ctx: &mut Context<'_>,
     id: &TenantId,
     mark: Option<&RevokedBy>,
@@ -46,21 +46,22 @@ pub(crate) fn kept_until(
     {
         return Ok(None);
     }
-    let until =
-        ctx.tenant(id)?.map(|tenant| tenant.tokens_end(last_issue(last_end(mark, ended_at))));
+    let until = ctx
+        .tenant(id)?
+        .map(|tenant| tenant.tokens_expired_at(last_issued_at(last_end(mark, ended_at))));
     Ok(until.filter(|until| ctx.now < *until))
 }
 
 /// Returns the rows as of a time early enough that revocations find every login that may still be
 /// in use. That is the current time, unless access tokens are long-lived or the clock has jumped.
-pub(crate) fn revocable<'a>(
+pub(crate) fn revocable_rows<'a>(
     ctx: &'a Context<'_>,
     tenant: &'a Tenant,
 ) -> RowsResult<TenantRows<'a>> {
     if ctx.level < Level::OF_OUTLIVING_TOKENS {
-        return Ok(ctx.rows_of(tenant));
+        return Ok(ctx.tenant_rows(tenant));
     }
-    let earliest = clock::earliest(ctx)?;
+    let earliest = clock::earliest_time(ctx)?;
     let ttl = if earliest < tenant.older_tokens_until.plus(limits::ACCESS_SKEW) {
         limits::ACCESS_TTL_MAX
     } else {
@@ -72,7 +73,7 @@ pub(crate) fn revocable<'a>(
 
 /// Returns whether access tokens of a forgotten login with this id may still be in use, and would
 /// be attributed to a new login. `ended_at` is the [`last_end`] of its row, if that still exists.
-pub(crate) fn is_taken(
+pub(crate) fn is_id_reserved(
     ctx: &Context<'_>,
     tenant: &Tenant,
     root: Root<'_>,
@@ -82,12 +83,13 @@ pub(crate) fn is_taken(
         return Ok(false);
     }
     if let Some(ended_at) = ended_at {
-        return Ok(clock::earliest(ctx)? < tenant.tokens_end(last_issue(ended_at)));
+        return Ok(clock::earliest_time(ctx)? < tenant.tokens_expired_at(last_issued_at(ended_at)));
     }
     // Skip the lookup if no access token outlives the retention, as in most tenants.
-    let may_be_denied = ctx.now < tenant.last_token(ctx.now.minus(limits::RETENTION));
+    let may_be_denied = ctx.now < tenant.latest_token_expiry(ctx.now.minus(limits::RETENTION));
     Ok(may_be_denied
-        && denial::in_force(ctx.rows_of(tenant), &keys::denied_root(&tenant.id, root))?.is_some())
+        && denial::in_force(ctx.tenant_rows(tenant), &keys::denied_root(&tenant.id, root))?
+            .is_some())
 }
 
 /// Returns a denial for a forgotten login that expired at `ended_at`, if it was revoked. The denial
@@ -97,23 +99,23 @@ pub(crate) fn denial(
     root: Root<'_>,
     ended_at: UnixMs,
 ) -> RowsResult<Option<Denial>> {
-    let counts_late_ones = level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
-    let issued_at = if counts_late_ones { last_issue(ended_at) } else { ended_at };
-    if !clock::lasts(rows.tables, rows.now, rows.tenant.tokens_end(issued_at))? {
+    let counts_late_rotations = level::in_force(rows.tables)? >= Level::OF_OUTLIVING_TOKENS;
+    let issued_at = if counts_late_rotations { last_issued_at(ended_at) } else { ended_at };
+    if !clock::is_in_force(rows.tables, rows.now, rows.tenant.tokens_expired_at(issued_at))? {
         return Ok(None);
     }
-    let killed = match root {
-        Root::Family(family) => family::killed(rows, family)?,
-        Root::Session(session) => session::killed(rows, session, Position(u64::MAX))?,
+    let revocation = match root {
+        Root::Family(family) => family::find_revocation(rows, family)?,
+        Root::Session(session) => session::permanent_revocation(rows, session, Position(u64::MAX))?,
     };
-    let Some(by) = killed else { return Ok(None) };
-    let until = rows.tenant.tokens_end(by.at.min(issued_at));
+    let Some(by) = revocation else { return Ok(None) };
+    let until = rows.tenant.tokens_expired_at(by.at.min(issued_at));
     let denial = Denial { position: by.position, at: by.at, until };
-    Ok(clock::lasts(rows.tables, rows.now, until)?.then_some(denial))
+    Ok(clock::is_in_force(rows.tables, rows.now, until)?.then_some(denial))
 }
 
 /// Stores a revoked family's or session's denial before its row is removed.
-pub(crate) fn leave_denial(
+pub(crate) fn store_denial(
     ctx: &mut Context<'_>,
     id: &TenantId,
     root: Root<'_>,
@@ -121,7 +123,7 @@ pub(crate) fn leave_denial(
 ) -> RowsResult<()> {
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
     if ctx.level >= Level::OF_SIGNALS
-        && let Some(denial) = denial(ctx.rows_of(&tenant), root, ended_at)?
+        && let Some(denial) = denial(ctx.tenant_rows(&tenant), root, ended_at)?
     {
         expiry::write(ctx, keys::denied_root(id, root), &denial, denial.until)?;
     }

@@ -82,7 +82,7 @@ pub(crate) struct MatchedFields<'a> {
 
 impl MatchedFields<'_> {
     fn attribute(&self, name: &str) -> Option<&str> {
-        let found = self.attributes.iter().find(|(known, _)| &**known == name);
+        let found = self.attributes.iter().find(|(actual, _)| &**actual == name);
         found.map(|(_, value)| &**value)
     }
 }
@@ -91,37 +91,41 @@ impl MatchedFields<'_> {
 pub(crate) fn matches_now(
     criteria: &Criteria,
     rows: TenantRows<'_>,
-    facts: &MatchedFields<'_>,
+    fields: &MatchedFields<'_>,
 ) -> RowsResult<bool> {
     let ignores_ports = criteria.ip.is_some()
         && unmetered(rows.tables, level::in_force)? >= Level::OF_IGNORED_PORTS;
-    Ok(matches(criteria, facts, ignores_ports))
+    Ok(matches(criteria, fields, ignores_ports))
 }
 
 /// Returns whether all criteria match.
-fn matches(criteria: &Criteria, facts: &MatchedFields<'_>, ignores_ports: bool) -> bool {
-    let fits = |named: &Option<_>, known| named.as_ref().is_none_or(|name| known == Some(name));
-    criteria.subject.as_ref().is_none_or(|subject| subject == facts.subject)
-        && criteria.client.as_ref().is_none_or(|client| facts.client == Some(client))
-        && criteria.device.as_ref().is_none_or(|device| facts.device == Some(device))
-        && fits(&criteria.session, facts.session)
-        && criteria.created_before.is_none_or(|before| facts.created_at < before)
-        && criteria.region.as_deref().is_none_or(|is| facts.attribute("region") == Some(is))
-        && criteria.attributes.iter().all(|pair| facts.attributes.contains(pair))
+fn matches(criteria: &Criteria, fields: &MatchedFields<'_>, ignores_ports: bool) -> bool {
+    let field_matches =
+        |expected: &Option<_>, actual| expected.as_ref().is_none_or(|name| actual == Some(name));
+    criteria.subject.as_ref().is_none_or(|subject| subject == fields.subject)
+        && criteria.client.as_ref().is_none_or(|client| fields.client == Some(client))
+        && criteria.device.as_ref().is_none_or(|device| fields.device == Some(device))
+        && field_matches(&criteria.session, fields.session)
+        && criteria.created_before.is_none_or(|before| fields.created_at < before)
+        && criteria
+            .region
+            .as_deref()
+            .is_none_or(|region| fields.attribute("region") == Some(region))
+        && criteria.attributes.iter().all(|pair| fields.attributes.contains(pair))
         && criteria.ip.is_none_or(|range| {
-            let ip = facts.ip.or_else(|| facts.attribute("ip"));
+            let ip = fields.ip.or_else(|| fields.attribute("ip"));
             ip.is_some_and(|ip| range.contains(if ignores_ports { without_port(ip) } else { ip }))
         })
 }
 
 impl Predicate {
-    fn hits(&self, facts: &MatchedFields<'_>, roots: &Roots<'_>) -> bool {
-        facts.written < self.position
-            && matches(&self.matching, facts, self.ignores_ports)
+    fn applies(&self, fields: &MatchedFields<'_>, roots: &Roots<'_>) -> bool {
+        fields.written < self.position
+            && matches(&self.matching, fields, self.ignores_ports)
             && !self.spared.spares(roots)
     }
 
-    pub(super) fn by(&self) -> RevokedBy {
+    pub(super) fn to_revocation(&self) -> RevokedBy {
         RevokedBy {
             cause: RevocationCause::Predicate,
             position: self.position,
@@ -137,7 +141,7 @@ impl Predicate {
 
     /// Returns the name under which the subject index lists the predicate after its sweep.
     pub(crate) fn name(&self) -> Option<NameDigest> {
-        self.matching.subject.as_ref().map(NameDigest::of_subject)
+        self.matching.subject.as_ref().map(NameDigest::from_subject)
     }
 
     pub(super) fn view(self) -> RevocationView {
@@ -145,7 +149,7 @@ impl Predicate {
             revocation: self.position,
             at: self.at,
             matching: self.matching,
-            kept: self.spared.names(),
+            kept: self.spared.to_except(),
             reason: self.reason,
             sweep: Some(self.progress),
         }
@@ -154,30 +158,34 @@ impl Predicate {
 
 /// Returns all active predicates, oldest first.
 pub(crate) fn active(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Vec<Predicate>> {
-    let (from, to) = keys::all_of_tenant(kind::PREDICATE, id);
+    let (from, to) = keys::tenant_range(kind::PREDICATE, id);
     let rows = tables.scan(&from, &to, limits::PREDICATES_MAX)?;
     rows.iter().map(|(_, row)| decode_row(row)).collect()
 }
 
 /// Returns the first active predicate that matches a family or session with these fields and roots.
-pub(crate) fn hit_by(
+pub(crate) fn find_active_match(
     tenant: &Tenant,
-    facts: &MatchedFields<'_>,
+    fields: &MatchedFields<'_>,
     roots: &Roots<'_>,
 ) -> Option<RevokedBy> {
-    tenant.active.iter().find(|predicate| predicate.hits(facts, roots)).map(Predicate::by)
+    tenant
+        .active_predicates
+        .iter()
+        .find(|predicate| predicate.applies(fields, roots))
+        .map(Predicate::to_revocation)
 }
 
 /// Returns a matching predicate, active or finished, created at or after `fields.created_at`.
-pub(crate) fn hit_since(
+pub(crate) fn find_match_since(
     rows: TenantRows<'_>,
-    facts: &MatchedFields<'_>,
+    fields: &MatchedFields<'_>,
 ) -> Result<Option<RevokedBy>, Error> {
-    let hits = |predicate: &Predicate| {
-        facts.created_at <= predicate.at
-            && matches(&predicate.matching, facts, predicate.ignores_ports)
+    let applies = |predicate: &Predicate| {
+        fields.created_at <= predicate.at
+            && matches(&predicate.matching, fields, predicate.ignores_ports)
     };
-    find(rows, Position::default(), &hits)
+    find(rows, Position::default(), &applies)
 }
 
 /// Refuses a new family if a predicate would have revoked it, had it been created with its code.
@@ -190,8 +198,13 @@ pub(crate) fn check_code(
     if rows.tenant.last_predicate <= Some(code.created) {
         return Ok(());
     }
-    let facts = MatchedFields { created_at: code.created_at, written: code.created, ..row.facts() };
-    let hit = find(rows, code.created, &|predicate| predicate.hits(&facts, &row.roots(family)))?;
+    let fields = MatchedFields {
+        created_at: code.created_at,
+        written: code.created,
+        ..row.matched_fields()
+    };
+    let hit =
+        find(rows, code.created, &|predicate| predicate.applies(&fields, &row.roots(family)))?;
     hit.map_or(Ok(()), |by| Err(Refusal::Revoked(by).into()))
 }
 
@@ -200,23 +213,24 @@ pub(crate) fn check_code(
 fn find(
     rows: TenantRows<'_>,
     first: Position,
-    hits: &dyn Fn(&Predicate) -> bool,
+    applies: &dyn Fn(&Predicate) -> bool,
 ) -> Result<Option<RevokedBy>, Error> {
-    if let Some(active) = rows.tenant.active.iter().find(|predicate| hits(predicate)) {
-        return Ok(Some(active.by()));
+    if let Some(active) = rows.tenant.active_predicates.iter().find(|predicate| applies(predicate))
+    {
+        return Ok(Some(active.to_revocation()));
     }
     let mut from = keys::revocation(rows.id(), first);
-    let (_, to) = keys::all_of_tenant(kind::REVOCATION, rows.id());
+    let (_, to) = keys::tenant_range(kind::REVOCATION, rows.id());
     while !rows.tables.is_spent() {
         let page = rows.tables.scan(&from, &to, limits::PREDICATES_MAX)?;
         for (_, row) in &page {
             let finished: Predicate = decode_row(row)?;
-            if hits(&finished) {
-                return Ok(Some(finished.by()));
+            if applies(&finished) {
+                return Ok(Some(finished.to_revocation()));
             }
         }
         let Some((last, _)) = page.get(limits::PREDICATES_MAX - 1) else { return Ok(None) };
-        from = keys::behind(last);
+        from = keys::successor(last);
     }
     Err(Refusal::too_costly().into())
 }
@@ -230,8 +244,8 @@ pub(super) fn begin(
 ) -> RowsResult<()> {
     let id = &tenant.id;
     assert!(usize::from(tenant.predicates) < limits::PREDICATES_MAX, "there is room");
-    let rows_estimate = match sweep::Candidates::of_families(id, &command.matching) {
-        sweep::Candidates::All => index::kept(ctx.tables, id)?,
+    let rows_estimate = match sweep::Candidates::for_families(id, &command.matching) {
+        sweep::Candidates::All => index::family_count(ctx.tables, id)?,
         sweep::Candidates::Index(_) => 0,
     };
     let predicate = Predicate {

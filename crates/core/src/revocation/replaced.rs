@@ -37,7 +37,7 @@ pub(super) fn save(
     cutoff: Cutoff,
 ) -> RowsResult<Option<Position>> {
     let until = cutoff.at.plus(tenant.settings.family_lifetime_max).plus(limits::RETENTION);
-    if ctx.level < Level::OF_REPLACED_CUTOFFS || ctx.erases || until <= ctx.now {
+    if ctx.level < Level::OF_REPLACED_CUTOFFS || ctx.is_erasure || until <= ctx.now {
         return Ok(None);
     }
     let series = cutoff.series.unwrap_or(cutoff.position);
@@ -47,7 +47,7 @@ pub(super) fn save(
 }
 
 /// Returns the cutoff at a position: `newest` itself, or one that it has replaced.
-pub(super) fn at(
+pub(super) fn find_at(
     tables: &dyn ReadTables,
     id: &TenantId,
     newest: Cutoff,

@@ -30,11 +30,11 @@ use crate::tenant::Tenant;
 use crate::{family, session};
 
 /// The sentinel position that selects a tenant's reports in `SweepRevocation`. No predicate has it.
-pub(crate) const SWEPT_AS: Position = Position(0);
+pub(crate) const SWEEP_SENTINEL: Position = Position(0);
 /// The row limit for the revoking command's own scan, once for views and once for receivers.
 const FIRST_STEP_ROWS: usize = 256;
 /// The number of rows read per batch. It is small because rows may be large.
-const PAGE_ROWS: usize = 32;
+const SCAN_BATCH_ROWS: usize = 32;
 
 /// The purpose of a report. The sweep continues reports in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,16 +98,16 @@ impl PendingReport {
     ) -> RowsResult<bool> {
         loop {
             let (first, to) = keys::range(self.prefix.clone());
-            let from = self.after.as_deref().map_or(first, keys::behind);
-            let page_rows = (*rows_left).clamp(1, PAGE_ROWS);
+            let from = self.after.as_deref().map_or(first, keys::successor);
+            let page_rows = (*rows_left).clamp(1, SCAN_BATCH_ROWS);
             let page = ctx.tables.scan(&from, &to, page_rows)?;
             for (key, _) in &page {
                 if *rows_left == 0 {
                     return Ok(false);
                 }
-                visit::login(ctx, tenant, self, key)?;
+                visit::visit_login(ctx, tenant, self, key)?;
                 self.after = Some(key.to_vec());
-                *rows_left = if has_done_a_step(ctx) { 0 } else { *rows_left - 1 };
+                *rows_left = if is_step_budget_spent(ctx) { 0 } else { *rows_left - 1 };
             }
             if page.len() < page_rows {
                 return Ok(true);
@@ -116,7 +116,7 @@ impl PendingReport {
     }
 }
 
-fn has_done_a_step(ctx: &Context<'_>) -> bool {
+fn is_step_budget_spent(ctx: &Context<'_>) -> bool {
     ctx.tables.budget().is_some_and(|budget| budget.spent() > Work::STEP)
 }
 
@@ -128,7 +128,7 @@ fn begin(
     prefixes: Vec<Vec<u8>>,
 ) -> RowsResult<()> {
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
-    let mut rows_left = if has_done_a_step(ctx) { 0 } else { FIRST_STEP_ROWS };
+    let mut rows_left = if is_step_budget_spent(ctx) { 0 } else { FIRST_STEP_ROWS };
     for prefix in prefixes {
         let mut report = PendingReport::new(ctx, purpose, prefix);
         let key = report.key(id);
@@ -143,37 +143,37 @@ fn begin(
 }
 
 /// Returns the narrowest key prefix that covers all sessions that this cutoff can end.
-fn sessions_of(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
+fn session_prefix(id: &TenantId, matching: &Criteria) -> Option<Vec<u8>> {
     Some(match matching {
         Criteria { client: Some(_), .. } => return None,
         Criteria { session: Some(session), .. } => keys::session(id, session),
         Criteria { subject: Some(subject), .. } => {
-            keys::session_index(id, SessionIndex::OfSubject, subject.as_str())
+            keys::session_index(id, SessionIndex::BySubject, subject.as_str())
         }
         Criteria { device: Some(device), .. } => session::devices::prefix(id, device),
-        _ => keys::all_of_tenant(kind::SESSION, id).0,
+        _ => keys::tenant_range(kind::SESSION, id).0,
     })
 }
 
 /// Returns the narrowest key prefix that covers all families that this cutoff matches.
-fn families_of(id: &TenantId, matching: &Criteria) -> Vec<u8> {
+fn family_prefix(id: &TenantId, matching: &Criteria) -> Vec<u8> {
     let [subject, client, device, session] = matching.keys();
     // Many users may call their devices by the same name.
     let device = device.filter(|_| subject.is_none());
     family::index::smallest(id, [subject, client, device, session])
-        .unwrap_or_else(|| keys::all_of_tenant(kind::FAMILY, id).0)
+        .unwrap_or_else(|| keys::tenant_range(kind::FAMILY, id).0)
 }
 
 /// Reports the logins that the current command's cutoff ended to stream receivers.
-pub(super) fn to_receivers(
+pub(super) fn start_for_receivers(
     ctx: &mut Context<'_>,
     id: &TenantId,
     matching: &Criteria,
     has_exceptions: bool,
 ) -> RowsResult<()> {
-    let mut prefixes = Vec::from_iter(sessions_of(id, matching));
+    let mut prefixes = Vec::from_iter(session_prefix(id, matching));
     if prefixes.first().is_some_and(|prefix| prefix[0] == kind::DEVICE_SESSION) {
-        let all = keys::all_of_tenant(kind::SESSION, id).0;
+        let all = keys::tenant_range(kind::SESSION, id).0;
         let backfill = PendingReport::new(ctx, Purpose::Backfill, all);
         if ctx.tables.get(&backfill.key(id))?.is_some() {
             prefixes = vec![backfill.prefix];
@@ -182,12 +182,12 @@ pub(super) fn to_receivers(
     if !has_exceptions {
         return begin(ctx, id, Purpose::Logouts, prefixes);
     }
-    prefixes.push(families_of(id, matching));
+    prefixes.push(family_prefix(id, matching));
     begin(ctx, id, Purpose::Events, prefixes)
 }
 
 /// Extends the current command's changes with the indirect effects that views can't derive.
-pub(super) fn to_views(ctx: &mut Context<'_>) -> RowsResult<()> {
+pub(super) fn start_for_views(ctx: &mut Context<'_>) -> RowsResult<()> {
     // A command revokes in only one tenant.
     let Some((id, _)) = ctx.changes.first().filter(|_| ctx.level >= Level::OF_COMPLETE_FEED) else {
         return Ok(());
@@ -204,11 +204,11 @@ pub(super) fn to_views(ctx: &mut Context<'_>) -> RowsResult<()> {
                 session: session.clone(),
                 ..Criteria::default()
             };
-            prefixes.extend(sessions_of(&id, &matching));
-            prefixes.push(families_of(&id, &matching));
+            prefixes.extend(session_prefix(&id, &matching));
+            prefixes.push(family_prefix(&id, &matching));
         }
         if has_exchanges {
-            prefixes.extend(descendants_of(&id, &change));
+            prefixes.extend(descendant_prefixes(&id, &change));
         }
         if !stays_suspended(ctx.tables, &id, &change)? {
             ctx.changes.push((tenant, change));
@@ -227,7 +227,7 @@ fn stays_suspended(tables: &dyn ReadTables, id: &TenantId, change: &Change) -> R
 
 /// Returns the key prefixes of the exchanged families whose ancestors a change can affect.
 #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
-fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
+fn descendant_prefixes(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
     let root = match change {
         Change::FamilyRevoked { family, .. } => AncestorRoot::Family(*family),
         Change::SessionEnded { session } | Change::Cutoff { session: Some(session), .. } => {
@@ -259,21 +259,21 @@ fn descendants_of(id: &TenantId, change: &Change) -> Vec<Vec<u8>> {
 }
 
 fn has_rows(tables: &dyn ReadTables, kind: u8, id: &TenantId) -> RowsResult<bool> {
-    let (from, to) = keys::all_of_tenant(kind, id);
+    let (from, to) = keys::tenant_range(kind, id);
     Ok(!tables.scan(&from, &to, 1)?.is_empty())
 }
 
 /// Prepares the tenants of earlier releases, when [`Level::OF_COMPLETE_FEED`] comes into force.
 pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
-    let mut tenants = Pages::new(keys::all(kind::TENANT), PAGE_ROWS);
+    let mut tenants = Pages::new(keys::all(kind::TENANT), SCAN_BATCH_ROWS);
     while let Some(page) = tenants.next(ctx.tables)? {
-        for id in page.iter().filter_map(|(key, _)| keys::tenant_of(key)) {
+        for id in page.iter().filter_map(|(key, _)| keys::parse_tenant(key)) {
             // The rows of the indexes are small, unlike those of the logins.
             for (logins, index) in
                 [(kind::FAMILY, kind::FAMILY_INDEX), (kind::SESSION, kind::SESSION_INDEX)]
             {
                 if has_rows(ctx.tables, index, &id)? {
-                    let all = keys::all_of_tenant(logins, &id).0;
+                    let all = keys::tenant_range(logins, &id).0;
                     let report = PendingReport::new(ctx, Purpose::Backfill, all);
                     ctx.write(report.key(&id), &report)?;
                 }
@@ -287,17 +287,17 @@ pub(crate) fn begin_backfill(ctx: &mut Context<'_>) -> RowsResult<()> {
 }
 
 /// Returns the report that the sweep continues next.
-fn next(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<PendingReport>> {
-    let (from, to) = keys::all_of_tenant(kind::REPORT, id);
+fn next_pending(tables: &dyn ReadTables, id: &TenantId) -> RowsResult<Option<PendingReport>> {
+    let (from, to) = keys::tenant_range(kind::REPORT, id);
     tables.scan(&from, &to, 1)?.first().map(|(_, row)| decode_row(row)).transpose()
 }
 
 /// Returns since when views have been waiting for a report; `None` if they aren't.
-pub(super) fn views_wait_since(
+pub(super) fn views_pending_since(
     tables: &dyn ReadTables,
     id: &TenantId,
 ) -> RowsResult<Option<UnixMs>> {
-    let for_views = next(tables, id)?.filter(|report| report.purpose == Purpose::Views);
+    let for_views = next_pending(tables, id)?.filter(|report| report.purpose == Purpose::Views);
     Ok(for_views.map(|report| report.at))
 }
 
@@ -306,7 +306,7 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     let tenant = ctx.tenant(id)?;
     let mut rows_left = rows_max as usize;
     while rows_left > 0
-        && let Some(mut report) = next(ctx.tables, id)?
+        && let Some(mut report) = next_pending(ctx.tables, id)?
     {
         let key = report.key(id);
         // The reports of a deleted tenant are only removed.
@@ -327,6 +327,6 @@ pub(super) fn sweep(ctx: &mut Context<'_>, id: &TenantId, rows_max: u32) -> Outc
     // These changes need no reports of their own: the index lists all descendants of a root.
     feed::write_changes(ctx)?;
     // Reporting fewer rows than requested makes the leader back off longer, as large rows require.
-    let visited = rows_max - (rows_left as u32).max(u32::from(has_done_a_step(ctx)));
-    Ok(Done::Swept { visited, reclaimed: 0, more: next(ctx.tables, id)?.is_some() })
+    let visited = rows_max - (rows_left as u32).max(u32::from(is_step_budget_spent(ctx)));
+    Ok(Done::Swept { visited, reclaimed: 0, more: next_pending(ctx.tables, id)?.is_some() })
 }

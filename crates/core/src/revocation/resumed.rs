@@ -17,23 +17,23 @@ use crate::tables::digest::row_digest;
 use crate::tenant::{self, TenantRow, TenantRows};
 
 /// The bit of a tenant's `suspensions` that is set once a family was resumed.
-const FAMILY: u8 = 8;
+const FAMILY_RESUMED_BIT: u8 = 8;
 
 /// Records that the suspension of a root, which began at `since`, ends now.
-pub(super) fn note(
+pub(super) fn record_resumption(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    what: &Suspendable,
+    target: &Suspendable,
     since: UnixMs,
 ) -> RowsResult<()> {
     if ctx.level < Level::OF_INTERRUPTED_GRACE {
         return Ok(());
     }
     let Some(tenant) = ctx.tenant(id)? else { return Ok(()) };
-    let mut row = ended(ctx.rows_of(&tenant), what)?;
+    let mut row = past_suspensions(ctx.tenant_rows(&tenant), target)?;
     row.push(Interruption { from: since, to: ctx.now });
-    expiry::write(ctx, key(id, what), &row, forgotten_at(&row))?;
-    let suspensions = tenant.suspensions | kind_and_name(what).0;
+    expiry::write(ctx, key(id, target), &row, forgotten_at(&row))?;
+    let suspensions = tenant.suspensions | kind_and_name(target).0;
     if suspensions != tenant.suspensions {
         tenant::store(ctx, id, &TenantRow { suspensions, ..tenant.row.clone() })?;
     }
@@ -42,14 +42,14 @@ pub(super) fn note(
 
 /// Returns the recent suspension periods of a root. An ongoing suspension counts until now, except
 /// for a family, whose own row stores it.
-pub(crate) fn periods(rows: TenantRows<'_>, what: &Suspendable) -> RowsResult<Vec<Interruption>> {
-    let (kind, _) = kind_and_name(what);
+pub(crate) fn periods(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<Vec<Interruption>> {
+    let (kind, _) = kind_and_name(target);
     if rows.tenant.suspensions & kind == 0 {
         return Ok(Vec::new());
     }
-    let mut periods = ended(rows, what)?.periods;
-    if kind != FAMILY {
-        let (_, key) = suspension::named(rows.id(), what);
+    let mut periods = past_suspensions(rows, target)?.periods;
+    if kind != FAMILY_RESUMED_BIT {
+        let (_, key) = suspension::kind_and_key(rows.id(), target);
         let in_force: Option<Suspended> = read_row(rows.tables, &key)?;
         periods.extend(in_force.map(|suspended| Interruption { from: suspended.at, to: rows.now }));
     }
@@ -62,21 +62,21 @@ pub(crate) fn forgotten_at(row: &Interruptions) -> UnixMs {
 }
 
 /// Returns a root's past suspensions that are still within the retention.
-fn ended(rows: TenantRows<'_>, what: &Suspendable) -> RowsResult<Interruptions> {
-    let row: Option<Interruptions> = read_row(rows.tables, &key(rows.id(), what))?;
+fn past_suspensions(rows: TenantRows<'_>, target: &Suspendable) -> RowsResult<Interruptions> {
+    let row: Option<Interruptions> = read_row(rows.tables, &key(rows.id(), target))?;
     Ok(row.filter(|row| rows.now < forgotten_at(row)).unwrap_or_default())
 }
 
-fn key(id: &TenantId, what: &Suspendable) -> Vec<u8> {
-    let (kind, name) = kind_and_name(what);
+fn key(id: &TenantId, target: &Suspendable) -> Vec<u8> {
+    let (kind, name) = kind_and_name(target);
     keys::resumed(id, &KeyDigest(row_digest(&[kind], name).to_be_bytes()))
 }
 
-fn kind_and_name(what: &Suspendable) -> (u8, &[u8]) {
-    match what {
+fn kind_and_name(target: &Suspendable) -> (u8, &[u8]) {
+    match target {
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str().as_bytes()),
         Suspendable::Client(client) => (CLIENT, client.as_str().as_bytes()),
         Suspendable::Tenant => (TENANT, &[]),
-        Suspendable::Family(family) => (FAMILY, family.0.as_slice()),
+        Suspendable::Family(family) => (FAMILY_RESUMED_BIT, family.0.as_slice()),
     }
 }

@@ -32,7 +32,7 @@ use crate::{family, session};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Roots<'a> {
     /// The kind of object that has these roots.
-    pub(crate) itself: RootsOwner,
+    pub(crate) owner: RootsOwner,
     pub(crate) subject: Option<&'a SubjectId>,
     pub(crate) client: Option<&'a ClientId>,
     pub(crate) device: Option<&'a DeviceId>,
@@ -52,7 +52,7 @@ pub(crate) struct Roots<'a> {
     pub(crate) authenticated_at: Option<Position>,
     /// Whether a restore from a backup revokes the owner. True for families and sessions. Records
     /// have a separate rule, since some are permanent.
-    pub(crate) cut_by_restore: bool,
+    pub(crate) is_revoked_by_restore: bool,
 }
 
 /// The kind of object that a set of roots belongs to.
@@ -73,7 +73,7 @@ impl Roots<'_> {
     /// Returns the position that the cutoff with this mask is compared with; `None` if that cutoff
     /// doesn't apply.
     pub(crate) fn origin_for(&self, mask: u8) -> Option<Position> {
-        match self.itself {
+        match self.owner {
             RootsOwner::KeptRecord { whole_tenant } if mask == 0 => {
                 (self.origin < whole_tenant).then(|| Position(whole_tenant.0 - 1))
             }
@@ -85,30 +85,30 @@ impl Roots<'_> {
 /// Returns the first of two causes. Revocations come before suspensions, which may end. Otherwise
 /// the clock decides, because an expiry has no position. The clock has the same order as the
 /// positions, since it never runs back.
-pub(crate) fn first(one: Option<RevokedBy>, other: Option<RevokedBy>) -> Option<RevokedBy> {
-    let causes = one.into_iter().chain(other);
-    causes.min_by_key(|by| (!by.is_for_ever(), by.at, by.position))
+pub(crate) fn earliest(left: Option<RevokedBy>, right: Option<RevokedBy>) -> Option<RevokedBy> {
+    let causes = left.into_iter().chain(right);
+    causes.min_by_key(|by| (!by.is_permanent(), by.at, by.position))
 }
 
 /// Returns the earliest revocation of any of these roots, or else the earliest suspension. Returns
 /// `None` if all roots are active.
-pub(crate) fn dead_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
-    let mut dead = revocation::cut_by(rows, roots)?;
+pub(crate) fn revoked_by(rows: TenantRows<'_>, roots: &Roots<'_>) -> RowsResult<Option<RevokedBy>> {
+    let mut revoked = revocation::find_cutoff(rows, roots)?;
     if let Some(session) = roots.session {
         let ended = session::ended(rows, session, roots.created)?;
-        dead = first(dead, ended);
+        revoked = earliest(revoked, ended);
         // A record may name a session without its subject.
         if roots.subject.is_none()
-            && let Some(by) = session::dead_by(rows, session)?.filter(|by| !by.is_for_ever())
+            && let Some(by) = session::revoked_by(rows, session)?.filter(|by| !by.is_permanent())
             && level::in_force(rows.tables)? >= Level::OF_SESSION_ROOTS
         {
-            dead = first(dead, Some(by));
+            revoked = earliest(revoked, Some(by));
         }
     }
     if let Some(family) = roots.family {
-        dead = first(dead, family_dead(rows, family, roots.created)?);
+        revoked = earliest(revoked, family_ended_by(rows, family, roots.created)?);
     }
-    Ok(first(dead, suspended_by(rows, roots)?))
+    Ok(earliest(revoked, suspended_by(rows, roots)?))
 }
 
 /// Returns the first suspension of the subject, client or tenant that these roots name.
@@ -122,12 +122,12 @@ pub(crate) fn suspended_by(
 }
 
 /// Returns why a root family is inactive (revoked, suspended, expired or forgotten), or `None`.
-fn family_dead(
+fn family_ended_by(
     rows: TenantRows<'_>,
     family: FamilyId,
     bound_at: Position,
 ) -> RowsResult<Option<RevokedBy>> {
-    let by_itself = |at| RevokedBy {
+    let expired_at = |at| RevokedBy {
         cause: RevocationCause::Family,
         position: Position::default(),
         at,
@@ -135,12 +135,12 @@ fn family_dead(
     };
     let loaded = family::load(rows, family)?;
     let Some(loaded) = loaded.filter(|loaded| loaded.row.created <= bound_at) else {
-        return Ok(Some(by_itself(UnixMs::default())));
+        return Ok(Some(expired_at(UnixMs::default())));
     };
     Ok(match loaded.liveness(rows.now, rows.now).refusal() {
         None => None,
         Some(Refusal::Revoked(by)) => Some(by),
-        Some(Refusal::Expired { idle, .. }) => Some(by_itself(idle)),
-        Some(_) => Some(by_itself(UnixMs::default())),
+        Some(Refusal::Expired { idle, .. }) => Some(expired_at(idle)),
+        Some(_) => Some(expired_at(UnixMs::default())),
     })
 }

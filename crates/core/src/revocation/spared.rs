@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Cutoff, mask_of};
+use super::{Cutoff, cutoff_mask};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
 use crate::context::level::{self, Level};
@@ -24,13 +24,13 @@ use crate::{family, limits, session};
 
 /// Returns the cutoff in force that a new cutoff with these criteria would replace. Returns `None`
 /// at the levels of earlier releases.
-fn earlier(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
+fn replaced_cutoff(rows: TenantRows<'_>, matching: &Criteria) -> RowsResult<Option<Cutoff>> {
     if !matching.is_exact() || level::in_force(rows.tables)? < Level::OF_LASTING_REVOCATIONS {
         return Ok(None);
     }
     let names = matching.keys();
     let found: Option<Cutoff> =
-        read_row(rows.tables, &keys::cutoff(rows.id(), mask_of(names), names))?;
+        read_row(rows.tables, &keys::cutoff(rows.id(), cutoff_mask(names), names))?;
     let Some(found) = found else { return Ok(None) };
     Ok(found.is_in_force(rows)?.then_some(found))
 }
@@ -45,42 +45,46 @@ pub(crate) struct Spared {
 impl Spared {
     /// Returns the exceptions that are active. If `matching` ends a family's session or one of its
     /// ancestors, the family is not spared: it ends with them.
-    pub(crate) fn alive(
+    pub(crate) fn resolve(
         rows: TenantRows<'_>,
         matching: &Criteria,
         except: &Except,
     ) -> RowsResult<Self> {
         let mut spared = Self::default();
         let now = rows.now;
-        let earlier = earlier(rows, matching)?;
-        let mut hit = Vec::new();
-        let mut kept = Vec::new();
+        let earlier = replaced_cutoff(rows, matching)?;
+        let mut partly_revoked = Vec::new();
+        let mut carried_over = Vec::new();
         for name in &except.sessions {
             let Some(loaded) = session::load(rows, name)? else { continue };
             if loaded.ended(now).is_some() || spared.has_session(name) {
                 continue;
             }
             let since = loaded.row.authenticated_at;
-            match earlier.as_ref().filter(|it| since < it.position && !it.spared.has_session(name))
+            match earlier
+                .as_ref()
+                .filter(|cutoff| since < cutoff.position && !cutoff.spared.has_session(name))
             {
                 None => spared.sessions.push((name.clone(), loaded.row.created)),
                 // The earlier cutoff revoked part of this session, such as one client's families,
                 // which must not become active again. Carry over only the families that it spared.
                 Some(earlier) => {
-                    hit.push(name);
-                    kept = earlier.spared.families.iter().map(|(family, _)| *family).collect();
+                    partly_revoked.push(name);
+                    carried_over =
+                        earlier.spared.families.iter().map(|(family, _)| *family).collect();
                 }
             }
         }
-        for (number, family) in except.families.iter().chain(&kept).enumerate() {
+        for (index, family) in except.families.iter().chain(&carried_over).enumerate() {
             let Some(loaded) = family::load(rows, *family)? else { continue };
-            let is_of_hit = loaded.row.session.as_ref().is_some_and(|bound| hit.contains(&bound));
+            let in_partly_revoked =
+                loaded.row.session.as_ref().is_some_and(|bound| partly_revoked.contains(&bound));
             let is_full = spared.families.len() + spared.sessions.len() >= limits::EXCEPTIONS_MAX;
-            if number >= except.families.len() && (!is_of_hit || is_full) {
+            if index >= except.families.len() && (!in_partly_revoked || is_full) {
                 continue;
             }
             let loaded = loaded.without_suspension();
-            if loaded.liveness(now, now) != Liveness::Alive || spared.has_family(*family) {
+            if loaded.liveness(now, now) != Liveness::Active || spared.has_family(*family) {
                 continue;
             }
             // The earlier cutoff did not match this family, but may have revoked records that are
@@ -113,11 +117,11 @@ impl Spared {
         matching: &Criteria,
         row: &FamilyRow,
     ) -> RowsResult<bool> {
-        let Some(bound) = row.session.as_ref().filter(|it| !self.has_session(it)) else {
+        let Some(bound) = row.session.as_ref().filter(|id| !self.has_session(id)) else {
             return Ok(false);
         };
         let Some(session) = session::load(rows, bound)? else { return Ok(false) };
-        matches_now(matching, rows, &session.row.facts(bound))
+        matches_now(matching, rows, &session.row.matched_fields(bound))
     }
 
     /// Returns whether `matching` revokes an ancestor of an active exchanged family.
@@ -127,13 +131,13 @@ impl Spared {
         matching: &Criteria,
         family: FamilyId,
     ) -> RowsResult<bool> {
-        let mut next = family::load(rows, family)?.and_then(|it| it.row.links.parent);
+        let mut next = family::load(rows, family)?.and_then(|loaded| loaded.row.links.parent);
         while let Some(parent) = next
             && let Some(LoadedFamily { row, .. }) = family::load(rows, parent)?
         {
-            let is_hit =
-                matches_now(matching, rows, &row.facts())? && !self.spares(&row.roots(parent));
-            if is_hit || self.loses_session(rows, matching, &row)? {
+            let is_revoked = matches_now(matching, rows, &row.matched_fields())?
+                && !self.spares(&row.roots(parent));
+            if is_revoked || self.loses_session(rows, matching, &row)? {
                 return Ok(true);
             }
             next = row.links.parent;
@@ -143,18 +147,18 @@ impl Spared {
 
     /// Returns whether the login or record with these roots is spared.
     pub(crate) fn spares(&self, roots: &Roots<'_>) -> bool {
-        let family = |wanted: FamilyId, fits: &dyn Fn(Position) -> bool| {
-            self.families.iter().any(|(family, life)| *family == wanted && fits(*life))
+        let family = |wanted: FamilyId, accepts: &dyn Fn(Position) -> bool| {
+            self.families.iter().any(|(family, created)| *family == wanted && accepts(*created))
         };
-        let session = |fits: &dyn Fn(Position) -> bool| {
+        let session = |accepts: &dyn Fn(Position) -> bool| {
             let named = |name: &SessionId| Some(name) == roots.session;
-            self.sessions.iter().any(|(session, life)| named(session) && fits(*life))
+            self.sessions.iter().any(|(session, created)| named(session) && accepts(*created))
         };
-        let same = |life| life == roots.created;
-        let since = |life: Position| life <= roots.created;
-        match roots.itself {
+        let same = |created| created == roots.created;
+        let since = |created: Position| created <= roots.created;
+        match roots.owner {
             RootsOwner::Session => session(&same),
-            RootsOwner::Family(own) => family(own, &same) || session(&since),
+            RootsOwner::Family(id) => family(id, &same) || session(&since),
             RootsOwner::Record | RootsOwner::KeptRecord { .. } => {
                 roots.family.is_some_and(|bound| family(bound, &since)) || session(&since)
             }
@@ -178,7 +182,7 @@ impl Spared {
     }
 
     /// Returns the exceptions in the form that replies contain.
-    pub(crate) fn names(&self) -> Except {
+    pub(crate) fn to_except(&self) -> Except {
         Except {
             families: self.families.iter().map(|(family, _)| *family).collect(),
             sessions: self.sessions.iter().map(|(session, _)| session.clone()).collect(),

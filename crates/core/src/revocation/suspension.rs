@@ -54,12 +54,12 @@ pub(crate) fn suspended_by(
     let mut first = None;
     let named = [(SUBJECT, subject), (CLIENT, client), (TENANT, Some(""))];
     for (kind, name) in named {
-let Some(name) = name else { continue };
-if rows.tenant.suspensions & kind == 0 {
-continue;
-}
+        let Some(name) = name else { continue };
+        if rows.tenant.suspensions & kind == 0 {
+            continue;
+        }
         let suspended = read_row(rows.tables, &keys::suspension(rows.id(), kind, name))?;
-        first = roots::first(first, suspended.map(Suspended::by));
+        first = roots::earliest(first, suspended.map(Suspended::by));
     }
     Ok(first)
 }
@@ -74,7 +74,7 @@ pub(crate) fn suspend(ctx: &mut Context<'_>, tenant: &Tenant, command: &Suspend)
         Suspendable::Family(family) => {
             return change_family(ctx, tenant, *family, &command.what, Some(suspended));
         }
-        what => named(&tenant.id, what),
+        target => kind_and_key(&tenant.id, target),
     };
     if ctx.tables.get(&key)?.is_some() {
         return Ok(Done::Suspended { already: true });
@@ -94,13 +94,13 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
         Suspendable::Family(family) => {
             return change_family(ctx, tenant, *family, &command.what, None);
         }
-        what => named(&tenant.id, what).1,
+        target => kind_and_key(&tenant.id, target).1,
     };
     let Some(old) = ctx.tables.get(&key)? else {
         return Ok(Done::Resumed { already: true });
     };
     ctx.delete(&key, &old);
-    resumed::note(ctx, &tenant.id, &command.what, decode_row::<Suspended>(&old)?.at)?;
+    resumed::record_resumption(ctx, &tenant.id, &command.what, decode_row::<Suspended>(&old)?.at)?;
     ctx.event(&tenant.id, None, EventKind::Resumed { what: command.what.clone() });
     Ok(Done::Resumed { already: false })
 }
@@ -109,21 +109,21 @@ pub(crate) fn resume(ctx: &mut Context<'_>, tenant: &Tenant, command: &Resume) -
 pub(crate) fn has_row(
     tables: &dyn ReadTables,
     id: &TenantId,
-    what: &Suspendable,
+    target: &Suspendable,
 ) -> RowsResult<bool> {
-    Ok(tables.get(&named(id, what).1)?.is_some())
+    Ok(tables.get(&kind_and_key(id, target).1)?.is_some())
 }
 
 /// Replaces a subject's suspension with one that starts now and has no reason. The new suspension
 /// doesn't predate an erasure at this position, so it survives the erasure.
-pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, what: &Suspendable) -> RowsResult<()> {
+pub(crate) fn renew(ctx: &mut Context<'_>, id: &TenantId, target: &Suspendable) -> RowsResult<()> {
     let suspended = Suspended { position: ctx.position, at: ctx.now, reason: None };
-    ctx.write(named(id, what).1, &suspended)
+    ctx.write(kind_and_key(id, target).1, &suspended)
 }
 
 /// Returns the kind and row key of a subject's, client's or tenant's suspension.
-pub(super) fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
-    let (kind, name) = match what {
+pub(super) fn kind_and_key(id: &TenantId, target: &Suspendable) -> (u8, Vec<u8>) {
+    let (kind, name) = match target {
         Suspendable::Subject(subject) => (SUBJECT, subject.as_str()),
         Suspendable::Client(client) => (CLIENT, client.as_str()),
         Suspendable::Tenant => (TENANT, ""),
@@ -133,7 +133,7 @@ pub(super) fn named(id: &TenantId, what: &Suspendable) -> (u8, Vec<u8>) {
 }
 
 /// Parses the suspended root from the kind and name in a row key.
-pub(crate) fn what(kind: u8, name: &str) -> Option<Suspendable> {
+pub(crate) fn parse_target(kind: u8, name: &str) -> Option<Suspendable> {
     match kind {
         SUBJECT => SubjectId::new(name).ok().map(Suspendable::Subject),
         CLIENT => ClientId::new(name).ok().map(Suspendable::Client),
@@ -150,14 +150,14 @@ fn change_family(
     what: &Suspendable,
     suspended: Option<Suspended>,
 ) -> Outcome {
-    let loaded = family::load(ctx.rows_of(tenant), family)?;
+    let loaded = family::load(ctx.tenant_rows(tenant), family)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?.without_suspension();
-    loaded.liveness(ctx.now, ctx.now).alive()?;
+    loaded.liveness(ctx.now, ctx.now).require_active()?;
     let already = loaded.row.suspended.is_some() == suspended.is_some();
     let suspends = suspended.is_some();
     if !already {
         if let Some(ended) = &loaded.row.suspended {
-            resumed::note(ctx, &tenant.id, what, ended.at)?;
+            resumed::record_resumption(ctx, &tenant.id, what, ended.at)?;
         }
         loaded.row.suspended = suspended;
         ctx.put(loaded.key, Some(&loaded.bytes), loaded.row.encode());

@@ -28,7 +28,7 @@ use crate::tenant::{self, Tenant, TenantRow, TenantRows};
 use crate::{limits, revocation};
 
 /// The number of rows read per batch. Rows may be large, and the budget may run out mid-batch.
-const PAGE_ROWS: usize = 64;
+const SCAN_BATCH_ROWS: usize = 64;
 
 /// The source of the rows that a predicate may match.
 pub(crate) enum Candidates {
@@ -40,14 +40,14 @@ pub(crate) enum Candidates {
 
 impl Candidates {
     /// Selects the narrowest family index for the criteria, or all families.
-    pub(crate) fn of_families(id: &TenantId, matching: &Criteria) -> Self {
+    pub(crate) fn for_families(id: &TenantId, matching: &Criteria) -> Self {
         family::index::smallest(id, matching.keys()).map_or(Self::All, Self::Index)
     }
 
     /// Selects the subject's session index if the criteria name a subject, or else all sessions.
-    pub(crate) fn of_sessions(id: &TenantId, matching: &Criteria) -> Self {
+    pub(crate) fn for_sessions(id: &TenantId, matching: &Criteria) -> Self {
         let subject = matching.subject.as_ref().map(SubjectId::as_str);
-        let index = |name| keys::session_index(id, SessionIndex::OfSubject, name);
+        let index = |name| keys::session_index(id, SessionIndex::BySubject, name);
         subject.map_or(Self::All, |name| Self::Index(index(name)))
     }
 
@@ -59,17 +59,17 @@ impl Candidates {
         after: Option<&Vec<u8>>,
     ) -> (Vec<u8>, Vec<u8>) {
         let (from, to) = match self {
-            Self::All => keys::all_of_tenant(kind, id),
+            Self::All => keys::tenant_range(kind, id),
             Self::Index(prefix) => keys::range(prefix.clone()),
         };
-        (after.map_or(from, |after| keys::behind(after)), to)
+        (after.map_or(from, |after| keys::successor(after)), to)
     }
 
     /// Returns the family that a row belongs to. An index entry also contains the position of its
     /// creation.
     pub(crate) fn family(&self, key: &[u8]) -> Option<(FamilyId, Option<Position>)> {
         match self {
-            Self::All => keys::family_of(key).map(|(_, family)| (family, None)),
+            Self::All => keys::parse_family(key).map(|(_, family)| (family, None)),
             Self::Index(_) => {
                 keys::index_target(key).map(|(created, family)| (family, Some(created)))
             }
@@ -79,8 +79,8 @@ impl Candidates {
     /// Returns the session that a row belongs to.
     pub(crate) fn session(&self, key: &[u8]) -> Option<SessionId> {
         match self {
-            Self::All => keys::session_of(key),
-            Self::Index(prefix) => SessionId::new(keys::session_entry_of(prefix, key)?).ok(),
+            Self::All => keys::parse_session(key),
+            Self::Index(prefix) => SessionId::new(keys::parse_session_entry(prefix, key)?).ok(),
         }
     }
 
@@ -94,7 +94,7 @@ impl Candidates {
 }
 
 /// Returns whether the criteria can match sessions, which have no client.
-pub(crate) fn hits_sessions(matching: &Criteria) -> bool {
+pub(crate) fn can_match_sessions(matching: &Criteria) -> bool {
     matching.client.is_none()
 }
 
@@ -102,13 +102,13 @@ pub(crate) fn hits_sessions(matching: &Criteria) -> bool {
 /// any other predicate.
 pub(crate) fn sweep(ctx: &mut Context<'_>, command: &SweepRevocation) -> Outcome {
     let rows_max = command.rows_max.clamp(1, limits::SWEEP_ROWS_MAX);
-    if command.revocation == report::SWEPT_AS && ctx.level >= Level::OF_COMPLETE_FEED {
+    if command.revocation == report::SWEEP_SENTINEL && ctx.level >= Level::OF_COMPLETE_FEED {
         return report::sweep(ctx, &command.tenant, rows_max);
     }
-    let nothing = Done::Swept { visited: 0, reclaimed: 0, more: false };
-    let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(nothing) };
-    if tenant.active.first().is_none_or(|oldest| oldest.position != command.revocation) {
-        return Ok(nothing);
+    let empty_result = Done::Swept { visited: 0, reclaimed: 0, more: false };
+    let Some(tenant) = ctx.tenant(&command.tenant)? else { return Ok(empty_result) };
+    if tenant.active_predicates.first().is_none_or(|oldest| oldest.position != command.revocation) {
+        return Ok(empty_result);
     }
     let (visited, marked, done) = step(ctx, &tenant, command.revocation, rows_max)?;
     Ok(Done::Swept { visited, reclaimed: marked, more: !done })
@@ -127,26 +127,26 @@ struct SweptPredicate {
 struct SweepPass(Vec<SweptPredicate>);
 
 impl SweepPass {
-    fn of(rows: TenantRows<'_>, oldest: Position) -> RowsResult<Option<Self>> {
-        let mut walkers: Vec<SweptPredicate> = Vec::new();
-        for active in &rows.tenant.active {
+    fn load(rows: TenantRows<'_>, oldest: Position) -> RowsResult<Option<Self>> {
+        let mut members: Vec<SweptPredicate> = Vec::new();
+        for active in &rows.tenant.active_predicates {
             let key = keys::predicate(rows.id(), active.position);
             let Some(old) = rows.tables.get(&key)? else { continue };
             let predicate = decode_row(&old)?;
-            walkers.push(SweptPredicate { key, old, predicate });
+            members.push(SweptPredicate { key, old, predicate });
         }
-        let Some(SweptPredicate { predicate: first, .. }) = walkers.first() else {
+        let Some(SweptPredicate { predicate: first, .. }) = members.first() else {
             return Ok(None);
         };
-        let begins = first.walk.is_none();
-        let everywhere =
-            matches!(Candidates::of_families(rows.id(), &first.matching), Candidates::All);
-        walkers.retain(|SweptPredicate { predicate, .. }| {
-            let along = everywhere && (begins || predicate.walk == Some(oldest));
-            along || predicate.position == oldest
+        let is_starting = first.walk.is_none();
+        let is_full_scan =
+            matches!(Candidates::for_families(rows.id(), &first.matching), Candidates::All);
+        members.retain(|SweptPredicate { predicate, .. }| {
+            let shares_pass = is_full_scan && (is_starting || predicate.walk == Some(oldest));
+            shares_pass || predicate.position == oldest
         });
-        walkers.iter_mut().for_each(|walker| walker.predicate.walk = Some(oldest));
-        Ok(Some(Self(walkers)))
+        members.iter_mut().for_each(|member| member.predicate.walk = Some(oldest));
+        Ok(Some(Self(members)))
     }
 
     /// Returns the oldest predicate, which determines the visited rows.
@@ -155,13 +155,13 @@ impl SweepPass {
     }
 
     /// Returns the predicate with this position.
-    fn at(&mut self, position: Position) -> Option<&mut Predicate> {
-        let mut predicates = self.0.iter_mut().map(|walker| &mut walker.predicate);
+    fn predicate_at(&mut self, position: Position) -> Option<&mut Predicate> {
+        let mut predicates = self.0.iter_mut().map(|member| &mut member.predicate);
         predicates.find(|predicate| predicate.position == position)
     }
 
-    fn looked(&mut self, rows: usize) {
-        self.0.iter_mut().for_each(|walker| walker.predicate.progress.looked += rows as u64);
+    fn record_scanned(&mut self, rows: usize) {
+        self.0.iter_mut().for_each(|member| member.predicate.progress.looked += rows as u64);
     }
 }
 
@@ -173,48 +173,49 @@ fn step(
     revocation: Position,
     rows_max: u32,
 ) -> RowsResult<(u32, u32, bool)> {
-    let Some(mut walk) = SweepPass::of(ctx.rows_of(tenant), revocation)? else {
+    let Some(mut pass) = SweepPass::load(ctx.tenant_rows(tenant), revocation)? else {
         return Ok((0, 0, true));
     };
-    let mut left = rows_max as usize;
+    let mut remaining = rows_max as usize;
     let mut marked = 0;
-    while left > 0 && walk.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
-        let page = left.min(PAGE_ROWS);
-        let (looked, hit) = sweep_rows(ctx, tenant, &mut walk, page)?;
-        walk.looked(looked);
-        marked += hit;
-        if looked < page && !ctx.tables.is_spent() {
-            let sessions = walk.0.iter().any(|walker| hits_sessions(&walker.predicate.matching));
-            let oldest = walk.oldest();
+    while remaining > 0 && pass.oldest().stage != Stage::Done && !ctx.tables.is_spent() {
+        let page = remaining.min(SCAN_BATCH_ROWS);
+        let (scanned, matched) = sweep_rows(ctx, tenant, &mut pass, page)?;
+        pass.record_scanned(scanned);
+        marked += matched;
+        if scanned < page && !ctx.tables.is_spent() {
+            let sessions =
+                pass.0.iter().any(|member| can_match_sessions(&member.predicate.matching));
+            let oldest = pass.oldest();
             oldest.stage = match oldest.stage {
                 Stage::Families if sessions => Stage::Sessions,
                 _ => Stage::Done,
             };
             oldest.after = None;
         }
-        left -= looked;
+        remaining -= scanned;
     }
-    let done = walk.oldest().stage == Stage::Done;
+    let done = pass.oldest().stage == Stage::Done;
     if done {
-        end(ctx, tenant, walk)?;
+        finish_pass(ctx, tenant, pass)?;
     } else {
-        for SweptPredicate { key, old, predicate } in walk.0 {
+        for SweptPredicate { key, old, predicate } in pass.0 {
             ctx.put(key, Some(&old), encode(&predicate));
         }
     }
-    Ok((rows_max - left as u32, marked, done))
+    Ok((rows_max - remaining as u32, marked, done))
 }
 
 /// Ends the predicates. Their results remain available for a while.
-fn end(ctx: &mut Context<'_>, tenant: &Tenant, walk: SweepPass) -> RowsResult<()> {
-    let predicates = tenant.predicates.saturating_sub(walk.0.len() as u16);
-    for SweptPredicate { key, old, mut predicate } in walk.0 {
+fn finish_pass(ctx: &mut Context<'_>, tenant: &Tenant, pass: SweepPass) -> RowsResult<()> {
+    let predicates = tenant.predicates.saturating_sub(pass.0.len() as u16);
+    for SweptPredicate { key, old, mut predicate } in pass.0 {
         ctx.delete(&key, &old);
         predicate.stage = Stage::Done;
         predicate.progress.done_at = Some(ctx.now);
-        let kept = keys::revocation(&tenant.id, predicate.position);
-        subject_index::update(ctx, &kept, &[], predicate.name().as_slice())?;
-        expiry::write(ctx, kept, &predicate, predicate.forgotten_at())?;
+        let finished_key = keys::revocation(&tenant.id, predicate.position);
+        subject_index::update(ctx, &finished_key, &[], predicate.name().as_slice())?;
+        expiry::write(ctx, finished_key, &predicate, predicate.forgotten_at())?;
         let revocation = predicate.position;
         let progress = predicate.progress;
         ctx.event(&tenant.id, None, EventKind::PredicateSwept { revocation, progress });
@@ -227,45 +228,45 @@ fn end(ctx: &mut Context<'_>, tenant: &Tenant, walk: SweepPass) -> RowsResult<()
 fn sweep_rows(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    walk: &mut SweepPass,
+    pass: &mut SweepPass,
     rows_max: usize,
 ) -> RowsResult<(usize, u32)> {
     let id = &tenant.id;
-    let oldest = walk.oldest();
+    let oldest = pass.oldest();
     let (source, kind) = match oldest.stage {
-        Stage::Families => (Candidates::of_families(id, &oldest.matching), kind::FAMILY),
-        _ => (Candidates::of_sessions(id, &oldest.matching), kind::SESSION),
+        Stage::Families => (Candidates::for_families(id, &oldest.matching), kind::FAMILY),
+        _ => (Candidates::for_sessions(id, &oldest.matching), kind::SESSION),
     };
     let (from, to) = source.range(id, kind, oldest.after.as_ref());
     let rows = ctx.tables.scan(&from, &to, rows_max)?;
-    let mut looked = 0;
+    let mut scanned = 0;
     let mut marked = 0;
     for (key, found) in &rows {
         marked += u32::from(match kind {
-            kind::FAMILY => mark_family(ctx, tenant, walk, &source, key, found)?,
-            _ => mark_session(ctx, tenant, walk, &source, key, found)?,
+            kind::FAMILY => mark_family(ctx, tenant, pass, &source, key, found)?,
+            _ => mark_session(ctx, tenant, pass, &source, key, found)?,
         });
-        looked += 1;
+        scanned += 1;
         if ctx.tables.is_spent() {
             break;
         }
     }
-    if let Some((key, _)) = rows[..looked].last() {
-        walk.oldest().after = Some(key.to_vec());
+    if let Some((key, _)) = rows[..scanned].last() {
+        pass.oldest().after = Some(key.to_vec());
     }
-    Ok((looked, marked))
+    Ok((scanned, marked))
 }
 
 /// Returns whether a login whose retention ends at `at` no longer needs a revocation mark.
 fn is_forgotten(ctx: &Context<'_>, tenant: &Tenant, at: UnixMs) -> RowsResult<bool> {
-    Ok(ctx.now >= at && outliving::revocable(ctx, tenant)?.now >= at)
+    Ok(ctx.now >= at && outliving::revocable_rows(ctx, tenant)?.now >= at)
 }
 
 /// Marks a family's row as revoked if a predicate matches. Returns whether it did.
 fn mark_family(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    walk: &mut SweepPass,
+    pass: &mut SweepPass,
     source: &Candidates,
     key: &[u8],
     found: &Bytes,
@@ -276,24 +277,24 @@ fn mark_family(
     let Some(bytes) = source.row(ctx.tables, &key, found)? else { return Ok(false) };
     let mut row = FamilyRow::decode(&bytes)?;
     // A newer family may have reused the id. That family has its own index entry.
-    let another = created.is_some_and(|created| created != row.created);
-    if another || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
+    let is_id_reused = created.is_some_and(|created| created != row.created);
+    if is_id_reused || row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
-    let hit = predicate::hit_by(tenant, &row.facts(), &row.roots(family));
-    let Some(by) = hit else { return Ok(false) };
-    let Some(predicate) = walk.at(by.position) else { return Ok(false) };
+    let matched = predicate::find_active_match(tenant, &row.matched_fields(), &row.roots(family));
+    let Some(by) = matched else { return Ok(false) };
+    let Some(predicate) = pass.predicate_at(by.position) else { return Ok(false) };
     predicate.progress.families += 1;
-    if ended::wants_to_know(ctx, id)? {
-        let killed = family::killed(ctx.rows_of(tenant), family)?;
-        let killed = killed.filter(|killed| killed.position < by.position);
-        let no_token = tenant.tokens_end(row.idle_expires_at) <= by.at;
-        if killed.is_some() || no_token {
-            ended::was_over(ctx, id, true);
+    if ended::has_streams(ctx, id)? {
+        let earlier = family::find_revocation(ctx.tenant_rows(tenant), family)?;
+        let earlier = earlier.filter(|earlier| earlier.position < by.position);
+        let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= by.at;
+        if earlier.is_some() || tokens_expired {
+            ended::record_already_ended(ctx, id, true);
         }
     }
     let cause = by.cause;
-    row.die(by);
+    row.mark_revoked(by);
     ctx.put(key, Some(&bytes), row.encode());
     ctx.event(id, Some(family), EventKind::FamilyRevoked { cause });
     Ok(true)
@@ -303,7 +304,7 @@ fn mark_family(
 fn mark_session(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
-    walk: &mut SweepPass,
+    pass: &mut SweepPass,
     source: &Candidates,
     key: &[u8],
     found: &Bytes,
@@ -316,21 +317,22 @@ fn mark_session(
     if row.dead.is_some() || is_forgotten(ctx, tenant, row.forgotten_at())? {
         return Ok(false);
     }
-    let hit = predicate::hit_by(tenant, &row.facts(&session), &row.roots(&session));
-    let Some(by) = hit else { return Ok(false) };
-    let Some(predicate) = walk.at(by.position) else { return Ok(false) };
+    let matched =
+        predicate::find_active_match(tenant, &row.matched_fields(&session), &row.roots(&session));
+    let Some(by) = matched else { return Ok(false) };
+    let Some(predicate) = pass.predicate_at(by.position) else { return Ok(false) };
     predicate.progress.sessions += 1;
-    if ended::wants_to_know(ctx, id)? {
-        let rows = ctx.rows_of(tenant);
-        let killed = session::killed(rows, &session, row.created)?;
-        let killed = killed.filter(|killed| killed.position < by.position);
-        let no_token = tenant.tokens_end(row.idle_expires_at) <= by.at;
-        if let Some(killed) = killed {
+    if ended::has_streams(ctx, id)? {
+        let rows = ctx.tenant_rows(tenant);
+        let earlier = session::permanent_revocation(rows, &session, row.created)?;
+        let earlier = earlier.filter(|earlier| earlier.position < by.position);
+        let tokens_expired = tenant.tokens_expired_at(row.idle_expires_at) <= by.at;
+        if let Some(earlier) = earlier {
             let clients_know = ctx.level >= Level::OF_COMPLETE_FEED
-                || revocation::names(rows, &row.roots(&session), &killed)?;
-            ended::was_over(ctx, id, clients_know);
-        } else if no_token {
-            ended::was_over(ctx, id, true);
+                || revocation::names_session_or_subject(rows, &row.roots(&session), &earlier)?;
+            ended::record_already_ended(ctx, id, clients_know);
+        } else if tokens_expired {
+            ended::record_already_ended(ctx, id, true);
         }
     }
     row.dead = Some(by);

@@ -2,8 +2,8 @@
 
 use super::predicate::{Predicate, matches_now};
 use super::spared::Spared;
-use super::sweep::{Candidates, hits_sessions};
-use super::{created, mask_of, replaced, report};
+use super::sweep::{Candidates, can_match_sessions};
+use super::{check_created_before, cutoff_mask, replaced, report};
 use crate::codec::read_row;
 use crate::command::{Criteria, Except};
 use crate::error::Error;
@@ -33,15 +33,15 @@ pub fn revocation(
     tenant: &TenantId,
     revocation: Position,
 ) -> Result<RevocationView, Error> {
-    Tenant::known(tables, tenant)?;
+    Tenant::require(tables, tenant)?;
     let active = read_row(tables, &keys::predicate(tenant, revocation))?;
     if let Some(active) = active.map(Predicate::view) {
         return Ok(active);
     }
     let done: Option<Predicate> = read_row(tables, &keys::revocation(tenant, revocation))?;
     if let Some(done) = done {
-        let known = Some(done).filter(|done| now < done.forgotten_at()).map(Predicate::view);
-        return Ok(known.ok_or(Refusal::NotFound)?);
+        let loaded = Some(done).filter(|done| now < done.forgotten_at()).map(Predicate::view);
+        return Ok(loaded.ok_or(Refusal::NotFound)?);
     }
     Ok(cutoff(tables, now, tenant, revocation)?.ok_or(Refusal::NotFound)?)
 }
@@ -65,8 +65,9 @@ fn cutoff(
         let Change::Cutoff { subject, client, device, session, except } = change else { continue };
         let matching = Criteria { subject, client, device, session, ..Criteria::default() };
         let names = matching.keys();
-        let newest = read_row(tables, &keys::cutoff(id, mask_of(names), names))?;
-        let row = newest.map_or(Ok(None), |newest| replaced::at(tables, id, newest, revocation))?;
+        let newest = read_row(tables, &keys::cutoff(id, cutoff_mask(names), names))?;
+        let row =
+            newest.map_or(Ok(None), |newest| replaced::find_at(tables, id, newest, revocation))?;
         return Ok(Some(RevocationView {
             revocation,
             at: entry.at,
@@ -87,8 +88,8 @@ pub struct DueSweep {
     /// The position of the tenant's oldest active predicate, or zero if only reports of ended
     /// logins are pending.
     pub revocation: Position,
-    /// Whether the tenant has at least [`limits::PREDICATES_CROWD`] active predicates, so that
-    /// callers may be waiting for capacity.
+    /// Whether the tenant has at least [`limits::PREDICATES_HIGH_WATERMARK`] active predicates, so
+    /// that callers may be waiting for capacity.
     pub crowded: bool,
 }
 
@@ -102,19 +103,19 @@ pub fn next_revocation_sweep(
 ) -> Result<Option<DueSweep>, TablesError> {
     for after in [after, None] {
         let first_key = |kind| -> RowsResult<_> {
-            let (from, to) = keys::revocation::behind_tenant(kind, after);
+            let (from, to) = keys::revocation::range_after_tenant(kind, after);
             Ok(tables.scan(&from, &to, 1)?.pop().map(|(key, _)| key))
         };
         let predicate =
-            first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::active_of(&key));
-        let reporting = first_key(kind::REPORT)?.and_then(|key| keys::tenant_of(&key));
-        let due = predicate.into_iter().chain(reporting.map(|id| (id, report::SWEPT_AS)));
+            first_key(kind::PREDICATE)?.and_then(|key| keys::revocation::parse_active(&key));
+        let reporting = first_key(kind::REPORT)?.and_then(|key| keys::parse_tenant(&key));
+        let due = predicate.into_iter().chain(reporting.map(|id| (id, report::SWEEP_SENTINEL)));
         let Some((tenant, revocation)) = due.min_by_key(|(id, _)| keys::tenant(id)) else {
             continue;
         };
-        let (from, to) = keys::all_of_tenant(kind::PREDICATE, &tenant);
-        let active = tables.scan(&from, &to, limits::PREDICATES_CROWD)?.len();
-        let crowded = active >= limits::PREDICATES_CROWD;
+        let (from, to) = keys::tenant_range(kind::PREDICATE, &tenant);
+        let active = tables.scan(&from, &to, limits::PREDICATES_HIGH_WATERMARK)?.len();
+        let crowded = active >= limits::PREDICATES_HIGH_WATERMARK;
         return Ok(Some(DueSweep { tenant, revocation, crowded }));
     }
     Ok(None)
@@ -125,8 +126,8 @@ pub fn next_revocation_sweep(
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
 pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Option<UnixMs>> {
-    if due.revocation == report::SWEPT_AS {
-        return report::views_wait_since(tables, &due.tenant);
+    if due.revocation == report::SWEEP_SENTINEL {
+        return report::views_pending_since(tables, &due.tenant);
     }
     let predicate = read_row::<Predicate>(tables, &keys::predicate(&due.tenant, due.revocation))?;
     Ok(predicate.map(|predicate| predicate.at))
@@ -137,34 +138,43 @@ pub fn sweep_due_since(tables: &dyn ReadTables, due: &DueSweep) -> RowsResult<Op
 pub enum MatchScope {
     /// The logins that a revocation with these exceptions would revoke now: all direct matches that
     /// are active or suspended.
-    Would(Except),
+    Proposed(Except),
     /// The direct matches that the revocation at this position was the first to revoke. The count
     /// is stable until their rows are removed.
-    Has(Position),
+    Applied(Position),
 }
 
 /// Counts matching families and sessions incrementally. Visits up to [`limits::COUNT_EXACT_MAX`] of
 /// each.
 #[derive(Debug, Clone)]
-pub(crate) struct LoginWalk {
+pub(crate) struct LoginCounter {
     matching: Criteria,
-    counted: MatchScope,
+    scope: MatchScope,
     spared: Option<Spared>,
-    sessions: bool,
+    in_session_stage: bool,
     after: Option<Vec<u8>>,
     /// The number of visited families, or of visited sessions in the second stage.
-    looked: u64,
+    scanned: u64,
     found: u64,
     count: MatchCount,
 }
 
-impl LoginWalk {
+impl LoginCounter {
     /// Creates a counter that has not visited any row.
-    pub(crate) fn new(matching: Criteria, counted: MatchScope) -> Self {
+    pub(crate) fn new(matching: Criteria, scope: MatchScope) -> Self {
         let count = MatchCount { exact: true, ..MatchCount::default() };
         let spared = None;
         let after = None;
-        Self { matching, counted, spared, sessions: false, after, looked: 0, found: 0, count }
+        Self {
+            matching,
+            scope,
+            spared,
+            in_session_stage: false,
+            after,
+            scanned: 0,
+            found: 0,
+            count,
+        }
     }
 
     /// Visits up to `rows_max` more rows. Returns the count once it is complete.
@@ -179,49 +189,49 @@ impl LoginWalk {
         tenant: &TenantId,
         rows_max: usize,
     ) -> Result<Option<MatchCount>, Error> {
-        let known = Tenant::known(tables, tenant)?;
-        let rows = known.rows(tables, now);
-        if let (None, MatchScope::Would(except)) = (&self.spared, &self.counted) {
+        let loaded = Tenant::require(tables, tenant)?;
+        let rows = loaded.rows(tables, now);
+        if let (None, MatchScope::Proposed(except)) = (&self.spared, &self.scope) {
             self.matching.check()?;
             except.check()?;
-            created(&self.matching, now)?;
-            self.spared = Some(Spared::alive(rows, &self.matching, except)?);
+            check_created_before(&self.matching, now)?;
+            self.spared = Some(Spared::resolve(rows, &self.matching, except)?);
         }
-        let left = limits::COUNT_EXACT_MAX - self.looked;
-        let rows_max = rows_max.clamp(1, usize::try_from(left).unwrap_or(usize::MAX).max(1));
-        let seen = if self.sessions {
-            self.look_at_sessions(rows, rows_max)?
+        let remaining = limits::COUNT_EXACT_MAX - self.scanned;
+        let rows_max = rows_max.clamp(1, usize::try_from(remaining).unwrap_or(usize::MAX).max(1));
+        let visited = if self.in_session_stage {
+            self.scan_sessions(rows, rows_max)?
         } else {
-            self.look_at_families(rows, rows_max)?
+            self.scan_families(rows, rows_max)?
         };
         // A family scan stops early when the budget is exhausted. Sessions have no costly ancestor
         // chains.
-        let is_cut_short = !self.sessions && seen > 0 && tables.is_spent();
-        let through = seen < rows_max && !is_cut_short;
-        if !through && self.looked < limits::COUNT_EXACT_MAX {
+        let is_cut_short = !self.in_session_stage && visited > 0 && tables.is_spent();
+        let is_complete = visited < rows_max && !is_cut_short;
+        if !is_complete && self.scanned < limits::COUNT_EXACT_MAX {
             return Ok(None);
         }
-        self.close(rows, through)?;
-        let more = !self.sessions && hits_sessions(&self.matching);
-self.sessions = true;
-self.after = None;
-self.looked = 0;
-self.found = 0;
+        self.finish_stage(rows, is_complete)?;
+        let more = !self.in_session_stage && can_match_sessions(&self.matching);
+        self.in_session_stage = true;
+        self.after = None;
+        self.scanned = 0;
+        self.found = 0;
         Ok((!more).then_some(self.count))
     }
 
     /// Ends the current stage.
-    fn close(&mut self, rows: TenantRows<'_>, through: bool) -> RowsResult<()> {
-        self.count.exact &= through;
-        if self.sessions {
+    fn finish_stage(&mut self, rows: TenantRows<'_>, is_complete: bool) -> RowsResult<()> {
+        self.count.exact &= is_complete;
+        if self.in_session_stage {
             self.count.sessions = self.found;
             return Ok(());
         }
         self.count.families = self.found;
-        if !through {
-            let source = Candidates::of_families(rows.id(), &self.matching);
+        if !is_complete {
+            let source = Candidates::for_families(rows.id(), &self.matching);
             let total = match source {
-                Candidates::All => index::kept(rows.tables, rows.id())?,
+                Candidates::All => index::family_count(rows.tables, rows.id())?,
                 Candidates::Index(_) => {
                     let (from, to) = source.range(rows.id(), kind::FAMILY, None);
                     rows.tables.scan(&from, &to, INDEX_COUNTED_MAX)?.len() as u64
@@ -229,69 +239,69 @@ self.found = 0;
             };
             // Extrapolate from the visited families, which are ordered by their random ids or by
             // creation.
-            let scaled = u128::from(self.found) * u128::from(total.max(self.looked));
-            let scaled = scaled / u128::from(self.looked.max(1));
+            let scaled = u128::from(self.found) * u128::from(total.max(self.scanned));
+            let scaled = scaled / u128::from(self.scanned.max(1));
             self.count.families = u64::try_from(scaled).unwrap_or(u64::MAX);
         }
         Ok(())
     }
 
     /// Counts a matching family or session if the revocation applies to it.
-    fn add(&mut self, roots: &Roots<'_>, lives: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
-        self.found += u64::from(self.hits(roots, lives, by, ends_at));
+    fn add(&mut self, roots: &Roots<'_>, is_live: bool, by: Option<&RevokedBy>, ends_at: UnixMs) {
+        self.found += u64::from(self.applies_to(roots, is_live, by, ends_at));
     }
 
     /// Returns whether the revocation applies to a matching login that expires at `ends_at`.
     /// `is_live` is also true for a suspended login.
-    pub(crate) fn hits(
+    pub(crate) fn applies_to(
         &self,
         roots: &Roots<'_>,
-        lives: bool,
+        is_live: bool,
         by: Option<&RevokedBy>,
         ends_at: UnixMs,
     ) -> bool {
-        match (&self.counted, &self.spared) {
-            (MatchScope::Would(_), spared) => {
-                lives && spared.as_ref().is_none_or(|spared| !spared.spares(roots))
+        match (&self.scope, &self.spared) {
+            (MatchScope::Proposed(_), spared) => {
+                is_live && spared.as_ref().is_none_or(|spared| !spared.spares(roots))
             }
-            (MatchScope::Has(revocation), _) => {
+            (MatchScope::Applied(revocation), _) => {
                 by.is_some_and(|by| by.position == *revocation && by.at < ends_at)
             }
         }
     }
 
-    fn look_at_families(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
-        let source = Candidates::of_families(rows.id(), &self.matching);
+    fn scan_families(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
+        let source = Candidates::for_families(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::FAMILY, self.after.as_ref());
         let found = rows.tables.scan(&from, &to, rows_max)?;
-        let mut seen = 0;
+        let mut visited = 0;
         for (key, _) in &found {
-            if seen > 0 && rows.tables.is_spent() {
+            if visited > 0 && rows.tables.is_spent() {
                 break;
             }
-            seen += 1;
+            visited += 1;
             let Some((family, created)) = source.family(key) else { continue };
             let Some(loaded) = family::load(rows, family)? else { continue };
             let row = &loaded.row;
-            let another = created.is_some_and(|created| created != row.created);
-            if another || !matches_now(&self.matching, rows, &row.facts())? {
+            let is_id_reused = created.is_some_and(|created| created != row.created);
+            if is_id_reused || !matches_now(&self.matching, rows, &row.matched_fields())? {
                 continue;
             }
             let liveness = loaded.liveness(rows.now, rows.now);
-            let lives = matches!(liveness, Liveness::Alive | Liveness::Suspended(_));
-            self.add(&row.roots(family), lives, loaded.revoked.as_ref(), row.idle_expires_at);
+            let is_live = matches!(liveness, Liveness::Active | Liveness::Suspended(_));
+            self.add(&row.roots(family), is_live, loaded.revoked.as_ref(), row.idle_expires_at);
         }
-        if let Some((key, _)) = found[..seen].last() {
+        if let Some((key, _)) = found[..visited].last() {
             self.after = Some(key.to_vec());
         }
-        self.looked += seen as u64;
-        Ok(seen)
+        self.scanned += visited as u64;
+        Ok(visited)
     }
 
-    fn look_at_sessions(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
-        let source = Candidates::of_sessions(rows.id(), &self.matching);
+    fn scan_sessions(&mut self, rows: TenantRows<'_>, rows_max: usize) -> RowsResult<usize> {
+        let source = Candidates::for_sessions(rows.id(), &self.matching);
         let (from, to) = source.range(rows.id(), kind::SESSION, self.after.as_ref());
-        let (names, looked) = match &self.matching.session {
+        let (names, scanned) = match &self.matching.session {
             Some(name) => (vec![name.clone()], 0),
             None => {
                 let found = rows.tables.scan(&from, &to, rows_max)?;
@@ -300,15 +310,15 @@ self.found = 0;
                 (names, found.len())
             }
         };
-        self.looked += looked as u64;
+        self.scanned += scanned as u64;
         for name in names {
             let Some(loaded) = session::load(rows, &name)? else { continue };
             let row = &loaded.row;
-            if matches_now(&self.matching, rows, &row.facts(&name))? {
-                let lives = loaded.ended(rows.now).is_none();
-                self.add(&row.roots(&name), lives, loaded.revoked.as_ref(), row.idle_expires_at);
+            if matches_now(&self.matching, rows, &row.matched_fields(&name))? {
+                let is_live = loaded.ended(rows.now).is_none();
+                self.add(&row.roots(&name), is_live, loaded.revoked.as_ref(), row.idle_expires_at);
             }
         }
-        Ok(looked)
+        Ok(scanned)
     }
 }

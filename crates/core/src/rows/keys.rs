@@ -42,9 +42,9 @@ const _: () = assert!(matches!(
     ]
 ));
 
-fn start(kind: u8, tenant: &TenantId, more: usize) -> Vec<u8> {
+fn start(kind: u8, tenant: &TenantId, extra_bytes: usize) -> Vec<u8> {
     let tenant = tenant.as_str().as_bytes();
-    let mut key = Vec::with_capacity(3 + tenant.len() + more);
+    let mut key = Vec::with_capacity(3 + tenant.len() + extra_bytes);
     key.push(kind);
     push_text(&mut key, tenant);
     key
@@ -137,12 +137,12 @@ pub(crate) fn all(kind: u8) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Returns the range of a tenant's rows of a kind.
-pub(crate) fn all_of_tenant(kind: u8, tenant: &TenantId) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn tenant_range(kind: u8, tenant: &TenantId) -> (Vec<u8>, Vec<u8>) {
     range(start(kind, tenant, 0))
 }
 
 /// Returns the smallest key that sorts after `key`.
-pub(crate) fn behind(key: &[u8]) -> Vec<u8> {
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
@@ -164,12 +164,12 @@ pub(crate) fn split_tenant(key: &[u8]) -> Option<(TenantId, &[u8])> {
 }
 
 /// Returns the tenant of a key.
-pub(crate) fn tenant_of(key: &[u8]) -> Option<TenantId> {
+pub(crate) fn parse_tenant(key: &[u8]) -> Option<TenantId> {
     split_tenant(key).map(|(tenant, _)| tenant)
 }
 
 /// Returns the tenant and the name that follows it.
-pub(crate) fn name_of(key: &[u8]) -> Option<(TenantId, &str)> {
+pub(crate) fn parse_name(key: &[u8]) -> Option<(TenantId, &str)> {
     let (tenant, rest) = split_tenant(key)?;
     Some((tenant, take_text(rest)?.0))
 }
@@ -201,11 +201,11 @@ pub(crate) fn identity(name: &IdentityName) -> Vec<u8> {
 
 /// Returns the range of all identities.
 pub(crate) fn all_identities() -> (Vec<u8>, Vec<u8>) {
-    (behind(&identity_changes()), vec![kind::IDENTITY + 1])
+    (successor(&identity_changes()), vec![kind::IDENTITY + 1])
 }
 
 /// Returns the identity in a key.
-pub(crate) fn identity_of(key: &[u8]) -> Option<IdentityName> {
+pub(crate) fn parse_identity(key: &[u8]) -> Option<IdentityName> {
     let name = key.strip_prefix(&identity_changes())?;
     IdentityName::new(std::str::from_utf8(name).ok()?).ok()
 }
@@ -215,7 +215,7 @@ pub(crate) fn member_name(member: u64) -> Vec<u8> {
 }
 
 /// Returns the member in a key of kind [`kind::MEMBER_NAME`].
-pub(crate) fn member_of(key: &[u8]) -> Option<u64> {
+pub(crate) fn parse_member(key: &[u8]) -> Option<u64> {
     take_number(key.strip_prefix(&[kind::MEMBER_NAME, 0, 0])?)
 }
 
@@ -224,7 +224,7 @@ pub(crate) fn audit_chain(chain: ChainId) -> Vec<u8> {
 }
 
 /// Returns the audit chain in a key.
-pub(crate) fn audit_chain_of(key: &[u8]) -> Option<ChainId> {
+pub(crate) fn parse_audit_chain(key: &[u8]) -> Option<ChainId> {
     let id = key.strip_prefix(&[kind::AUDIT, 0, 0])?;
     id.try_into().ok().map(ChainId)
 }
@@ -247,11 +247,11 @@ pub(crate) fn oauth_client(tenant: &TenantId, id: &ClientId) -> Vec<u8> {
 
 /// Returns the range of all OAuth clients.
 pub(crate) fn all_oauth_clients() -> (Vec<u8>, Vec<u8>) {
-    (behind(&oauth_client_count()), vec![kind::OAUTH_CLIENT + 1])
+    (successor(&oauth_client_count()), vec![kind::OAUTH_CLIENT + 1])
 }
 
 /// Returns the tenant and the id of an OAuth client from its key.
-pub(crate) fn oauth_client_of(key: &[u8]) -> Option<(TenantId, ClientId)> {
+pub(crate) fn parse_oauth_client(key: &[u8]) -> Option<(TenantId, ClientId)> {
     let (id, tenant) = take_text(key.strip_prefix(&oauth_client_count())?)?;
     let tenant = std::str::from_utf8(tenant).ok()?;
     Some((TenantId::new(tenant).ok()?, ClientId::new(id).ok()?))
@@ -268,29 +268,29 @@ pub(crate) fn cutoff(tenant: &TenantId, mask: u8, names: [Option<&str>; 4]) -> V
 }
 
 /// Returns the names in the key of a cutoff, in the order subject, client, device, session.
-pub(crate) fn cut_names(key: &[u8]) -> Option<[Option<&str>; 4]> {
+pub(crate) fn parse_cutoff_names(key: &[u8]) -> Option<[Option<&str>; 4]> {
     let (mask, mut rest) = split_tenant(key)?.1.split_first()?;
     let mut names = [None; 4];
     for (bit, name) in names.iter_mut().enumerate() {
         if mask & (1 << bit) == 0 {
             continue;
         }
-        let (text, more) = take_text(rest)?;
-*name = Some(text);
-rest = more;
+        let (text, remainder) = take_text(rest)?;
+        *name = Some(text);
+        rest = remainder;
     }
     Some(names)
 }
 
 /// Returns the tenant and the subject in a key of kind [`kind::ERASED`].
-pub(crate) fn erased_of(key: &[u8]) -> Option<(TenantId, SubjectId)> {
-    let (tenant, subject) = name_of(key)?;
+pub(crate) fn parse_erased(key: &[u8]) -> Option<(TenantId, SubjectId)> {
+    let (tenant, subject) = parse_name(key)?;
     Some((tenant, SubjectId::new(subject).ok()?))
 }
 
 /// Returns the stream in a key of kind [`kind::STREAM`].
-pub(crate) fn stream_of(key: &[u8]) -> Option<StreamId> {
-    StreamId::new(name_of(key)?.1).ok()
+pub(crate) fn parse_stream(key: &[u8]) -> Option<StreamId> {
+    StreamId::new(parse_name(key)?.1).ok()
 }
 
 /// Returns the key of the row that counts a tenant's access tokens in status lists.
@@ -309,17 +309,17 @@ pub(crate) fn tracked_index(key: &[u8]) -> Option<u64> {
 }
 
 /// Returns the key of a suspension: the kind of root, and its name.
-pub(crate) fn suspension(tenant: &TenantId, what: u8, name: &str) -> Vec<u8> {
+pub(crate) fn suspension(tenant: &TenantId, tag: u8, name: &str) -> Vec<u8> {
     let mut key = start(kind::SUSPENSION, tenant, 64);
-    key.push(what);
+    key.push(tag);
     push_text(&mut key, name.as_bytes());
     key
 }
 
 /// Returns the kind of root and its name in the key of a suspension.
-pub(crate) fn suspended(key: &[u8]) -> Option<(u8, &str)> {
-    let (what, name) = split_tenant(key)?.1.split_first()?;
-    Some((*what, take_text(name)?.0))
+pub(crate) fn parse_suspension(key: &[u8]) -> Option<(u8, &str)> {
+    let (tag, name) = split_tenant(key)?.1.split_first()?;
+    Some((*tag, take_text(name)?.0))
 }
 
 pub(crate) fn family(tenant: &TenantId, family: FamilyId) -> Vec<u8> {
@@ -336,21 +336,21 @@ pub(crate) fn trail_page(tenant: &TenantId, family: FamilyId, page: u64) -> Vec<
 }
 
 /// Returns the tenant and the family in a key of kind [`kind::FAMILY`].
-pub(crate) fn family_of(key: &[u8]) -> Option<(TenantId, FamilyId)> {
+pub(crate) fn parse_family(key: &[u8]) -> Option<(TenantId, FamilyId)> {
     let (tenant, rest) = split_tenant(key)?;
     Some((tenant, FamilyId::from_slice(rest).ok()?))
 }
 
 /// Returns the session in a key of kind [`kind::SESSION`].
-pub(crate) fn session_of(key: &[u8]) -> Option<SessionId> {
-    SessionId::new(name_of(key)?.1).ok()
+pub(crate) fn parse_session(key: &[u8]) -> Option<SessionId> {
+    SessionId::new(parse_name(key)?.1).ok()
 }
 
 /// The types of rows of kind [`kind::FAMILY_INDEX`]. In the key, names follow the type. In an
 /// index, the creation and id of a family follow the names.
 pub(crate) mod index {
     /// The number of family rows of the tenant.
-    pub(crate) const KEPT: u8 = 0;
+    pub(crate) const COUNT: u8 = 0;
     pub(crate) const SUBJECT: u8 = 1;
     pub(crate) const CLIENT: u8 = 2;
     pub(crate) const SUBJECT_CLIENT: u8 = 3;
@@ -364,21 +364,21 @@ pub(crate) mod index {
 }
 
 /// Returns the index or roster that a key belongs to.
-pub(crate) fn family_index_of(key: &[u8]) -> Option<u8> {
+pub(crate) fn parse_family_index(key: &[u8]) -> Option<u8> {
     split_tenant(key)?.1.first().copied()
 }
 
 /// Returns the prefix of all keys of one index, or the whole key of a roster.
-pub(crate) fn family_index(tenant: &TenantId, what: u8, names: &[&str]) -> Vec<u8> {
-    let more = names.iter().map(|name| 2 + name.len()).sum::<usize>();
-    let mut key = start(kind::FAMILY_INDEX, tenant, 1 + more + INDEX_TAIL);
-    key.push(what);
+pub(crate) fn family_index(tenant: &TenantId, tag: u8, names: &[&str]) -> Vec<u8> {
+    let extra_bytes = names.iter().map(|name| 2 + name.len()).sum::<usize>();
+    let mut key = start(kind::FAMILY_INDEX, tenant, 1 + extra_bytes + INDEX_SUFFIX_BYTES);
+    key.push(tag);
     names.iter().for_each(|name| push_text(&mut key, name.as_bytes()));
     key
 }
 
 /// The length of an index key's suffix: the creation position and the family id.
-const INDEX_TAIL: usize = 24;
+const INDEX_SUFFIX_BYTES: usize = 24;
 
 /// Returns the key of a family's index entry. Sorted by creation.
 pub(crate) fn index_entry(mut index: Vec<u8>, created: Position, family: FamilyId) -> Vec<u8> {
@@ -389,7 +389,7 @@ pub(crate) fn index_entry(mut index: Vec<u8>, created: Position, family: FamilyI
 
 /// Returns the position of creation and the family in an index entry.
 pub(crate) fn index_target(entry: &[u8]) -> Option<(Position, FamilyId)> {
-    let tail = entry.last_chunk::<INDEX_TAIL>()?;
+    let tail = entry.last_chunk::<INDEX_SUFFIX_BYTES>()?;
     let (created, family) = tail.split_first_chunk::<8>()?;
     Some((Position(u64::from_be_bytes(*created)), FamilyId::from_slice(family).ok()?))
 }
@@ -398,7 +398,7 @@ pub(crate) fn index_target(entry: &[u8]) -> Option<(Position, FamilyId)> {
 #[derive(Clone, Copy)]
 pub(crate) enum SessionIndex {
     /// The sessions of a subject.
-    OfSubject = 1,
+    BySubject = 1,
     /// The clients of a session.
     Clients = 2,
 }
@@ -418,7 +418,7 @@ pub(crate) fn session_entry(mut prefix: Vec<u8>, entry: &str) -> Vec<u8> {
 }
 
 /// Returns the session or client in an entry under `prefix`.
-pub(crate) fn session_entry_of<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
+pub(crate) fn parse_session_entry<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
     Some(take_text(key.strip_prefix(prefix)?)?.0)
 }
 
@@ -427,7 +427,7 @@ mod ancestor {
     /// Maps a digest to its family and generation.
     pub(crate) const BY_DIGEST: u8 = 0;
     /// Maps a family and generation to a digest, so that the digest can be removed.
-    pub(crate) const OF_FAMILY: u8 = 1;
+    pub(crate) const BY_FAMILY: u8 = 1;
     /// The sweep visits this row to remove all rows of a family.
     pub(crate) const CHAIN: u8 = 2;
 }
@@ -448,19 +448,19 @@ pub(crate) fn is_ancestor(key: &[u8]) -> bool {
 /// Returns the key of the row that the sweep visits when it may remove a family's chain. `created`
 /// distinguishes families that had the same id one after the other.
 pub(crate) fn chain(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
-    of_life(ancestor::CHAIN, tenant, family, created)
+    family_instance_key(ancestor::CHAIN, tenant, family, created)
 }
 
 /// Returns the tenant, family and creation in a key of [`chain`].
-pub(crate) fn chain_of(key: &[u8]) -> Option<(TenantId, FamilyId, Position)> {
+pub(crate) fn parse_chain(key: &[u8]) -> Option<(TenantId, FamilyId, Position)> {
     let (tenant, rest) = split_tenant(key)?;
     let (family, created) = rest.get(1..)?.split_at_checked(16)?;
     Some((tenant, FamilyId::from_slice(family).ok()?, Position(take_number(created)?)))
 }
 
-fn of_life(what: u8, tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
+fn family_instance_key(tag: u8, tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
     let mut key = start(kind::ANCESTOR, tenant, 49);
-    key.push(what);
+    key.push(tag);
     key.extend_from_slice(&family.0);
     key.extend_from_slice(&created.0.to_be_bytes());
     key
@@ -468,11 +468,11 @@ fn of_life(what: u8, tenant: &TenantId, family: FamilyId, created: Position) -> 
 
 /// Returns the prefix of the keys of all digests of a family that was created at `created`.
 pub(crate) fn links(tenant: &TenantId, family: FamilyId, created: Position) -> Vec<u8> {
-    of_life(ancestor::OF_FAMILY, tenant, family, created)
+    family_instance_key(ancestor::BY_FAMILY, tenant, family, created)
 }
 
 /// Returns the prefix of the keys of one generation's digests; `links` is the family's prefix.
-pub(crate) fn links_of(mut links: Vec<u8>, generation: Generation) -> Vec<u8> {
+pub(crate) fn generation_links(mut links: Vec<u8>, generation: Generation) -> Vec<u8> {
     links.extend_from_slice(&generation.0.to_be_bytes());
     links
 }
@@ -565,7 +565,7 @@ pub(crate) fn lease_due_from(due: LeaseMs) -> Vec<u8> {
 }
 
 /// Returns the tenant and the lock in the key of any kind of lock row, and a waiter's position.
-pub(crate) fn lock_of(key: &[u8]) -> Option<(TenantId, LockName, Option<Position>)> {
+pub(crate) fn parse_lock(key: &[u8]) -> Option<(TenantId, LockName, Option<Position>)> {
     let (tenant, rest) = split_tenant(key)?;
     let (lock, rest) = take_text(rest)?;
     Some((tenant, LockName::new(lock).ok()?, take_number(rest).map(Position)))
@@ -577,7 +577,7 @@ mod tests {
 
     /// One in 256 digests ends with 0xff.
     #[test]
-    fn a_range_ends_before_the_next_prefix() {
+    fn prefix_range_ends_before_the_next_prefix() {
         let end = |prefix: &[u8]| range(prefix.to_vec()).1;
         assert_eq!(end(&[0x47, 0x01]), [0x47, 0x02]);
         assert_eq!(end(&[0x47, 0x01, 0xff, 0xff]), [0x47, 0x02]);

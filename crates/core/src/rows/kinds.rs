@@ -25,23 +25,24 @@ macro_rules! every_kind {
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// A tenant's settings. Pinned.
             0x01 TENANT tenant [tenant] [crate::tenant::TenantRow]
-                clock [moves |by, row| by.tenant(row)] person [nobody] backup [kept] due [never]
+                clock [moves |by, row| by.correct_tenant(row)] person [nobody] backup [kept]
+                due [never]
             /// A tenant's keys. Pinned.
             0x02 TENANT_KEYS tenant_keys [tenant] [crate::tenant::TenantKeysRow]
                 clock [stays "an old key is kept longer"] person [nobody] backup [kept] due [never]
             /// A cutoff. Pinned.
             0x03 CUTOFF cutoff [tenant, cutoff] [crate::revocation::Cutoff]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [by crate::revocation::visit]
             /// The suspension of a subject, client or tenant. Pinned.
             0x04 SUSPENSION suspension [tenant, suspension]
                 [crate::revocation::suspension::Suspended]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.by().position] backup [kept] due [never]
             /// The newest `RequireReauthentication` of a subject. Pinned.
             0x05 REAUTHENTICATION reauthentication [tenant, text subject]
                 [crate::revocation::Cutoff]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [named |row| row.position] backup [kept] due [ends |row| row.ends_at()]
             /// The last jump of the clock, or where it was undone. Pinned.
             0x06 CLOCK_JUMP clock_jump [no_tenant] [crate::context::clock::Jump]
@@ -58,8 +59,8 @@ macro_rules! every_kind {
             /// A predicate whose sweep has not finished. Pinned.
             0x0a PREDICATE predicate [tenant, number revocation]
                 [crate::revocation::predicate::Predicate]
-                clock [moves |by, row| by.revocation(row)]
-                person [shown is_revocation_of] backup [kept] due [never]
+                clock [moves |by, row| by.correct_predicate(row)]
+                person [shown owns_predicate] backup [kept] due [never]
             /// An identity that may call the store, and the number of changes to identities.
             /// Pinned.
             0x0b IDENTITY identity [no_tenant, rest identity] [by identity]
@@ -76,11 +77,11 @@ macro_rules! every_kind {
                 clock [stays "shown to operators, or named by them"]
                 person [nobody] backup [kept] due [never]
             /// The issuer that signs for a tenant. Pinned.
-            0x0f ISSUER issuer [tenant] [crate::signals::issuer::KeptIssuer]
-                clock [moves |by, row| by.issuer(&mut row.issuer)]
+            0x0f ISSUER issuer [tenant] [crate::signals::issuer::StoredIssuer]
+                clock [moves |by, row| by.correct_issuer(&mut row.issuer)]
                 person [nobody] backup [kept] due [never]
             /// A stream of a tenant's revocation events to one receiver. Pinned.
-            0x10 STREAM stream [tenant, text stream] [crate::signals::stream::KeptStream]
+            0x10 STREAM stream [tenant, text stream] [crate::signals::stream::StoredStream]
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
 
             /// The deletion of all Redis keys of a database, until the sweep has removed them.
@@ -98,60 +99,61 @@ macro_rules! every_kind {
                 clock [stays "no instant"] person [nobody] backup [kept] due [never]
             /// The latest outages of the cluster. Pinned.
             0x14 OUTAGES outages [no_tenant] [crate::context::outages::Interruptions]
-                clock [moves |by, row| row.correct(|at| by.instant(at))]
+                clock [moves |by, row| row.correct(|at| by.shift(at))]
                 person [nobody] backup [out] due [never]
             /// An unfinished report of the logins that a revocation has ended. Pinned.
             0x15 REPORT report [tenant, number purpose, digest logins]
                 [crate::revocation::report::PendingReport]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [never]
             /// The point up to which the sweep has truncated a tenant's feed. Pinned.
             0x16 FEED_START feed_start [tenant] [crate::revocation::horizon::FeedStart]
-                clock [moves |by, row| by.instant(&mut row.removed_at)
-                    | by.instant(&mut row.recorded_since) | by.instant(&mut row.checked_at)]
+                clock [moves |by, row| by.shift(&mut row.removed_at)
+                    | by.shift(&mut row.recorded_since) | by.shift(&mut row.checked_at)]
                 person [nobody] backup [kept] due [never]
 
             /// A family of refresh tokens.
             0x40 FAMILY family [tenant, family] [own crate::family::FamilyRow]
-                clock [by family] person [by is_family_of without_name] backup [by unsealed]
+                clock [by correct_family] person [by owns_family erase_family] backup [by unseal]
                 due [by crate::family::reclaim::visit]
             /// A remembered reply.
             0x41 REPLY reply [tenant, request] [crate::request::Remembered]
-                clock [moves |by, row| by.reply(row)]
+                clock [moves |by, row| by.correct_reply(row)]
                 person [nobody] backup [out] due [by crate::request::visit]
             /// An entry of the expiry index.
             0x42 EXPIRY expiry [no_tenant, millis due_unix_ms, target] [()]
                 clock [stays "moves with its target"]
-                person [by led_to_subject nothing] backup [by led_to] due [never]
+                person [by is_orphaned_entry erase_entry] backup [by keep_if_target_kept]
+                due [never]
             /// A session.
             0x43 SESSION session [tenant, text session] [crate::session::SessionRow]
-                clock [by session] person [by is_session_of session_without_name] backup [kept]
+                clock [by correct_session] person [by owns_session erase_session] backup [kept]
                 due [by crate::session::visit]
             /// Entries that find families by their roots, rosters of caps, and the number of family
             /// rows.
             0x44 FAMILY_INDEX family_index [tenant, family_index] [by family_index]
-                clock [stays "no instant"] person [by is_named roster] backup [kept]
+                clock [stays "no instant"] person [by always_matches erase_roster] backup [kept]
                 due [by crate::family::cap::visit]
             /// Digests of opaque tokens, and which of them each family has had.
             0x45 ANCESTOR ancestor [tenant, ancestor] [by ancestor]
-                clock [by ancestor] person [nobody] backup [kept]
+                clock [by correct_ancestor] person [nobody] backup [kept]
                 due [in_steps crate::family::opaque::visit]
             /// An entry of a session's indexes: by subject, and its clients.
             0x46 SESSION_INDEX session_index [tenant, session_index] [crate::session::IndexRow]
-                clock [moves |by, row| by.made(row.session) && by.instant(&mut row.forgotten_at)]
+                clock [moves |by, row| by.is_new(row.session) && by.shift(&mut row.forgotten_at)]
                 person [named |row| row.session] backup [kept] due [ends |row| row.forgotten_at]
             /// A record.
             0x47 RECORD record [tenant, text record_kind, digest key]
                 [crate::record::RecordRow]
                 clock [stays "moved before, with its entries of indexes"]
-                person [by is_record_of no_record] backup [kept] due [with_others]
+                person [by owns_record erase_record] backup [kept] due [with_others]
             /// An entry of an index of records.
             0x48 RECORD_INDEX record_index [tenant, text record_kind, record_index] [()]
                 clock [stays "moves with its record"] person [nobody] backup [kept] due [never]
             /// A counter of failed record lookups.
             0x49 ATTEMPTS attempts [tenant, text record_kind, guesser]
                 [crate::record::attempts::Misses]
-                clock [moves |by, row| by.instant(&mut row.ends_at)]
+                clock [moves |by, row| by.shift(&mut row.ends_at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at]
             /// A proof that was seen.
             0x4a SEEN seen [tenant, text record_kind, text issuer, digest key]
@@ -165,16 +167,16 @@ macro_rules! every_kind {
             0x4c LOCK_WAITER lock_waiter [tenant, text lock, number since] [crate::lock::Waiter]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
             /// The published result of a single flight.
-            0x4d LOCK_RESULT lock_result [tenant, text lock] [crate::lock::Landed]
+            0x4d LOCK_RESULT lock_result [tenant, text lock] [crate::lock::FlightResult]
                 clock [stays "in lease time"] person [nobody] backup [out] due [never]
             /// An access token that is denied.
             0x4e DENIED denied [tenant, text jti, text client] [crate::revocation::denial::Denial]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.until]
             /// A feed entry with one command's revocations, for watchers.
             0x4f FEED feed [tenant, number position] [crate::revocation::feed::FeedRow]
-                clock [moves |by, row| by.instant(&mut row.at) && by.instant(&mut row.until)]
-                person [by is_change_of without_changes] backup [kept]
+                clock [moves |by, row| by.shift(&mut row.at) && by.shift(&mut row.until)]
+                person [by owns_change erase_changes] backup [kept]
                 due [by crate::signals::retention::visit]
             /// An entry of the expiry index in lease time.
             0x50 LEASE_DUE lease_due [no_tenant, millis due_lease_ms, target] [()]
@@ -182,30 +184,30 @@ macro_rules! every_kind {
             /// A predicate whose sweep has finished.
             0x51 REVOCATION revocation [tenant, number revocation]
                 [crate::revocation::predicate::Predicate]
-                clock [moves |by, row| by.revocation(row)]
-                person [shown is_revocation_of] backup [kept] due [ends |row| row.forgotten_at()]
+                clock [moves |by, row| by.correct_predicate(row)]
+                person [shown owns_predicate] backup [kept] due [ends |row| row.forgotten_at()]
             /// The newest cutoff of a grant.
             0x52 GRANT_CUT grant_cut [tenant, text grant] [crate::revocation::Cutoff]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
             /// A subject that was erased.
             0x53 ERASED erased [tenant, text subject]
                 [crate::maintenance::personal_data::ErasureMark]
-                clock [moves |by, row| by.made(row.cutoff) && by.instant(&mut row.until)]
+                clock [moves |by, row| by.is_new(row.cutoff) && by.shift(&mut row.until)]
                 person [nobody] backup [kept] due [by crate::maintenance::personal_data::visit]
             /// The delivery progress of a stream.
             0x54 HEARD heard [tenant, text stream] [crate::signals::stream::Acknowledged]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [never]
             /// An access token with an index in a status list, and the number of indexes allocated
             /// so far.
             0x55 TRACKED tracked [tenant, place] [by tracked]
-                clock [stays "its bit lasts longer"] person [shown is_token_of] backup [kept]
+                clock [stays "its bit lasts longer"] person [shown owns_token] backup [kept]
                 due [by crate::signals::tracked::visit]
             /// A key of the Redis protocol.
             0x56 REDIS_KEY redis_key [tenant, database, redis_name] [crate::redis::StoredKey]
-                clock [by redis_key] person [by is_key_of no_key] backup [kept]
-                due [by crate::redis::visit]
+                clock [by correct_redis_key] person [by owns_redis_key erase_redis_key]
+                backup [kept] due [by crate::redis::visit]
             /// An entry of the index by subject.
             0x57 SUBJECT_INDEX subject_index [tenant, digest name, target] [()]
                 clock [stays "moves with its target"] person [nobody] backup [kept] due [never]
@@ -217,22 +219,22 @@ macro_rules! every_kind {
             /// The tombstone of the ended Redis sessions under one key name.
             0x59 REDIS_ENDED redis_ended [tenant, database, digest name]
                 [crate::redis::owner::EndedKey]
-                clock [moves |by, row| by.ended_key(row)]
+                clock [moves |by, row| by.correct_ended_key(row)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
             /// A cutoff that a newer one with the same key has replaced.
             0x5c REPLACED_CUTOFF replaced_cutoff [tenant, number series, number position]
                 [crate::revocation::replaced::ReplacedCutoff]
-                clock [moves |by, row| by.instant(&mut row.cutoff.at) && by.instant(&mut row.until)]
+                clock [moves |by, row| by.shift(&mut row.cutoff.at) && by.shift(&mut row.until)]
                 person [nobody] backup [kept] due [ends |row| row.until]
             /// The requests of earlier rotations of a family.
             0x5e TRAIL_PAGE trail_page [tenant, family, number page]
                 [crate::family::trail::TrailPage]
-                clock [moves |by, row| by.instant(&mut row.followed_at)]
+                clock [moves |by, row| by.shift(&mut row.followed_at)]
                 person [nobody] backup [out] due [ends |row| row.forgotten_at()]
             /// Opaque tokens that were revoked before they were imported.
             0x5f UNKNOWN_TOKENS unknown_tokens [tenant, number group]
                 [crate::family::import::UnknownTokens]
-                clock [moves |by, row| by.instant(&mut row.at)]
+                clock [moves |by, row| by.shift(&mut row.at)]
                 person [nobody] backup [kept] due [ends |row| row.ends_at()]
             /// One page of a large Redis collection.
             0x60 REDIS_PAGE redis_page [tenant, number created, number nth, number page]
@@ -246,7 +248,7 @@ macro_rules! every_kind {
                 due [in_steps crate::redis::collection::pages::visit]
             /// The suspensions of one root that have ended lately.
             0x62 RESUMED resumed [tenant, digest root] [crate::context::outages::Interruptions]
-                clock [moves |by, row| row.correct(|at| by.instant(at))]
+                clock [moves |by, row| row.correct(|at| by.shift(at))]
                 person [nobody] backup [out]
                 due [ends |row| crate::revocation::resumed::forgotten_at(&row)]
             /// An exchanged family whose end is not in the feed yet. Removed with the family.

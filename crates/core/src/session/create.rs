@@ -13,17 +13,17 @@ use crate::tenant::Tenant;
 
 pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSession) -> Outcome {
     command.check()?;
-    admission::lifetime(command.lifetime, &tenant.settings)?;
-    admission::authenticated_at(command.authenticated_at, ctx.position)?;
+    admission::check_lifetime(command.lifetime, &tenant.settings)?;
+    admission::check_authenticated_at(command.authenticated_at, ctx.position)?;
     let subject = Some(command.subject.as_str());
-    if let Some(by) = suspension::suspended_by(ctx.rows_of(tenant), subject, None)? {
+    if let Some(by) = suspension::suspended_by(ctx.tenant_rows(tenant), subject, None)? {
         return Err(Refusal::Suspended(by).into());
     }
     let mut row = new_row(ctx, tenant, command);
-    row.proof = command.proof.as_ref().map(|proof| super::proved(ctx, proof)).transpose()?;
+    row.proof = command.proof.as_ref().map(|proof| super::resolve_proof(ctx, proof)).transpose()?;
     row.check();
     let roots = row.roots(&command.session);
-    if let Some(by) = revocation::cut_by(ctx.rows_of(tenant), &roots)? {
+    if let Some(by) = revocation::find_cutoff(ctx.tenant_rows(tenant), &roots)? {
         return Err(Refusal::Revoked(by).into());
     }
     // A forgotten row may still exist if the sweep has not removed it yet.
@@ -32,7 +32,7 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     let old = bytes.as_ref().map(|old| super::read(tenant, &command.session, old)).transpose()?;
     let ended_at = old.as_ref().map(|old| outliving::last_end(old.dead.as_ref(), old.ends_at()));
     if old.as_ref().is_some_and(|old| ctx.now < old.forgotten_at())
-        || outliving::is_taken(ctx, tenant, Root::Session(&command.session), ended_at)?
+        || outliving::is_id_reserved(ctx, tenant, Root::Session(&command.session), ended_at)?
     {
         return Err(Refusal::AlreadyExists.into());
     }
@@ -41,7 +41,11 @@ pub(crate) fn create(ctx: &mut Context<'_>, tenant: &Tenant, command: &CreateSes
     }
     devices::insert(ctx, &tenant.id, &command.session, &row)?;
     expiry::put(ctx, key, bytes.as_ref(), &row, next_visit(&row, ctx.now))?;
-    index::enter(ctx, index::of_subject(&tenant.id, &command.subject, &command.session), &row)?;
+    index::insert_entry(
+        ctx,
+        index::subject_entry_key(&tenant.id, &command.subject, &command.session),
+        &row,
+    )?;
     Ok(Done::SessionCreated(SessionCreated {
         expires_at: row.expires_at,
         idle_expires_at: row.idle_expires_at,

@@ -19,22 +19,27 @@ use crate::tenant::Tenant;
 pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) -> Outcome {
     let id = &tenant.id;
     command.check()?;
-    let rows = outliving::revocable(ctx, tenant)?;
+    let rows = outliving::revocable_rows(ctx, tenant)?;
     let loaded = super::load(rows, &command.session)?;
     let Some(mut loaded) = loaded else { return Ok(Done::NothingToRevoke) };
     if loaded.liveness(rows.now) == Liveness::Gone {
         return Ok(Done::NothingToRevoke);
     }
-    let most = limits::NOTIFIED_CLIENTS_MAX;
+    let clients_max = limits::NOTIFIED_CLIENTS_MAX;
     let (clients, more) =
-        index::clients(ctx.tables, id, &command.session, loaded.row.created, None, most)?;
+        index::clients(ctx.tables, id, &command.session, loaded.row.created, None, clients_max)?;
     // A suspension can be lifted, so a suspended session can still be ended.
     let ended = loaded.ended(ctx.now);
     let already = ended.is_some();
     // The access tokens of an expired session may live longer.
     let expired = ctx.level >= Level::OF_LASTING_REVOCATIONS
-        && ended.is_some_and(|by| by.is_by_clock())
-        && super::killed(ctx.rows_of(tenant), &command.session, loaded.row.created)?.is_none();
+        && ended.is_some_and(|by| by.is_expiry())
+        && super::permanent_revocation(
+            ctx.tenant_rows(tenant),
+            &command.session,
+            loaded.row.created,
+        )?
+        .is_none();
     let is_new = !already || expired;
     // A device cutoff may have ended the session, and views don't know a session's device.
     let is_new_to_views = ctx.level >= Level::OF_INDIRECT_ENDS
@@ -42,23 +47,23 @@ pub(crate) fn end(ctx: &mut Context<'_>, tenant: &Tenant, command: &EndSession) 
         && loaded.row.dead.is_none();
     if is_new || is_new_to_views {
         assert!(loaded.row.dead.is_none(), "a session dies once");
-        loaded.row.dead = Some(ctx.kills(RevocationCause::Session, command.reason.clone()));
+        loaded.row.dead = Some(ctx.revocation(RevocationCause::Session, command.reason.clone()));
         let session = command.session.clone();
         let subject = loaded.row.subject.clone();
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
         if is_new {
             ctx.event(id, None, EventKind::SessionEnded { session, subject });
         } else {
-            tell_views(ctx, id, session)?;
+            notify_views(ctx, id, session)?;
         }
     }
     Ok(Done::SessionEnded(SessionEnded { already, clients, more }))
 }
 
 /// Adds an already ended session to the feed for views. Stream receivers are not notified again.
-fn tell_views(ctx: &mut Context<'_>, id: &TenantId, session: SessionId) -> RowsResult<()> {
-    if ended::wants_to_know(ctx, id)? {
-        ended::was_over(ctx, id, true);
+fn notify_views(ctx: &mut Context<'_>, id: &TenantId, session: SessionId) -> RowsResult<()> {
+    if ended::has_streams(ctx, id)? {
+        ended::record_already_ended(ctx, id, true);
     }
     ctx.changes.push((id.clone(), Change::SessionEnded { session }));
     Ok(())

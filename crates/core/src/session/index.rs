@@ -35,17 +35,25 @@ pub(crate) struct IndexRow {
 }
 
 /// Returns the key of a session in the index of its subject.
-pub(super) fn of_subject(id: &TenantId, subject: &SubjectId, session: &SessionId) -> Vec<u8> {
-    let prefix = keys::session_index(id, SessionIndex::OfSubject, subject.as_str());
+pub(super) fn subject_entry_key(
+    id: &TenantId,
+    subject: &SubjectId,
+    session: &SessionId,
+) -> Vec<u8> {
+    let prefix = keys::session_index(id, SessionIndex::BySubject, subject.as_str());
     keys::session_entry(prefix, session.as_str())
 }
 
 /// Writes an index entry for this session. Returns whether it is new.
-pub(super) fn enter(ctx: &mut Context<'_>, key: Vec<u8>, session: &SessionRow) -> RowsResult<bool> {
+pub(super) fn insert_entry(
+    ctx: &mut Context<'_>,
+    key: Vec<u8>,
+    session: &SessionRow,
+) -> RowsResult<bool> {
     // An entry of an earlier session may still exist if the sweep has not removed it yet.
     let old = ctx.tables.get(&key)?;
-    let known: Option<IndexRow> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    if known.is_some_and(|known| known.session == session.created) {
+    let existing: Option<IndexRow> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    if existing.is_some_and(|existing| existing.session == session.created) {
         return Ok(false);
     }
     let row = IndexRow { session: session.created, forgotten_at: session.forgotten_at() };
@@ -54,7 +62,11 @@ pub(super) fn enter(ctx: &mut Context<'_>, key: Vec<u8>, session: &SessionRow) -
 }
 
 /// Extends an index entry's retention to at least `until`, to match its session's.
-pub(super) fn keep(ctx: &mut Context<'_>, key: Vec<u8>, until: UnixMs) -> RowsResult<()> {
+pub(super) fn extend_retention(
+    ctx: &mut Context<'_>,
+    key: Vec<u8>,
+    until: UnixMs,
+) -> RowsResult<()> {
     match read_row::<IndexRow>(ctx.tables, &key)? {
         Some(entry) if entry.forgotten_at < until => {
             ctx.write(key, &IndexRow { forgotten_at: until, ..entry })
@@ -73,14 +85,14 @@ pub(crate) fn bind(
     mut loaded: LoadedSession,
     client: &ClientId,
 ) -> Result<(), Error> {
-    if note(ctx, id, session, &mut loaded.row, client)? {
+    if add_client(ctx, id, session, &mut loaded.row, client)? {
         ctx.put(loaded.key, Some(&loaded.bytes), encode(&loaded.row));
     }
     Ok(())
 }
 
 /// Adds a client to a session. The caller must write `row`. Returns whether the client is new.
-pub(super) fn note(
+pub(super) fn add_client(
     ctx: &mut Context<'_>,
     id: &TenantId,
     session: &SessionId,
@@ -95,7 +107,7 @@ pub(super) fn note(
     if row.clients as usize >= limits::SESSION_CLIENTS_MAX {
         return Err(Refusal::limit("SESSION_CLIENTS_MAX", limits::SESSION_CLIENTS_MAX).into());
     }
-    enter(ctx, key, row)?;
+    insert_entry(ctx, key, row)?;
     row.clients += 1;
     Ok(true)
 }
@@ -121,11 +133,11 @@ pub(super) fn clients(
     session: &SessionId,
     created: Position,
     after: Option<&ClientId>,
-    most: usize,
+    limit: usize,
 ) -> RowsResult<(Vec<ClientId>, bool)> {
     let prefix = keys::session_index(id, SessionIndex::Clients, session.as_str());
     let after = after.map(ClientId::as_str);
-    let (names, more) = page(tables, &prefix, after, most, |row| row.session == created)?;
+    let (names, more) = page(tables, &prefix, after, limit, |row| row.session == created)?;
     Ok((names.iter().filter_map(|name| ClientId::new(name).ok()).collect(), more))
 }
 
@@ -135,11 +147,12 @@ pub(super) fn sessions(
     rows: TenantRows<'_>,
     subject: &SubjectId,
     after: Option<&SessionId>,
-    most: usize,
+    limit: usize,
 ) -> RowsResult<(Vec<SessionId>, bool)> {
-    let prefix = keys::session_index(rows.id(), SessionIndex::OfSubject, subject.as_str());
+    let prefix = keys::session_index(rows.id(), SessionIndex::BySubject, subject.as_str());
     let after = after.map(SessionId::as_str);
-    let (names, more) = page(rows.tables, &prefix, after, most, |row| rows.now < row.forgotten_at)?;
+    let (names, more) =
+        page(rows.tables, &prefix, after, limit, |row| rows.now < row.forgotten_at)?;
     Ok((names.iter().filter_map(|name| SessionId::new(name).ok()).collect(), more))
 }
 
@@ -149,21 +162,21 @@ fn page(
     tables: &dyn ReadTables,
     prefix: &[u8],
     after: Option<&str>,
-    most: usize,
-    there: impl Fn(&IndexRow) -> bool,
+    limit: usize,
+    is_current: impl Fn(&IndexRow) -> bool,
 ) -> RowsResult<(Vec<String>, bool)> {
     let (mut from, to) = keys::range(prefix.to_vec());
     if let Some(after) = after {
-        from = keys::behind(&keys::session_entry(from, after));
+        from = keys::successor(&keys::session_entry(from, after));
     }
     let mut names = Vec::new();
-    let mut pages = Pages::new((from, to), most + 1);
+    let mut pages = Pages::new((from, to), limit + 1);
     while let Some(page) = pages.next(tables)? {
         for (key, row) in page {
-            if let Some(name) = keys::session_entry_of(prefix, &key)
-                && there(&decode_row(&row)?)
+            if let Some(name) = keys::parse_session_entry(prefix, &key)
+                && is_current(&decode_row(&row)?)
             {
-                if names.len() == most {
+                if names.len() == limit {
                     return Ok((names, true));
                 }
                 names.push(name.to_owned());

@@ -22,7 +22,7 @@ pub fn session(
     tenant: &TenantId,
     session: &SessionId,
 ) -> Result<SessionView, Error> {
-    let loaded = known(tables, now, tenant, session)?;
+    let loaded = load_retained(tables, now, tenant, session)?;
     Ok(view(session.clone(), loaded, now))
 }
 
@@ -41,20 +41,20 @@ pub fn sessions(
     rows_max: u32,
     ended: bool,
 ) -> Result<Page<SessionView, SessionId>, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let most = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
-    let look = known.rows(tables, now);
-    let (names, more) = index::sessions(look, subject, after, most)?;
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
+    let tenant_rows = loaded_tenant.rows(tables, now);
+    let (names, more) = index::sessions(tenant_rows, subject, after, limit)?;
     let next = names.last().filter(|_| more).cloned();
     let mut rows = Vec::new();
     for session in names {
-        let Some(loaded) = super::load(look, &session)? else { continue };
-        let shown = match loaded.liveness(now) {
+        let Some(loaded) = super::load(tenant_rows, &session)? else { continue };
+        let is_listed = match loaded.liveness(now) {
             Liveness::Gone => false,
-            Liveness::Alive => true,
+            Liveness::Active => true,
             _ => ended,
         };
-        if shown {
+        if is_listed {
             rows.push(SessionView { payload: Bytes::new(), ..view(session, loaded, now) });
         }
     }
@@ -63,32 +63,32 @@ pub fn sessions(
 
 /// Returns up to `limit` active sessions of a subject, and whether there may be more. Stops after
 /// skipping about ten times `limit` ended sessions, or when the budget is exhausted.
-pub(crate) fn open(
+pub(crate) fn list_active(
     rows: TenantRows<'_>,
     subject: &SubjectId,
-    most: usize,
+    limit: usize,
 ) -> RowsResult<(Vec<SessionId>, bool)> {
-    let mut open = Vec::new();
+    let mut active = Vec::new();
     let mut after = None;
     for _ in 0..=10 {
-        let (names, more) = index::sessions(rows, subject, after.as_ref(), most)?;
+        let (names, more) = index::sessions(rows, subject, after.as_ref(), limit)?;
         after = names.last().cloned();
         for session in names {
             if rows.tables.is_spent() {
-                return Ok((open, true));
+                return Ok((active, true));
             }
-            if super::lives(rows, &session)? {
-                if open.len() == most {
-                    return Ok((open, true));
+            if super::is_live(rows, &session)? {
+                if active.len() == limit {
+                    return Ok((active, true));
                 }
-                open.push(session);
+                active.push(session);
             }
         }
         if !more {
-            return Ok((open, false));
+            return Ok((active, false));
         }
     }
-    Ok((open, true))
+    Ok((active, true))
 }
 
 /// Returns up to `rows_max` clients of a session after `after`. Sorted by the length of their
@@ -104,23 +104,23 @@ pub fn session_clients(
     after: Option<&ClientId>,
     rows_max: u32,
 ) -> Result<Page<ClientId, ClientId>, Error> {
-    let loaded = known(tables, now, tenant, session)?;
-    let most = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
+    let loaded = load_retained(tables, now, tenant, session)?;
+    let limit = rows_max.clamp(1, limits::PAGE_ROWS_MAX) as usize;
     let created = loaded.row.created;
-    let (rows, more) = index::clients(tables, tenant, session, created, after, most)?;
+    let (rows, more) = index::clients(tables, tenant, session, created, after, limit)?;
     let next = rows.last().filter(|_| more).cloned();
     Ok(Page { rows, next })
 }
 
 /// Loads a session that is active or still within its retention.
-fn known(
+fn load_retained(
     tables: &dyn ReadTables,
     now: UnixMs,
     tenant: &TenantId,
     session: &SessionId,
 ) -> Result<LoadedSession, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let rows = known.rows(tables, now);
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let rows = loaded_tenant.rows(tables, now);
     let loaded = super::load(rows, session)?;
     let loaded = loaded.filter(|loaded| loaded.liveness(now) != Liveness::Gone);
     Ok(loaded.ok_or(Refusal::NotFound)?)
@@ -160,8 +160,8 @@ pub fn signed_in(
     client: &ClientId,
 ) -> Result<Option<SubjectId>, Error> {
     // A client that was offline may receive its logout long after the session ended.
-    let known = Tenant::known(tables, tenant)?;
-    let loaded = super::load(known.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
-    let has = index::has_client(tables, tenant, session, loaded.row.created, client)?;
-    Ok(has.then_some(loaded.row.subject))
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let loaded = super::load(loaded_tenant.rows(tables, now), session)?.ok_or(Refusal::NotFound)?;
+    let has_client = index::has_client(tables, tenant, session, loaded.row.created, client)?;
+    Ok(has_client.then_some(loaded.row.subject))
 }

@@ -60,7 +60,7 @@ impl SessionRow {
     /// Returns the roots that the session depends on.
     pub(crate) fn roots<'a>(&'a self, session: &'a SessionId) -> Roots<'a> {
         Roots {
-            itself: RootsOwner::Session,
+            owner: RootsOwner::Session,
             subject: Some(&self.subject),
             client: None,
             device: self.device.as_ref(),
@@ -70,12 +70,12 @@ impl SessionRow {
             origin: self.authenticated_at,
             created: self.created,
             authenticated_at: Some(self.authenticated_at),
-            cut_by_restore: true,
+            is_revoked_by_restore: true,
         }
     }
 
     /// Returns the fields that revocation criteria are matched against.
-    pub(crate) fn facts<'a>(&'a self, session: &'a SessionId) -> MatchedFields<'a> {
+    pub(crate) fn matched_fields<'a>(&'a self, session: &'a SessionId) -> MatchedFields<'a> {
         MatchedFields {
             subject: &self.subject,
             client: None,
@@ -108,25 +108,26 @@ impl SessionRow {
     /// Returns the session's first revocation or expiry, as reported for its bound families and
     /// records. The cause is always `Session`. A suspension does not end a session.
     pub(crate) fn ended(&self, revoked: Option<&RevokedBy>, now: UnixMs) -> Option<RevokedBy> {
-        let killed = revoked.filter(|by| by.is_for_ever()).cloned();
-        let expired = (now >= self.idle_expires_at).then(|| ended_by_itself(self.idle_expires_at));
-        let by = roots::first(killed, expired)?;
+        let permanent = revoked.filter(|by| by.is_permanent()).cloned();
+        let expired =
+            (now >= self.idle_expires_at).then(|| expiry_revocation(self.idle_expires_at));
+        let by = roots::earliest(permanent, expired)?;
         Some(RevokedBy { cause: RevocationCause::Session, ..by })
     }
 }
 
 /// Represents a session's expiry as a revocation, without a position, of everything bound to it.
-pub(crate) fn ended_by_itself(at: UnixMs) -> RevokedBy {
+pub(crate) fn expiry_revocation(at: UnixMs) -> RevokedBy {
     let cause = RevocationCause::Session;
     let position = Position::default();
     RevokedBy { cause, position, at, reason: None }
 }
 
 /// Clears the payload, attributes and proof after the retention. Returns whether the row changed.
-pub(crate) fn tidy(row: &mut SessionRow, now: UnixMs) -> bool {
-    let spent = row.ends_at().passed(limits::RETENTION, now);
-    let carries = !row.payload.is_empty() || !row.attributes.is_empty() || row.proof.is_some();
-    let changed = spent && carries;
+pub(crate) fn clear_expired_data(row: &mut SessionRow, now: UnixMs) -> bool {
+    let is_past_retention = row.ends_at().passed(limits::RETENTION, now);
+    let has_data = !row.payload.is_empty() || !row.attributes.is_empty() || row.proof.is_some();
+    let changed = is_past_retention && has_data;
     if changed {
         row.payload = Bytes::new();
         row.attributes = Vec::new();
@@ -138,6 +139,6 @@ pub(crate) fn tidy(row: &mut SessionRow, now: UnixMs) -> bool {
 /// Returns when the sweep should visit the session again. Always later than `now`, until it is
 /// forgotten.
 pub(crate) fn next_visit(row: &SessionRow, now: UnixMs) -> UnixMs {
-    let spent_at = row.ends_at().plus(limits::RETENTION);
-    if now < spent_at { spent_at.min(row.forgotten_at()) } else { row.forgotten_at() }
+    let retention_end = row.ends_at().plus(limits::RETENTION);
+    if now < retention_end { retention_end.min(row.forgotten_at()) } else { row.forgotten_at() }
 }

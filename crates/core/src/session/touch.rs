@@ -15,9 +15,9 @@ use crate::tenant::Tenant;
 
 pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSession) -> Outcome {
     command.check()?;
-    let loaded = super::load(ctx.rows_of(tenant), &command.session)?;
+    let loaded = super::load(ctx.tenant_rows(tenant), &command.session)?;
     let mut loaded = loaded.ok_or(Refusal::NotFound)?;
-    loaded.liveness(ctx.now).alive()?;
+    loaded.liveness(ctx.now).require_active()?;
     let row = &mut loaded.row;
     Refusal::check_version(command.version, row.version)?;
     if command.attributes.is_some() || command.payload.is_some() {
@@ -31,10 +31,10 @@ pub(crate) fn touch(ctx: &mut Context<'_>, tenant: &Tenant, command: &TouchSessi
         row.payload = payload.clone();
     }
     if let Some(proof) = &command.proof {
-        row.proof = Some(super::proved(ctx, proof)?);
+        row.proof = Some(super::resolve_proof(ctx, proof)?);
     }
     if let Some(client) = &command.client {
-        index::note(ctx, &tenant.id, &command.session, row, client)?;
+        index::add_client(ctx, &tenant.id, &command.session, row, client)?;
     }
     row.touched_at = ctx.now;
     row.idle_expires_at = ctx.now.plus(row.idle).min(row.expires_at);

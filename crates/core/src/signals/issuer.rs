@@ -17,11 +17,11 @@ use crate::reply::{Done, Refusal};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, TablesError};
 
-pub use crate::command::signals::issuer::{Hidden, Issuer, KeptIssuer, SetIssuer, SigningKey};
+pub use crate::command::signals::issuer::{Hidden, Issuer, SetIssuer, SigningKey, StoredIssuer};
 
 /// Escapes a text for use as one segment of a path (RFC 3986 §3.3).
 #[must_use]
-pub fn escaped(text: &str) -> String {
+pub fn escape_path_segment(text: &str) -> String {
     let mut path = String::with_capacity(text.len());
     for byte in text.bytes() {
         match byte {
@@ -38,7 +38,10 @@ pub fn escaped(text: &str) -> String {
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
-pub fn of(tables: &dyn ReadTables, tenant: &TenantId) -> Result<Option<KeptIssuer>, TablesError> {
+pub fn load(
+    tables: &dyn ReadTables,
+    tenant: &TenantId,
+) -> Result<Option<StoredIssuer>, TablesError> {
     read_row(tables, &keys::issuer(tenant))
 }
 
@@ -46,33 +49,34 @@ pub fn of(tables: &dyn ReadTables, tenant: &TenantId) -> Result<Option<KeptIssue
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
-pub fn all(tables: &dyn ReadTables) -> Result<Vec<(TenantId, KeptIssuer)>, TablesError> {
-    read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::tenant_of)
+pub fn load_all(tables: &dyn ReadTables) -> Result<Vec<(TenantId, StoredIssuer)>, TablesError> {
+    read_rows(tables, keys::all(kind::ISSUER), limits::TENANTS_MAX, keys::parse_tenant)
 }
 
 pub(crate) fn set(ctx: &mut Context<'_>, command: &SetIssuer) -> Outcome {
     command.check()?;
     let key = keys::issuer(&command.tenant);
-    let kept: Option<KeptIssuer> = read_row(ctx.tables, &key)?;
-    let version = kept.as_ref().map_or(0, |kept| kept.version);
+    let stored: Option<StoredIssuer> = read_row(ctx.tables, &key)?;
+    let version = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(command.version), version)?;
-    match (&command.issuer, kept) {
+    match (&command.issuer, stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => ctx.remove(&key)?,
         (Some(issuer), _) => {
             ctx.tenant(&command.tenant)?.ok_or(Refusal::TenantUnknown)?;
-            let same = |(tenant, kept): &(TenantId, KeptIssuer)| {
-                let found = kept.issuer.url.trim_end_matches('/');
+            let has_same_url = |(tenant, stored): &(TenantId, StoredIssuer)| {
+                let found = stored.issuer.url.trim_end_matches('/');
                 *tenant != command.tenant && found == issuer.url.trim_end_matches('/')
             };
-            if let Some((other, _)) = all(ctx.tables)?.iter().find(|it| same(it)) {
+            if let Some((other, _)) = load_all(ctx.tables)?.iter().find(|entry| has_same_url(entry))
+            {
                 let problem = format!(
                     "belongs to the tenant {other} already: receivers tell issuers apart by it"
                 );
                 return Err(Refusal::invalid("url", &problem).into());
             }
-            let kept = KeptIssuer { issuer: issuer.clone(), version: version + 1 };
-            ctx.write(key, &kept)?;
+            let stored = StoredIssuer { issuer: issuer.clone(), version: version + 1 };
+            ctx.write(key, &stored)?;
         }
     }
     Ok(Done::IssuerSet { version: command.issuer.as_ref().map_or(0, |_| version + 1) })

@@ -17,29 +17,29 @@ use crate::rows::keys;
 use crate::tables::{ReadTables, RowsResult, TablesError};
 
 /// How long an entry is kept for a stream that has not received it.
-const UNDELIVERED_KEPT: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
+const UNDELIVERED_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// The interval between sweep visits to an undelivered entry.
-const VISIT_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+const UNDELIVERED_SWEEP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 /// The minimum interval between the sweep's reads of a tenant's stream progress.
-const PROGRESS_INTERVAL: DurationMs = DurationMs::from_secs(60);
+const PROGRESS_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 
 /// Called by the sweep for an entry of the feed.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsResult<VisitResult> {
     let row: FeedRow = decode_row(bytes)?;
     if ctx.now < row.ends_at() || ctx.level < Level::OF_COMPLETE_FEED {
-        return Ok(VisitResult::at(row.ends_at(), ctx.now));
+        return Ok(VisitResult::from_expiry(row.ends_at(), ctx.now));
     }
-    let names = keys::tenant_of(key).zip(keys::feed_position(key));
+    let names = keys::parse_tenant(key).zip(keys::feed_position(key));
     let (id, position) = names.expect("only keys of the feed are of its kind");
     let mut start = FeedStart::load(ctx.tables, &id)?;
-    if start.delivered < position && start.checked_at.passed(PROGRESS_INTERVAL, ctx.now) {
-        start.delivered = delivered(ctx, &id)?;
+    if start.delivered < position && start.checked_at.passed(PROGRESS_CHECK_INTERVAL, ctx.now) {
+        start.delivered = delivered_position(ctx, &id)?;
         start.checked_at = ctx.now;
     }
-    let kept_until = row.at.plus(UNDELIVERED_KEPT);
-    let is_needed = start.delivered < position && ctx.now < kept_until;
+    let retained_until = row.at.plus(UNDELIVERED_RETENTION);
+    let is_needed = start.delivered < position && ctx.now < retained_until;
     let result = if is_needed && !names_erased_subject(ctx.tables, key, bytes)? {
-        VisitResult::Later(kept_until.min(ctx.now.plus(VISIT_INTERVAL)), None)
+        VisitResult::Later(retained_until.min(ctx.now.plus(UNDELIVERED_SWEEP_INTERVAL)), None)
     } else {
         start.removed = start.removed.max(position);
         start.removed_at = start.removed_at.max(row.at);
@@ -50,13 +50,13 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 }
 
 /// Returns the position up to which no stream of the tenant needs the feed.
-fn delivered(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
+fn delivered_position(ctx: &Context<'_>, id: &TenantId) -> RowsResult<Position> {
     let mut delivered = ctx.position;
-    for (name, kept) in stream::of_tenant(ctx.tables, id)? {
-        if kept.stream.status != Status::Disabled
+    for (name, stored) in stream::list_for_tenant(ctx.tables, id)? {
+        if stored.stream.status != Status::Disabled
             && let Some(progress) = read_row::<Acknowledged>(ctx.tables, &keys::heard(id, &name))?
         {
-            delivered = delivered.min(progress.through.before_it());
+            delivered = delivered.min(progress.through.last_complete_command());
         }
     }
     Ok(delivered)
@@ -69,7 +69,7 @@ pub(crate) fn names_erased_subject(
     key: &[u8],
     bytes: &Bytes,
 ) -> RowsResult<bool> {
-    let Some(id) = keys::tenant_of(key).filter(|_| key[0] == keys::kind::FEED) else {
+    let Some(id) = keys::parse_tenant(key).filter(|_| key[0] == keys::kind::FEED) else {
         return Ok(false);
     };
     let row: FeedRow = decode_row(bytes)?;
@@ -98,5 +98,5 @@ pub fn has_missed_events(
     Ok(level::in_force(tables)? < Level::OF_COMPLETE_FEED
         || feed::is_undone(progress.at, now)
         || progress.at <= start.recorded_since
-        || progress.through.before_it() < start.removed)
+        || progress.through.last_complete_command() < start.removed)
 }

@@ -15,9 +15,9 @@ use crate::ids::Position;
 use crate::limits::STATUS_LIST_LEN;
 use crate::signals::issuer::{Hidden, Issuer};
 
-const ROUNDS: usize = 10;
+const FEISTEL_ROUNDS: usize = 10;
 /// The number of values that half of a slot number can have.
-const HALF: usize = 1 << (STATUS_LIST_LEN.trailing_zeros() / 2);
+const HALF_RANGE: usize = 1 << (STATUS_LIST_LEN.trailing_zeros() / 2);
 
 /// The secret order of a tenant's lists.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,13 +37,14 @@ impl Shuffle {
     }
 
     /// Returns the public index of a slot in a list.
-    pub(crate) fn index(&self, list: u64, place: u32) -> u32 {
-        permuted(place, |round, half| self.mix(list, round, half))
+    pub(crate) fn index(&self, list: u64, slot: u32) -> u32 {
+        permute(slot, |round, half| self.mix(list, round, half))
     }
 
     /// Precomputes the permutation of one list, for many lookups.
-    pub(crate) fn of_list(&self, list: u64) -> ListOrder {
-        let all = (0..ROUNDS).flat_map(|round| (0..HALF).map(move |half| (round, half)));
+    pub(crate) fn list_order(&self, list: u64) -> ListOrder {
+        let all =
+            (0..FEISTEL_ROUNDS).flat_map(|round| (0..HALF_RANGE).map(move |half| (round, half)));
         ListOrder(all.map(|(round, half)| self.mix(list, round, half)).collect())
     }
 
@@ -53,7 +54,7 @@ impl Shuffle {
         mixed.update([round as u8]);
         mixed.update((half as u16).to_be_bytes());
         let mixed = mixed.finalize();
-        u16::from_be_bytes([mixed[0], mixed[1]]) % HALF as u16
+        u16::from_be_bytes([mixed[0], mixed[1]]) % HALF_RANGE as u16
     }
 }
 
@@ -63,18 +64,18 @@ pub(crate) struct ListOrder(Vec<u16>);
 
 impl ListOrder {
     /// Returns the public index of a slot, like [`Shuffle::index`].
-    pub(crate) fn index(&self, place: u32) -> u32 {
-        permuted(place, |round, half| self.0[round * HALF + half])
+    pub(crate) fn index(&self, slot: u32) -> u32 {
+        permute(slot, |round, half| self.0[round * HALF_RANGE + half])
     }
 }
 
-fn permuted(place: u32, mix: impl Fn(usize, usize) -> u16) -> u32 {
-    let mut upper = place as usize / HALF;
-    let mut lower = place as usize % HALF;
-    for round in 0..ROUNDS {
+fn permute(slot: u32, mix: impl Fn(usize, usize) -> u16) -> u32 {
+    let mut upper = slot as usize / HALF_RANGE;
+    let mut lower = slot as usize % HALF_RANGE;
+    for round in 0..FEISTEL_ROUNDS {
         (upper, lower) = (lower, upper ^ usize::from(mix(round, lower)));
     }
-    (upper * HALF + lower) as u32
+    (upper * HALF_RANGE + lower) as u32
 }
 
 #[cfg(test)]
@@ -82,14 +83,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_place_has_an_index_of_its_own() {
+    fn each_slot_maps_to_a_distinct_index() {
         let shuffle = Shuffle { from: 0, seed: Hidden(vec![7; 32]) };
-        let order = shuffle.of_list(3);
+        let order = shuffle.list_order(3);
         let mut seen = vec![false; STATUS_LIST_LEN as usize];
-        for place in 0..STATUS_LIST_LEN as u32 {
-            let index = order.index(place);
+        for slot in 0..STATUS_LIST_LEN as u32 {
+            let index = order.index(slot);
             assert!(!std::mem::replace(&mut seen[index as usize], true), "{index} twice");
-            assert!(place % 4_099 != 0 || index == shuffle.index(3, place));
+            assert!(slot % 4_099 != 0 || index == shuffle.index(3, slot));
         }
     }
 }

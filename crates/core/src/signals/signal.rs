@@ -7,7 +7,9 @@ use crate::error::Outcome;
 use crate::ids::TenantId;
 use crate::reply::{Done, EventKind};
 
-pub use crate::command::signals::signal::{Signal, event_type, types, word_of, words};
+pub use crate::command::signals::signal::{
+    Signal, event_type, event_types, short_name, short_names,
+};
 
 pub(crate) fn send(ctx: &mut Context<'_>, id: &TenantId, signal: &Signal) -> Outcome {
     signal.check()?;

@@ -36,15 +36,15 @@ pub struct StatusList {
     /// The number of bit changes so far.
     changes: u64,
     /// The name hashes of the checked tokens, by slot.
-    names: Vec<Names>,
+    names: Vec<NameHashes>,
     /// The state up to which the feed is included; `None` before the first update.
-    seen: Option<Moment>,
-    round: Option<Round>,
+    last_update: Option<UpdateStart>,
+    update: Option<ListUpdate>,
 }
 
 /// The state at the beginning of an update.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
+struct UpdateStart {
     position: Position,
     clock: UnixMs,
     /// A hash of the active predicates. The feed only contains a predicate's revocations after its
@@ -54,9 +54,9 @@ struct Moment {
 
 /// The progress of an incremental update of the list.
 #[derive(Debug)]
-struct Round {
-    begun: Moment,
-    news: ChangedNames,
+struct ListUpdate {
+    start: UpdateStart,
+    changed: ChangedNames,
     /// The feed cursor, or `None` once the feed has been read to its end.
     after: Option<Position>,
     /// The number of slots that had been checked when the update started.
@@ -66,7 +66,7 @@ struct Round {
 }
 
 /// The number of known tokens that one update step compares with the recent changes.
-const COMPARED_A_PART: usize = 8 * 1_024;
+const TOKENS_COMPARED_PER_STEP: usize = 8 * 1_024;
 
 impl StatusList {
     /// Creates an empty list that has not been updated yet.
@@ -78,7 +78,7 @@ impl StatusList {
         let bytes = (STATUS_LIST_LEN / 8) as usize;
         let bits = vec![0; bytes];
         let names = Vec::new();
-        Self { number, order: None, bits, changes: 0, names, seen: None, round: None }
+        Self { number, order: None, bits, changes: 0, names, last_update: None, update: None }
     }
 
     /// Returns one bit for each index, starting with the lowest bit of the first byte: 1 if the
@@ -99,7 +99,7 @@ impl StatusList {
     ///
     /// # Errors
     /// Returns [`TablesError`] if the underlying store fails.
-    pub fn part(
+    pub fn update_step(
         &mut self,
         tables: &dyn ReadTables,
         meta: &Meta,
@@ -112,107 +112,108 @@ impl StatusList {
             self.changes += 1;
             return Ok(true);
         };
-        let round = self.round.take();
-        let clock = FeedClock::of(tables, meta)?;
-        let mut round = round.unwrap_or_else(|| self.begin(meta, clock, &tenant));
-        if let Some(after) = round.after {
+        let update = self.update.take();
+        let clock = FeedClock::load(tables, meta)?;
+        let mut update = update.unwrap_or_else(|| self.begin(meta, clock, &tenant));
+        if let Some(after) = update.after {
             let found = feed::entries(tables, id, after, rows_max)?;
-            found.iter().for_each(|entry| round.news.add(entry));
+            found.iter().for_each(|entry| update.changed.add(entry));
             let last = found.last().map(|entry| entry.position);
-            round.after = last.filter(|_| found.len() == rows_max);
-            round.compared = if round.news.is_empty() { round.known } else { 0 };
-            self.round = Some(round);
+            update.after = last.filter(|_| found.len() == rows_max);
+            update.compared = if update.changed.is_empty() { update.known } else { 0 };
+            self.update = Some(update);
             return Ok(false);
         }
         let rows = tenant.rows(tables, meta.clock);
         let begin = self.number * STATUS_LIST_LEN;
         let end = begin + STATUS_LIST_LEN;
-        if round.compared < round.known {
-            for (place, token) in self.hit(&mut round, rows, rows_max)? {
+        if update.compared < update.known {
+            for (slot, token) in self.next_affected(&mut update, rows, rows_max)? {
                 let access = access::check_claims(&rows, &token.claims.as_claims())?;
-                self.set(place, access != Access::Active);
+                self.set(slot, access != Access::Active);
             }
-            self.round = Some(round);
+            self.update = Some(update);
             return Ok(false);
         }
         if self.names.is_empty() {
-            let places = tracked::places(tables, id)?;
-            if places.has_lost(self.number) {
+            let slots = tracked::load_slots(tables, id)?;
+            if slots.has_lost(self.number) {
                 self.bits.fill(u8::MAX);
                 self.changes = 1;
-                self.seen = Some(round.begun);
+                self.last_update = Some(update.start);
                 return Ok(true);
             }
-            self.order = places.order(self.number);
+            self.order = slots.order(self.number);
         }
         let page = tracked::page(tables, id, begin + self.names.len() as u64..end, rows_max)?;
-        for (place, token) in &page {
+        for (slot, token) in &page {
             let access = access::check_claims(&rows, &token.claims.as_claims())?;
-            self.set(*place, access != Access::Active);
+            self.set(*slot, access != Access::Active);
             // Expired tokens leave gaps.
-            self.names.resize((*place - begin) as usize, Names::default());
-            self.names.push(Names::of(token));
+            self.names.resize((*slot - begin) as usize, NameHashes::default());
+            self.names.push(NameHashes::from_token(token));
         }
         if page.len() == rows_max {
-            self.round = Some(round);
+            self.update = Some(update);
             return Ok(false);
         }
         // Only a restore adds lost slots, so marking them once is enough.
-        if self.seen.is_none() {
-            for (from, to) in tracked::places(tables, id)?.lost {
-                (from.max(begin)..to.min(end)).for_each(|place| self.set(place, true));
+        if self.last_update.is_none() {
+            for (from, to) in tracked::load_slots(tables, id)?.lost {
+                (from.max(begin)..to.min(end)).for_each(|slot| self.set(slot, true));
             }
         }
-        self.seen = Some(round.begun);
+        self.last_update = Some(update.start);
         Ok(true)
     }
 
     /// Returns the next known tokens that a recent change may affect.
-    fn hit(
+    fn next_affected(
         &self,
-        round: &mut Round,
+        update: &mut ListUpdate,
         rows: TenantRows<'_>,
         rows_max: usize,
     ) -> Result<Vec<(u64, Tracked)>, TablesError> {
-        let end = round.known.min(round.compared + COMPARED_A_PART);
-        let mut places = Vec::new();
-        while round.compared < end && places.len() < rows_max {
-            if round.news.may_hit(&self.names[round.compared]) {
-                places.push(self.number * STATUS_LIST_LEN + round.compared as u64);
+        let end = update.known.min(update.compared + TOKENS_COMPARED_PER_STEP);
+        let mut slots = Vec::new();
+        while update.compared < end && slots.len() < rows_max {
+            if update.changed.may_affect(&self.names[update.compared]) {
+                slots.push(self.number * STATUS_LIST_LEN + update.compared as u64);
             }
-            round.compared += 1;
+            update.compared += 1;
         }
-        let (Some(first), Some(last)) = (places.first(), places.last()) else {
+        let (Some(first), Some(last)) = (slots.first(), slots.last()) else {
             return Ok(Vec::new());
         };
-        if last - first < 2 * places.len() as u64 {
+        if last - first < 2 * slots.len() as u64 {
             // It is faster to read neighbours together. Checking a few more tokens does no harm.
             let range = *first..last + 1;
-            return tracked::page(rows.tables, rows.id(), range, 2 * places.len());
+            return tracked::page(rows.tables, rows.id(), range, 2 * slots.len());
         }
-        let mut found = Vec::with_capacity(places.len());
-        for place in places {
-            found.extend(tracked::page(rows.tables, rows.id(), place..place + 1, 1)?);
+        let mut found = Vec::with_capacity(slots.len());
+        for slot in slots {
+            found.extend(tracked::page(rows.tables, rows.id(), slot..slot + 1, 1)?);
         }
         Ok(found)
     }
 
-    fn begin(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> Round {
-        let predicates = tenant.active.iter().map(|it| it.position.0);
-        let predicates = predicates.fold(0, |sum: u64, it| sum.wrapping_mul(31).wrapping_add(it));
-        let begun = Moment { position: meta.position, clock: meta.clock, predicates };
-        let mut news = ChangedNames::default();
-        if let Some(seen) = self.seen {
+    fn begin(&self, meta: &Meta, clock: FeedClock, tenant: &Tenant) -> ListUpdate {
+        let predicates = tenant.active_predicates.iter().map(|predicate| predicate.position.0);
+        let predicates =
+            predicates.fold(0, |sum: u64, position| sum.wrapping_mul(31).wrapping_add(position));
+        let start = UpdateStart { position: meta.position, clock: meta.clock, predicates };
+        let mut changed = ChangedNames::default();
+        if let Some(seen) = self.last_update {
             let is_known = clock.reaches_back_to(seen.position, seen.clock);
-            news.all = !is_known || seen.predicates != predicates;
+            changed.all = !is_known || seen.predicates != predicates;
         }
-        let after = self.seen.map(|seen| seen.position);
-        Round { begun, news, after, known: self.names.len(), compared: self.names.len() }
+        let after = self.last_update.map(|seen| seen.position);
+        ListUpdate { start, changed, after, known: self.names.len(), compared: self.names.len() }
     }
 
-    fn set(&mut self, place: u64, denied: bool) {
-        let place = (place % STATUS_LIST_LEN) as u32;
-        let index = self.order.as_ref().map_or(place, |order| order.index(place)) as usize;
+    fn set(&mut self, slot: u64, denied: bool) {
+        let slot = (slot % STATUS_LIST_LEN) as u32;
+        let index = self.order.as_ref().map_or(slot, |order| order.index(slot)) as usize;
         let byte = &mut self.bits[index / 8];
         let bit = 1 << (index % 8);
         let new = if denied { *byte | bit } else { *byte & !bit };
@@ -234,34 +235,34 @@ enum Name<'a> {
 
 impl Name<'_> {
     /// Returns the type of the name, and its hash. Two names may have the same hash.
-    fn number(self) -> (usize, u32) {
-        fn hashed(name: &impl Hash) -> u32 {
+    fn kind_and_hash(self) -> (usize, u32) {
+        fn hash_name(name: &impl Hash) -> u32 {
             let mut hasher = DefaultHasher::new();
             name.hash(&mut hasher);
             (hasher.finish() as u32).max(1)
         }
         match self {
-            Self::Subject(it) => (0, hashed(it)),
-            Self::Client(it) => (1, hashed(it)),
-            Self::Device(it) => (2, hashed(it)),
-            Self::Session(it) => (3, hashed(it)),
-            Self::Family(it) => (4, hashed(it)),
-            Self::Token(it) => (5, hashed(it)),
+            Self::Subject(id) => (0, hash_name(id)),
+            Self::Client(id) => (1, hash_name(id)),
+            Self::Device(id) => (2, hash_name(id)),
+            Self::Session(id) => (3, hash_name(id)),
+            Self::Family(id) => (4, hash_name(id)),
+            Self::Token(id) => (5, hash_name(id)),
         }
     }
 }
 
 /// The names in a token as hashes: 28 bytes for each token.
 #[derive(Debug, Clone, Copy, Default)]
-struct Names {
+struct NameHashes {
     /// One hash per type of name, or 0 if the token has no such name.
-    numbers: [u32; 6],
+    hashes: [u32; 6],
     /// Whether the token depends on a root that it doesn't name. See [`Tracked`].
-    hangs_elsewhere: bool,
+    has_unnamed_roots: bool,
 }
 
-impl Names {
-    fn of(Tracked { claims, hangs_elsewhere, .. }: &Tracked) -> Self {
+impl NameHashes {
+    fn from_token(Tracked { claims, hangs_elsewhere, .. }: &Tracked) -> Self {
         let names = [
             claims.subject.as_ref().map(Name::Subject),
             claims.client.as_ref().map(Name::Client),
@@ -270,8 +271,8 @@ impl Names {
             claims.family.as_ref().map(Name::Family),
             claims.jti.as_ref().map(Name::Token),
         ];
-        let numbers = names.map(|name| name.map_or(0, |name| name.number().1));
-        Self { numbers, hangs_elsewhere: *hangs_elsewhere }
+        let hashes = names.map(|name| name.map_or(0, |name| name.kind_and_hash().1));
+        Self { hashes, has_unnamed_roots: *hangs_elsewhere }
     }
 }
 
@@ -280,12 +281,12 @@ impl Names {
 struct ChangedNames {
     /// Whether any token may be affected.
     all: bool,
-    numbers: [HashSet<u32>; 6],
+    hashes: [HashSet<u32>; 6],
 }
 
 impl ChangedNames {
     fn is_empty(&self) -> bool {
-        !self.all && self.numbers.iter().all(HashSet::is_empty)
+        !self.all && self.hashes.iter().all(HashSet::is_empty)
     }
 
     #[deny(clippy::wildcard_enum_match_arm, reason = "each new change needs its own arm")]
@@ -297,29 +298,29 @@ impl ChangedNames {
                 Change::Reauthentication { subject } => Name::Subject(subject),
                 Change::AccessTokenRevoked { jti, .. } => Name::Token(jti),
                 // One of the names is enough, because every affected token contains all of them.
-                Change::Cutoff { subject: Some(it), .. } => Name::Subject(it),
-                Change::Cutoff { session: Some(it), .. } => Name::Session(it),
-                Change::Cutoff { device: Some(it), .. } => Name::Device(it),
-                Change::Cutoff { client: Some(it), .. } => Name::Client(it),
+                Change::Cutoff { subject: Some(id), .. } => Name::Subject(id),
+                Change::Cutoff { session: Some(id), .. } => Name::Session(id),
+                Change::Cutoff { device: Some(id), .. } => Name::Device(id),
+                Change::Cutoff { client: Some(id), .. } => Name::Client(id),
                 Change::Suspended { what } | Change::Resumed { what } => match what {
-                    Suspendable::Subject(it) => Name::Subject(it),
-                    Suspendable::Client(it) => Name::Client(it),
-                    Suspendable::Family(it) => Name::Family(it),
+                    Suspendable::Subject(id) => Name::Subject(id),
+                    Suspendable::Client(id) => Name::Client(id),
+                    Suspendable::Family(id) => Name::Family(id),
                     Suspendable::Tenant => return self.all = true,
                 },
                 Change::Cutoff { .. } => return self.all = true,
                 Change::Signal(_) | Change::Ended(_) | Change::WasOver { .. } => continue,
                 _ => return self.all = true,
             };
-            let (kind, number) = name.number();
-            self.numbers[kind].insert(number);
+            let (kind, number) = name.kind_and_hash();
+            self.hashes[kind].insert(number);
         }
     }
 
-    fn may_hit(&self, names: &Names) -> bool {
-        let mut kinds = self.numbers.iter().zip(&names.numbers);
+    fn may_affect(&self, names: &NameHashes) -> bool {
+        let mut kinds = self.hashes.iter().zip(&names.hashes);
         self.all
-            || names.hangs_elsewhere
-            || kinds.any(|(news, name)| !news.is_empty() && news.contains(name))
+            || names.has_unnamed_roots
+            || kinds.any(|(changed, name)| !changed.is_empty() && changed.contains(name))
     }
 }

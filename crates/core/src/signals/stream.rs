@@ -23,25 +23,26 @@ use crate::tables::{ReadTables, TablesError};
 
 pub use super::retention::has_missed_events;
 pub use crate::command::signals::stream::{
-    AcknowledgeEvents, Acknowledged, Delivery, EventPosition, KeptStream, SetStream, Status, Stream,
+    AcknowledgeEvents, Acknowledged, Delivery, EventPosition, SetStream, Status, StoredStream,
+    Stream,
 };
 
 /// Returns a stream of a tenant, and its delivery progress.
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
-pub fn of(
+pub fn load(
     tables: &dyn ReadTables,
     tenant: &TenantId,
     id: &StreamId,
-) -> Result<Option<(KeptStream, Acknowledged)>, TablesError> {
+) -> Result<Option<(StoredStream, Acknowledged)>, TablesError> {
     let Some(stream) = read_row(tables, &keys::stream(tenant, id))? else { return Ok(None) };
     Ok(Some((stream, read_row(tables, &keys::heard(tenant, id))?.unwrap_or_default())))
 }
 
 /// Returns whether a tenant has reached its limit of streams.
-fn has_no_room(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
-    let (from, to) = keys::all_of_tenant(kind::STREAM, tenant);
+fn is_at_capacity(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, TablesError> {
+    let (from, to) = keys::tenant_range(kind::STREAM, tenant);
     Ok(tables.scan(&from, &to, limits::STREAMS_MAX)?.len() == limits::STREAMS_MAX)
 }
 
@@ -49,16 +50,16 @@ fn has_no_room(tables: &dyn ReadTables, tenant: &TenantId) -> Result<bool, Table
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
-pub fn of_tenant(
+pub fn list_for_tenant(
     tables: &dyn ReadTables,
     tenant: &TenantId,
-) -> Result<Vec<(StreamId, KeptStream)>, TablesError> {
-    let all = keys::all_of_tenant(kind::STREAM, tenant);
-    read_rows(tables, all, limits::STREAMS_MAX, keys::stream_of)
+) -> Result<Vec<(StreamId, StoredStream)>, TablesError> {
+    let all = keys::tenant_range(kind::STREAM, tenant);
+    read_rows(tables, all, limits::STREAMS_MAX, keys::parse_stream)
 }
 
 /// A stream with its tenant and id.
-pub type NamedStream = ((TenantId, StreamId), KeptStream);
+pub type NamedStream = ((TenantId, StreamId), StoredStream);
 
 /// Returns up to `rows_max` streams of all tenants, after `after`.
 ///
@@ -70,8 +71,8 @@ pub fn page(
     rows_max: usize,
 ) -> Result<Vec<NamedStream>, TablesError> {
     let (first, to) = keys::all(kind::STREAM);
-    let from = after.map_or(first, |(tenant, id)| keys::behind(&keys::stream(tenant, id)));
-    let name = |key: &[u8]| keys::tenant_of(key).zip(keys::stream_of(key));
+    let from = after.map_or(first, |(tenant, id)| keys::successor(&keys::stream(tenant, id)));
+    let name = |key: &[u8]| keys::parse_tenant(key).zip(keys::parse_stream(key));
     read_rows(tables, (from, to), rows_max, name)
 }
 
@@ -92,27 +93,27 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
     command.check()?;
     let SetStream { tenant, id, stream, version } = command;
     let key = keys::stream(tenant, id);
-    let kept: Option<KeptStream> = read_row(ctx.tables, &key)?;
-    let found = kept.as_ref().map_or(0, |kept| kept.version);
+    let stored: Option<StoredStream> = read_row(ctx.tables, &key)?;
+    let found = stored.as_ref().map_or(0, |stored| stored.version);
     Refusal::check_version(Some(*version), found)?;
-    let place = keys::heard(tenant, id);
-    match (stream, &kept) {
+    let progress_key = keys::heard(tenant, id);
+    match (stream, &stored) {
         (None, None) => return Err(Refusal::NotFound.into()),
         (None, Some(_)) => {
             ctx.remove(&key)?;
-            ctx.remove(&place)?;
+            ctx.remove(&progress_key)?;
         }
         (Some(stream), _) => {
             ctx.tenant(tenant)?.ok_or(Refusal::TenantUnknown)?;
-            if kept.is_none() && has_no_room(ctx.tables, tenant)? {
-                end_abandoned(ctx, tenant)?;
+            if stored.is_none() && is_at_capacity(ctx.tables, tenant)? {
+                evict_abandoned(ctx, tenant)?;
             }
-            let was = kept.map_or(Status::Disabled, |kept| kept.stream.status);
-            let kept = KeptStream { stream: stream.clone(), version: version + 1 };
-            ctx.write(key, &kept)?;
-            if was == Status::Disabled {
-                let through = EventPosition::all_of(ctx.position);
-                ctx.write(place, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
+            let old_status = stored.map_or(Status::Disabled, |stored| stored.stream.status);
+            let stored = StoredStream { stream: stream.clone(), version: version + 1 };
+            ctx.write(key, &stored)?;
+            if old_status == Status::Disabled {
+                let through = EventPosition::last_in_command(ctx.position);
+                ctx.write(progress_key, &Acknowledged { through, at: ctx.now, ahead: Vec::new() })?;
             }
         }
     }
@@ -121,12 +122,12 @@ pub(crate) fn set(ctx: &mut Context<'_>, command: &SetStream) -> Outcome {
 
 /// Deletes the least recently acknowledged stream if it counts as abandoned. Some receivers create
 /// a stream at every start and never delete it.
-fn end_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
+fn evict_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> {
     let mut oldest: Option<(UnixMs, StreamId)> = None;
-    for (id, kept) in of_tenant(ctx.tables, tenant)? {
+    for (id, stored) in list_for_tenant(ctx.tables, tenant)? {
         // Operators create the streams for logouts, so these are never deleted.
-        if !matches!(kept.stream.delivery, Delivery::Logout { .. })
-            && let Some((_, acknowledged)) = of(ctx.tables, tenant, &id)?
+        if !matches!(stored.stream.delivery, Delivery::Logout { .. })
+            && let Some((_, acknowledged)) = load(ctx.tables, tenant, &id)?
             && acknowledged.at.passed(limits::STREAM_ABANDONED_AFTER, ctx.now)
             && oldest.as_ref().is_none_or(|(at, _)| acknowledged.at < *at)
         {
@@ -140,22 +141,23 @@ fn end_abandoned(ctx: &mut Context<'_>, tenant: &TenantId) -> Result<(), Error> 
     Ok(ctx.remove(&keys::heard(tenant, &id))?)
 }
 
-pub(crate) fn note(
+pub(crate) fn acknowledge(
     ctx: &mut Context<'_>,
     AcknowledgeEvents { tenant, id, acknowledged }: &AcknowledgeEvents,
 ) -> Outcome {
     let key = keys::heard(tenant, id);
     let Some(old) = ctx.tables.get(&key)? else { return Err(Refusal::NotFound.into()) };
-    let known: Acknowledged = decode_row(&old)?;
-    let (through, at) = (known.through, known.at).max((acknowledged.through, acknowledged.at));
-    let mut ahead = [&known.ahead[..], &acknowledged.ahead[..]].concat();
+    let previous: Acknowledged = decode_row(&old)?;
+    let (through, at) =
+        (previous.through, previous.at).max((acknowledged.through, acknowledged.at));
+    let mut ahead = [&previous.ahead[..], &acknowledged.ahead[..]].concat();
     ahead.retain(|event| *event > through);
     ahead.sort_unstable();
     ahead.dedup();
     // Acknowledgements above the limit are dropped, and those events are resent.
     ahead.truncate(limits::ACKNOWLEDGED_AHEAD_MAX);
     let new = Acknowledged { through, at, ahead };
-    if new != known {
+    if new != previous {
         ctx.put(key, Some(&old), encode(&new));
     }
     Ok(Done::Acknowledged)

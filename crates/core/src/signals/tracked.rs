@@ -48,7 +48,7 @@ pub struct Tracked {
 impl Tracked {
     /// Returns the name under which the subject index lists the token.
     pub(crate) fn name(&self) -> Option<NameDigest> {
-        self.claims.subject.as_ref().map(NameDigest::of_subject)
+        self.claims.subject.as_ref().map(NameDigest::from_subject)
     }
 }
 
@@ -70,13 +70,13 @@ pub struct StatusPlaces {
 
 /// The number of base URLs to remember. They don't change more often than this within a token's
 /// lifetime.
-const HOMES_MAX: usize = 16;
+const BASE_URLS_MAX: usize = 16;
 
 impl StatusPlaces {
     /// Returns the initial state for a tenant without a row. A restored tenant may have allocated
     /// slots after its backup, so this skips one list per second since the tenant's creation. No
     /// list fills in one second.
-    fn first(tenant: &Tenant) -> Self {
+    fn initial(tenant: &Tenant) -> Self {
         let Some(restored) = &tenant.restored else { return Self::default() };
         let lists = restored.at.since(tenant.created_at).0 / 1_000 + 2;
         let next = lists * limits::STATUS_LIST_LEN;
@@ -84,11 +84,11 @@ impl StatusPlaces {
     }
 
     /// Starts a new list for the next slot if the base URL has changed.
-    fn at_home(&mut self, endpoints: &Arc<str>) {
-        if self.homes.last().is_none_or(|(_, home)| home != endpoints) {
+    fn set_base_url(&mut self, endpoints: &Arc<str>) {
+        if self.homes.last().is_none_or(|(_, base_url)| base_url != endpoints) {
             let list = self.new_list();
             self.homes.push((list, Arc::clone(endpoints)));
-            self.homes.drain(..self.homes.len().saturating_sub(HOMES_MAX));
+            self.homes.drain(..self.homes.len().saturating_sub(BASE_URLS_MAX));
         }
     }
 
@@ -101,25 +101,25 @@ impl StatusPlaces {
 
     /// Returns a list's permutation, or `None` if the list is in issue order.
     pub(crate) fn order(&self, list: u64) -> Option<ListOrder> {
-        let shuffle = self.shuffle.as_ref().filter(|it| it.from <= list)?;
-        Some(shuffle.of_list(list))
+        let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list)?;
+        Some(shuffle.list_order(list))
     }
 
     /// Returns the list that contains a slot, and the slot's public index in that list.
     #[must_use]
-    pub fn index(&self, place: u64) -> (u64, u32) {
-        let list = place / limits::STATUS_LIST_LEN;
-        let place = (place % limits::STATUS_LIST_LEN) as u32;
-        let shuffle = self.shuffle.as_ref().filter(|it| it.from <= list);
-        (list, shuffle.map_or(place, |it| it.index(list, place)))
+    pub fn index(&self, slot: u64) -> (u64, u32) {
+        let list = slot / limits::STATUS_LIST_LEN;
+        let slot = (slot % limits::STATUS_LIST_LEN) as u32;
+        let shuffle = self.shuffle.as_ref().filter(|order| order.from <= list);
+        (list, shuffle.map_or(slot, |order| order.index(list, slot)))
     }
 
     /// Returns the URL of a list. `endpoints` is the current base URL.
     #[must_use]
     pub fn uri(&self, tenant: &TenantId, list: u64, endpoints: &str) -> String {
         let from = self.homes.iter().rev().find(|(from, _)| *from <= list);
-        let home = from.map_or(endpoints, |(_, home)| home);
-        format!("{home}/t/{}/status-lists/{list}", issuer::escaped(tenant.as_str()))
+        let base_url = from.map_or(endpoints, |(_, base_url)| base_url);
+        format!("{base_url}/t/{}/status-lists/{list}", issuer::escape_path_segment(tenant.as_str()))
     }
 
     /// Returns whether a list with this number exists.
@@ -143,11 +143,11 @@ const RESTORES_MAX: usize = 16;
 ///
 /// # Errors
 /// Returns [`TablesError`] if the underlying store fails.
-pub fn places(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPlaces, TablesError> {
-    if let Some(places) = read_row(tables, &keys::tracked_count(tenant))? {
-        return Ok(places);
+pub fn load_slots(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPlaces, TablesError> {
+    if let Some(slots) = read_row(tables, &keys::tracked_count(tenant))? {
+        return Ok(slots);
     }
-    Ok(Tenant::load(tables, tenant)?.as_ref().map(StatusPlaces::first).unwrap_or_default())
+    Ok(Tenant::load(tables, tenant)?.as_ref().map(StatusPlaces::initial).unwrap_or_default())
 }
 
 /// Skips all slots that may have been allocated since `backup_at`: one list per second, because no
@@ -155,17 +155,17 @@ pub fn places(tables: &dyn ReadTables, tenant: &TenantId) -> Result<StatusPlaces
 pub(crate) fn restore(
     ctx: &mut Context<'_>,
     id: &TenantId,
-    made: UnixMs,
+    backup_at: UnixMs,
 ) -> Result<(), TablesError> {
     let key = keys::tracked_count(id);
     let Some(old) = ctx.tables.get(&key)? else { return Ok(()) };
-    let mut places: StatusPlaces = decode_row(&old)?;
-    let list = places.next / limits::STATUS_LIST_LEN + ctx.now.since(made).0 / 1_000 + 2;
+    let mut slots: StatusPlaces = decode_row(&old)?;
+    let list = slots.next / limits::STATUS_LIST_LEN + ctx.now.since(backup_at).0 / 1_000 + 2;
     let begin = list * limits::STATUS_LIST_LEN;
-    places.lost.push((places.next, begin));
-    places.lost.drain(..places.lost.len().saturating_sub(RESTORES_MAX));
-    places.next = begin;
-    ctx.put(key, Some(&old), encode(&places));
+    slots.lost.push((slots.next, begin));
+    slots.lost.drain(..slots.lost.len().saturating_sub(RESTORES_MAX));
+    slots.next = begin;
+    ctx.put(key, Some(&old), encode(&slots));
     Ok(())
 }
 
@@ -173,8 +173,8 @@ pub(crate) fn restore(
 /// second since 1970, which is more than its tokens and restores can have used.
 pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(), TablesError> {
     let next = ctx.now.0 / 100 * limits::STATUS_LIST_LEN;
-    let places = StatusPlaces { next, lost: vec![(0, next)], ..StatusPlaces::default() };
-    ctx.write(keys::tracked_count(id), &places)
+    let slots = StatusPlaces { next, lost: vec![(0, next)], ..StatusPlaces::default() };
+    ctx.write(keys::tracked_count(id), &slots)
 }
 
 /// Returns up to `rows_max` tokens in a range of slots, in order.
@@ -184,10 +184,10 @@ pub(crate) fn skip_all_earlier(ctx: &mut Context<'_>, id: &TenantId) -> Result<(
 pub fn page(
     tables: &dyn ReadTables,
     tenant: &TenantId,
-    places: Range<u64>,
+    slots: Range<u64>,
     rows_max: usize,
 ) -> Result<Vec<(u64, Tracked)>, TablesError> {
-    let range = (keys::tracked(tenant, places.start), keys::tracked(tenant, places.end));
+    let range = (keys::tracked(tenant, slots.start), keys::tracked(tenant, slots.end));
     read_rows(tables, range, rows_max, keys::tracked_index)
 }
 
@@ -198,22 +198,22 @@ pub(crate) fn visit(
     bytes: &Bytes,
 ) -> Result<VisitResult, TablesError> {
     let row: Tracked = decode_row(bytes)?;
-    Ok(VisitResult::at(row.until, ctx.now))
+    Ok(VisitResult::from_expiry(row.until, ctx.now))
 }
 
 pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAccessToken) -> Outcome {
-    let Some(issuer) = issuer::of(ctx.tables, &tenant.id)? else {
+    let Some(issuer) = issuer::load(ctx.tables, &tenant.id)? else {
         let problem = "has no issuer yet, and nobody could sign its list: an operator names one \
                        with `jeton issuer set`";
         return Err(Refusal::invalid("tenant", problem).into());
     };
     let last = ctx.now.plus(tenant.settings.access_ttl_max);
-    let until = denial::until(command.expires_at, last)?;
+    let until = denial::denial_expiry(command.expires_at, last)?;
     if until <= ctx.now {
         let problem = "has passed: send the token's exp in milliseconds";
         return Err(Refusal::invalid("expires_at", problem).into());
     }
-    let (claims, hangs_elsewhere) = completed(ctx, tenant, &command.claims)?;
+    let (claims, hangs_elsewhere) = complete_claims(ctx, tenant, &command.claims)?;
     if claims.jti.is_some() && claims.client.is_none() {
         let problem = "is missing, and its family is not known: a jti is denied together with the \
                        client that it was issued to";
@@ -221,27 +221,27 @@ pub(crate) fn track(ctx: &mut Context<'_>, tenant: &Tenant, command: &TrackAcces
     }
     let key = keys::tracked_count(&tenant.id);
     let old = ctx.tables.get(&key)?;
-    let places: Option<StatusPlaces> = old.as_ref().map(|row| decode_row(row)).transpose()?;
-    let mut places = places.unwrap_or_else(|| StatusPlaces::first(tenant));
-    places.at_home(&issuer.issuer.endpoints);
-    if places.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
-        let from = places.new_list();
-        places.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
+    let slots: Option<StatusPlaces> = old.as_ref().map(|row| decode_row(row)).transpose()?;
+    let mut slots = slots.unwrap_or_else(|| StatusPlaces::initial(tenant));
+    slots.set_base_url(&issuer.issuer.endpoints);
+    if slots.shuffle.is_none() && ctx.level >= Level::OF_SHUFFLED_LISTS {
+        let from = slots.new_list();
+        slots.shuffle = Some(Shuffle::new(from, &issuer.issuer, ctx.position));
     }
-    let place = places.next;
-    places.next += 1;
-    ctx.put(key, old.as_ref(), encode(&places));
+    let slot = slots.next;
+    slots.next += 1;
+    ctx.put(key, old.as_ref(), encode(&slots));
     let token = Tracked { claims, until, hangs_elsewhere };
-    let key = keys::tracked(&tenant.id, place);
+    let key = keys::tracked(&tenant.id, slot);
     subject_index::update(ctx, &key, &[], token.name().as_slice())?;
     expiry::put(ctx, key, None, &token, until)?;
-    let (list, index) = places.index(place);
-    let uri = Arc::from(places.uri(&tenant.id, list, &issuer.issuer.endpoints));
+    let (list, index) = slots.index(slot);
+    let uri = Arc::from(slots.uri(&tenant.id, list, &issuer.issuer.endpoints));
     Ok(Done::AccessTokenTracked(Box::new(StatusPlace { uri, index })))
 }
 
 /// Fills in the token's claims from its family. Also returns whether the token has unnamed roots.
-fn completed(
+fn complete_claims(
     ctx: &Context<'_>,
     tenant: &Tenant,
     claims: &AccessClaims,
@@ -254,7 +254,7 @@ fn completed(
     if claims.issued_at.is_none() {
         claims.position.get_or_insert(ctx.position);
     }
-    let rows = ctx.rows_of(tenant);
+    let rows = ctx.tenant_rows(tenant);
     if let Some(family) = claims.family
         && let Some(loaded) = family::load(rows, family)?
     {
@@ -263,20 +263,20 @@ fn completed(
         claims.client.get_or_insert(row.client.clone());
         claims.device = claims.device.or(row.device.clone());
         claims.session = claims.session.or(row.session.clone());
-        let named = claims.subject.as_ref() == Some(&row.subject)
+        let names_all_roots = claims.subject.as_ref() == Some(&row.subject)
             && claims.client.as_ref() == Some(&row.client)
-            && row.device.is_none_or(|it| claims.device.as_ref() == Some(&it))
-            && row.session.is_none_or(|it| claims.session.as_ref() == Some(&it));
-        hangs_elsewhere = row.links.parent.is_some() || !named;
+            && row.device.is_none_or(|id| claims.device.as_ref() == Some(&id))
+            && row.session.is_none_or(|id| claims.session.as_ref() == Some(&id));
+        hangs_elsewhere = row.links.parent.is_some() || !names_all_roots;
     }
     if let Some(session) = &claims.session {
         let loaded = session::load(rows, session)?;
-        let named = loaded.is_some_and(|loaded| {
+        let names_all_roots = loaded.is_some_and(|loaded| {
             let device = loaded.row.device;
             claims.subject.as_ref() == Some(&loaded.row.subject)
-                && device.is_none_or(|it| claims.device.as_ref() == Some(&it))
+                && device.is_none_or(|id| claims.device.as_ref() == Some(&id))
         });
-        hangs_elsewhere |= !named;
+        hangs_elsewhere |= !names_all_roots;
     }
     Ok((claims, hangs_elsewhere))
 }

@@ -28,8 +28,8 @@ pub(crate) const LOGIN_KINDS: [u8; 3] = [0x40, 0x43, 0x47];
 /// decoded. Redis keys are also charged per element, so their threshold is higher.
 fn surcharge(key: &[u8], bytes: usize) -> Work {
     let is_login = key.first().is_some_and(|kind| LOGIN_KINDS.contains(kind));
-    let usual_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
-    Work::read(3 * bytes.saturating_sub(usual_bytes))
+    let threshold_bytes = if is_login { 8 * 1024 } else { 64 * 1024 };
+    Work::read(3 * bytes.saturating_sub(threshold_bytes))
 }
 
 impl<R: Deref<Target: ReadTables>> ReadTables for Metered<'_, R> {

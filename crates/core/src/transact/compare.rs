@@ -23,18 +23,18 @@ pub(super) fn first_unmet(
     comparisons: &[Comparison],
 ) -> Result<Option<u32>, Error> {
     // Check whether all comparisons are allowed before evaluating any of them.
-    for (at, comparison) in comparisons.iter().enumerate() {
-        if let Some((kind, _)) = record_of(comparison)
+    for (index, comparison) in comparisons.iter().enumerate() {
+        if let Some((kind, _)) = compared_record(comparison)
             && kind::settings(ctx.tables, &tenant.id, kind)?.attempts.is_some()
         {
-            let field = format!("compare[{at}].{}.kind", comparison.name());
+            let field = format!("compare[{index}].{}.kind", comparison.name());
             let problem = "counts misses: look it up with LookUpRecord, and name who asks";
             return Err(Refusal::invalid(&field, problem).into());
         }
     }
-    for (at, comparison) in (0..).zip(comparisons) {
+    for (index, comparison) in (0..).zip(comparisons) {
         if !holds(ctx, tenant, request, comparison)? {
-            return Ok(Some(at));
+            return Ok(Some(index));
         }
         if ctx.tables.is_spent() {
             return Err(Refusal::too_costly().into());
@@ -43,7 +43,7 @@ pub(super) fn first_unmet(
     Ok(None)
 }
 
-fn record_of(comparison: &Comparison) -> Option<(&RecordKind, &KeyDigest)> {
+fn compared_record(comparison: &Comparison) -> Option<(&RecordKind, &KeyDigest)> {
     match comparison {
         Comparison::RecordVersion { kind, key, .. }
         | Comparison::RecordExists { kind, key }
@@ -58,26 +58,26 @@ fn holds(
     request: RequestName,
     comparison: &Comparison,
 ) -> RowsResult<bool> {
-    let loaded = match record_of(comparison) {
-        Some((kind, key)) => record::load(ctx.rows_of(tenant), kind, key)?,
+    let loaded = match compared_record(comparison) {
+        Some((kind, key)) => record::load(ctx.tenant_rows(tenant), kind, key)?,
         None => None,
     };
-    let shown = loaded.as_ref().and_then(|loaded| loaded.shown(ctx.now));
+    let visible = loaded.as_ref().and_then(|loaded| loaded.visible(ctx.now));
     Ok(match comparison {
-        Comparison::RecordVersion { version, created, .. } => shown.is_some_and(|row| {
+        Comparison::RecordVersion { version, created, .. } => visible.is_some_and(|row| {
             row.version == *version && created.is_none_or(|created| created == row.created)
         }),
-        Comparison::RecordExists { .. } => shown.is_some(),
-        Comparison::RecordAbsent { .. } => shown.is_none(),
+        Comparison::RecordExists { .. } => visible.is_some(),
+        Comparison::RecordAbsent { .. } => visible.is_none(),
         Comparison::FamilyAlive { family } => {
-            let loaded = family::load(ctx.rows_of(tenant), *family)?;
+            let loaded = family::load(ctx.tenant_rows(tenant), *family)?;
             // The time when the request was made counts, so that a family does not expire while the
             // request waits in a queue.
             let at = ctx.now.minus(request.age);
-            loaded.is_some_and(|it| it.liveness(ctx.now, at).refusal().is_none())
+            loaded.is_some_and(|loaded| loaded.liveness(ctx.now, at).refusal().is_none())
         }
         Comparison::LockHeld { lock, fence } => {
-            lock::held(ctx.tables, &tenant.id, lock, *fence, ctx.lease_now)?
+            lock::is_held(ctx.tables, &tenant.id, lock, *fence, ctx.lease_now)?
         }
     })
 }

@@ -44,8 +44,8 @@ impl ReadTables for Overlay<'_> {
             return self.base.scan(from, to, rows_max);
         }
         // Each change hides at most one row, so reading this many more rows is enough.
-        let below = self.base.scan(from, to, rows_max.saturating_add(changed.len()))?;
-        let mut rows: BTreeMap<Bytes, Bytes> = below.into_iter().collect();
+        let base_rows = self.base.scan(from, to, rows_max.saturating_add(changed.len()))?;
+        let mut rows: BTreeMap<Bytes, Bytes> = base_rows.into_iter().collect();
         for (key, value) in changed {
             match value {
                 Some(value) => drop(rows.insert(Bytes::copy_from_slice(key), value.clone())),
@@ -79,7 +79,7 @@ pub(super) struct CollectedEvents {
 }
 
 impl Replies for CollectedEvents {
-    fn wanted(&self) -> bool {
+    fn wants_replies(&self) -> bool {
         false
     }
 
@@ -98,7 +98,7 @@ impl Replies for CollectedEvents {
 pub(super) struct Draft {
     changes: BTreeMap<Vec<u8>, Option<Bytes>>,
     rows: u128,
-    raised: CollectedEvents,
+    collected: CollectedEvents,
     feed: Vec<(TenantId, Change)>,
 }
 
@@ -108,24 +108,24 @@ pub(super) fn draft<W>(
     work: impl FnOnce(&mut Context<'_>) -> Result<W, Error>,
 ) -> Result<(W, Draft), Error> {
     let mut tables = Overlay { base: &*ctx.tables, changes: BTreeMap::new() };
-    let mut raised = CollectedEvents::default();
-    let mut rows = *ctx.rows;
-    let mut over = Context {
+    let mut collected = CollectedEvents::default();
+    let mut rows = *ctx.rows_digest;
+    let mut draft_ctx = Context {
         tables: &mut tables,
-        replies: &mut raised,
+        replies: &mut collected,
         // Use a separate cache, because the draft may be discarded.
         tenants: &mut TenantCache::new(),
-        rows: &mut rows,
+        rows_digest: &mut rows,
         now: ctx.now,
         lease_now: ctx.lease_now,
         level: ctx.level,
         position: ctx.position,
-        erases: ctx.erases,
+        is_erasure: ctx.is_erasure,
         changes: Vec::new(),
     };
-    let done = work(&mut over)?;
-    let feed = over.changes;
-    Ok((done, Draft { changes: tables.changes, rows, raised, feed }))
+    let output = work(&mut draft_ctx)?;
+    let feed = draft_ctx.changes;
+    Ok((output, Draft { changes: tables.changes, rows, collected, feed }))
 }
 
 impl Draft {
@@ -139,10 +139,10 @@ impl Draft {
             }
         }
         // The draft has updated the digest with every change.
-        *ctx.rows = self.rows;
+        *ctx.rows_digest = self.rows;
         ctx.changes.extend(self.feed);
-        self.raised.events.into_iter().for_each(|event| ctx.replies.event(event));
-        for (tenant, subject, event) in self.raised.logins {
+        self.collected.events.into_iter().for_each(|event| ctx.replies.event(event));
+        for (tenant, subject, event) in self.collected.logins {
             ctx.replies.login(&tenant, &subject, event);
         }
     }
@@ -175,7 +175,7 @@ mod tests {
     proptest! {
         /// Reads of an overlay return the same as reads of rows with the changes written to them.
         #[test]
-        fn an_overlay_is_a_copy(
+        fn overlay_reads_match_applied_writes(
             first in changes(), then in changes(), from in key(), to in key(), max in 0_usize..30,
         ) {
             let mut base = MemTables::new();

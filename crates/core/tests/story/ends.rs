@@ -1,30 +1,31 @@
 //! Checks in every story that `end_of` reports each command that revokes something.
 
 use jeton_core::command::Command;
-use jeton_core::local_checks::{LocalCheckSetting, end_of};
+use jeton_core::local_checks::{LocalCheckSetting, invalidation_position};
 use jeton_core::reply::{Done, Event, EventKind, Reply};
 use jeton_core::{codec, inspect};
 
 /// Asserts that a reply waits for all nodes if its command emitted a revocation. If local checks
 /// are on and the reply waits, returns a transcript line that says so.
-pub fn judge(
+pub fn check_reply_waits(
     rows: &[(impl AsRef<[u8]>, bytes::Bytes)],
     command: &Command,
     reply: &Reply,
     events: &[Event],
 ) -> String {
-    let (from, to) = inspect::range_of("local_checks").unwrap();
+    let (from, to) = inspect::kind_range("local_checks").unwrap();
     let first = rows.partition_point(|(key, _)| key.as_ref() < &from[..]);
     let row = rows.get(first).filter(|(key, _)| key.as_ref() < &to[..]);
     let setting: LocalCheckSetting =
         row.map(|(_, value)| codec::decode(value, value.len()).unwrap()).unwrap_or_default();
-    let end = end_of(&command.operation, reply, &|kind| setting.covers(Some(kind)));
-    let revokes = events.iter().any(|it| it.position == reply.position && is_revocation(&it.kind));
+    let end = invalidation_position(&command.operation, reply, &|kind| setting.covers(Some(kind)));
+    let revokes =
+        events.iter().any(|event| event.position == reply.position && is_revocation(&event.kind));
     // A sweep only repeats what is in force. A login that reports no eviction has revoked only
     // families that had expired, and their tokens are not checked locally.
-    let is_upkeep = command.operation.name().starts_with("sweep")
-        || matches!(&reply.outcome, Ok(Done::FamilyCreated(it)) if it.evicted.is_empty());
-    assert!(!revokes || is_upkeep || end == Some(reply.position), "{command:?} must wait");
+    let is_maintenance = command.operation.name().starts_with("sweep")
+        || matches!(&reply.outcome, Ok(Done::FamilyCreated(created)) if created.evicted.is_empty());
+    assert!(!revokes || is_maintenance || end == Some(reply.position), "{command:?} must wait");
     if setting.is_on && end.is_some() { "  waits for all nodes\n" } else { "" }.to_owned()
 }
 

@@ -11,9 +11,9 @@ use jeton_core::ids::{ClientId, IdentityName, Mac, RecordKind, SubjectId, Tenant
 use jeton_core::oauth_client::{OauthClient, OauthKind, Reach};
 use jeton_core::personal_data::SubjectCursor;
 
-use super::words::Words;
+use super::words::StoryCommand;
 
-pub fn operation(words: &Words, tenant: &TenantId) -> Option<Operation> {
+pub fn parse_operation(words: &StoryCommand, tenant: &TenantId) -> Option<Operation> {
     Some(match words.verb() {
         "identity" => Operation::SetIdentity(Box::new(SetIdentity {
             name: IdentityName::new(words.noun()).unwrap(),
@@ -58,7 +58,7 @@ fn chain_key(number: u64) -> KeyMaterial {
 }
 
 /// Parses `roles=auth-server:acme,operator certificates=web.example keys=one,two`.
-fn identity(words: &Words) -> Identity {
+fn identity(words: &StoryCommand) -> Identity {
     let list = |name: &str| words.get(name).into_iter().flat_map(|text| text.split(','));
     let grant = |text: &str| {
         let (role, tenant) = text.split_once(':').unwrap_or((text, ""));
@@ -83,7 +83,7 @@ fn keys<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<ApiKey> {
 
 /// Parses `kind=public revoke=own introspect=any access=at secrets=one`. Any other `kind` is the
 /// audience of a resource server.
-fn oauth_client(words: &Words) -> OauthClient {
+fn oauth_client(words: &StoryCommand) -> OauthClient {
     let reach = |name: &str| words.get(name).and_then(Reach::named).unwrap_or_default();
     let secrets = words.get("secrets").into_iter().flat_map(|text| text.split(','));
     OauthClient {
@@ -100,7 +100,7 @@ fn oauth_client(words: &Words) -> OauthClient {
 }
 
 /// Parses `off`, `add kinds=a`, `on kinds=a,b` or `on count=65`.
-fn local_checks(words: &Words) -> SetLocalChecks {
+fn local_checks(words: &StoryCommand) -> SetLocalChecks {
     let named = words.get("kinds").into_iter().flat_map(|all| all.split(',')).map(str::to_owned);
     let counted = (0..words.number("count").unwrap_or(0)).map(|number| number.to_string());
     let mut kinds = named.chain(counted).map(|name| RecordKind::new(&name).unwrap());

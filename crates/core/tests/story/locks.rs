@@ -17,17 +17,19 @@ use jeton_core::ids::*;
 use jeton_core::read;
 use jeton_core::reply::*;
 
-use super::store::refused;
-use super::words::{self, Words, place, position, short_span, span};
-use super::{Store, Story, named};
+use super::store::unwrap_refusal;
+use super::words::{
+    self, StoryCommand, format_duration, format_position, parse_duration, parse_position,
+};
+use super::{Store, Story, id_from_name};
 
 fn lock_name(name: &str) -> LockName {
     LockName::new(name).unwrap()
 }
 
-fn leases(words: &Words) -> Vec<LeaseName> {
+fn leases(words: &StoryCommand) -> Vec<LeaseName> {
     let holder = HolderId::new(words.get("by").unwrap_or("a")).unwrap();
-    let fences = words.get("fence").expect("a fence").split(',').map(position);
+    let fences = words.get("fence").expect("a fence").split(',').map(parse_position);
     let locks = words.noun().split(',').map(lock_name);
     locks
         .zip(fences)
@@ -36,19 +38,19 @@ fn leases(words: &Words) -> Vec<LeaseName> {
 }
 
 /// Parses a lock operation. Returns `None` for other commands.
-pub fn operation(words: &Words) -> Option<Operation> {
-    let ttl = words.get("ttl").map_or(DurationMs::from_secs(10), span);
+pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
+    let ttl = words.get("ttl").map_or(DurationMs::from_secs(10), parse_duration);
     Some(match words.verb() {
         "acquire" => Operation::Acquire(Acquire {
             lock: lock_name(words.noun()),
             holder: HolderId::new(words.get("by").unwrap_or("a")).unwrap(),
             ttl,
-            wait: words.get("wait").map_or(DurationMs(0), span),
+            wait: words.get("wait").map_or(DurationMs(0), parse_duration),
         }),
         "withdraw" => Operation::Withdraw(Withdraw {
             lock: lock_name(words.noun()),
-            acquire: RequestId(named(words.get("acquire").expect("a name"))),
-            asked: words.get("asked").map(position),
+            acquire: RequestId(id_from_name(words.get("acquire").expect("a name"))),
+            asked: words.get("asked").map(parse_position),
         }),
         "renew" => Operation::Renew(Renew { leases: leases(words) }),
         "release" => Operation::Release(Release { lease: leases(words).remove(0) }),
@@ -67,49 +69,50 @@ pub fn operation(words: &Words) -> Option<Operation> {
 }
 
 impl<S: Store> Story<S> {
-    pub(super) fn look_at_lock(&mut self, words: &Words, out: &mut String) {
+    pub(super) fn read_lock(&mut self, words: &StoryCommand, out: &mut String) {
         let meta = self.store.meta();
         let lock = lock_name(words.noun());
         if words.verb() == "await" {
-            let after = words.get("after").map_or(Position(0), position);
+            let after = words.get("after").map_or(Position(0), parse_position);
             let flight = read::flight(&self.store, meta, &self.tenant, &lock, after.into());
-            let flight = flight.map_err(refused);
-            let what = match &flight {
+            let flight = flight.map_err(unwrap_refusal);
+            let label = match &flight {
                 Ok(Flight::Landed { .. }) => "Landed",
                 Ok(Flight::Flying(_)) => "Flying",
                 _ => "Grounded",
             };
-            self.shown.read("Await", what, &flight);
+            self.coverage.record_read("Await", label, &flight);
             match flight {
                 Ok(Flight::Landed { fence, sealed }) => {
                     let result = String::from_utf8_lossy(&sealed);
-                    writeln!(out, "landed {}: {result}", place(Position(fence.0))).unwrap();
+                    writeln!(out, "landed {}: {result}", format_position(Position(fence.0)))
+                        .unwrap();
                 }
                 Ok(Flight::Flying(held)) => {
-                    writeln!(out, "flying: {}", held_words(&held)).unwrap();
+                    writeln!(out, "flying: {}", format_lease(&held)).unwrap();
                 }
                 Ok(Flight::Grounded) => writeln!(out, "grounded").unwrap(),
                 Err(refusal) => words::refusal(out, &refusal),
             }
             return;
         }
-        let view = read::lock(&self.store, meta, &self.tenant, &lock).map_err(refused);
-        self.shown.read("GetLock", "LockView", &view);
+        let view = read::lock(&self.store, meta, &self.tenant, &lock).map_err(unwrap_refusal);
+        self.coverage.record_read("GetLock", "LockView", &view);
         match view {
             Ok(LockView { held: None, waiters }) => {
                 writeln!(out, "free, {waiters} waiting").unwrap();
             }
             Ok(LockView { held: Some(held), waiters }) => {
-                writeln!(out, "held by {}, {waiters} waiting", held_words(&held)).unwrap();
+                writeln!(out, "held by {}, {waiters} waiting", format_lease(&held)).unwrap();
             }
             Err(refusal) => words::refusal(out, &refusal),
         }
     }
 }
 
-fn held_words(held: &HeldView) -> String {
-    let fence = place(Position(held.fence.0));
-    format!("{}, fence {fence}, {} left", held.holder, short_span(held.remaining))
+fn format_lease(held: &HeldView) -> String {
+    let fence = format_position(Position(held.fence.0));
+    format!("{}, fence {fence}, {} left", held.holder, format_duration(held.remaining))
 }
 
 /// Writes the result of a lock operation. Returns `false` for other results.
@@ -117,10 +120,10 @@ pub fn done(out: &mut String, done: &Done) -> bool {
     match done {
         Done::Granted(granted) => {
             let waited = if granted.waited { ", after a wait" } else { "" };
-            let fence = place(Position(granted.fence.0));
-            writeln!(out, "GRANTED fence {fence} for {}{waited}", short_span(granted.ttl))
+            let fence = format_position(Position(granted.fence.0));
+            writeln!(out, "GRANTED fence {fence} for {}{waited}", format_duration(granted.ttl))
         }
-        Done::Queued { asked } => writeln!(out, "QUEUED, asked at {}", place(*asked)),
+        Done::Queued { asked } => writeln!(out, "QUEUED, asked at {}", format_position(*asked)),
         Done::Renewed { lost } if lost.is_empty() => writeln!(out, "renewed"),
         Done::Renewed { lost } => writeln!(out, "renewed, but LOST {lost:?}"),
         Done::Released => writeln!(out, "released"),
@@ -135,7 +138,7 @@ pub fn done(out: &mut String, done: &Done) -> bool {
 pub fn notice(out: &mut String, notice: &LeaseNotice) {
     match notice {
         LeaseNotice::Settled { place: waited, reply } => {
-            write!(out, "  ~ to {}: ", place(*waited)).unwrap();
+            write!(out, "  ~ to {}: ", format_position(*waited)).unwrap();
             words::reply(out, reply);
         }
         LeaseNotice::Changed { lock, .. } => writeln!(out, "  ~ {lock} changed").unwrap(),

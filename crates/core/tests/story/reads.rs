@@ -8,40 +8,40 @@ use jeton_core::ids::*;
 use jeton_core::read::{self, FamilyQuery};
 use jeton_core::reply::Refusal;
 
-use super::store::refused;
-use super::words::{self, Words};
-use super::{Store, Story, binding, named, records, signals};
+use super::store::unwrap_refusal;
+use super::words::{self, StoryCommand};
+use super::{Store, Story, binding, id_from_name, records, signals};
 
 impl<S: Store> Story<S> {
     /// Executes a command that needs no log entry, and returns its output. Returns `None` for
     /// writes.
-    pub(super) fn answer_read(&mut self, words: &Words) -> Option<String> {
+    pub(super) fn execute_read(&mut self, words: &StoryCommand) -> Option<String> {
         let mut out = String::new();
         match words.verb() {
             "clock" => {
-                let span = words::span(words.noun());
+                let span = words::parse_duration(words.noun());
                 self.now = self.now.plus(span);
-                self.leased.0 += span.0;
-                writeln!(out, "now {}", words::instant(self.now)).unwrap();
+                self.pending_lease_time.0 += span.0;
+                writeln!(out, "now {}", words::format_time(self.now)).unwrap();
             }
             "in" => self.tenant = TenantId::new(words.noun()).unwrap(),
             "show" => {
                 let store = &self.store;
                 let tenant = &self.tenant;
                 let view = if words.noun().contains('.') {
-                    read::family_of(store, self.now, tenant, &self.token(words))
+                    read::family_by_token(store, self.now, tenant, &self.token(words))
                 } else {
-                    read::family(store, self.now, tenant, FamilyId(named(words.noun())))
+                    read::family(store, self.now, tenant, FamilyId(id_from_name(words.noun())))
                 };
-                let view = view.map_err(refused);
-                self.shown.read("GetFamily", "FamilyView", &view);
-                words::family(&mut out, view);
+                let view = view.map_err(unwrap_refusal);
+                self.coverage.record_read("GetFamily", "FamilyView", &view);
+                words::write_family(&mut out, view);
             }
             "validate" => {
                 let token = self.token(words);
                 let client = words.get("client").map(|name| ClientId::new(name).unwrap());
                 let binding = words.get("jkt").map(|_| binding(words));
-                let answer = read::validate(
+                let result = read::validate(
                     &self.store,
                     self.now,
                     &self.tenant,
@@ -49,51 +49,51 @@ impl<S: Store> Story<S> {
                     client.as_ref(),
                     binding.as_ref(),
                 );
-                let answer = answer.map_err(refused);
-                self.shown.read("Validate", "Active", &answer);
-                match answer {
+                let result = result.map_err(unwrap_refusal);
+                self.coverage.record_read("Validate", "Active", &result);
+                match result {
                     Ok(view) => writeln!(out, "active {}", view.subject).unwrap(),
                     Err(refusal) => words::refusal(&mut out, &refusal),
                 }
             }
             "streams" | "issuers" | "tracked" => {
-                let text = signals::answer_read(words, &self.store, &self.tenant);
+                let text = signals::execute_read(words, &self.store, &self.tenant);
                 out.push_str(&text.unwrap());
             }
-            "failover" => self.leased = DurationMs(0),
-            "get" | "newest" | "find" | "more" => self.look_at_records(words, &mut out),
-            "lock" | "await" => self.look_at_lock(words, &mut out),
-            "list" => self.list(&mut out, words),
+            "failover" => self.pending_lease_time = DurationMs(0),
+            "get" | "newest" | "find" | "more" => self.read_records(words, &mut out),
+            "lock" | "await" => self.read_lock(words, &mut out),
+            "list" => self.list_families(&mut out, words),
             "check" => {
-                let claims = words.claims(named);
+                let claims = words.claims(id_from_name);
                 let store = &self.store;
                 let tenant = &self.tenant;
                 let times = words.number("times").unwrap_or(1) as usize;
-                let answer = read::check_access(store, self.now, tenant, &vec![claims; times]);
-                match answer.map_err(refused) {
-                    Ok(answers) => answers.iter().for_each(|access| {
-                        self.shown.access(access);
+                let result = read::check_access(store, self.now, tenant, &vec![claims; times]);
+                match result.map_err(unwrap_refusal) {
+                    Ok(results) => results.iter().for_each(|access| {
+                        self.coverage.record_access(access);
                         words::access(&mut out, access);
                     }),
                     Err(refusal) => {
-                        self.shown.refused("CheckAccess", &refusal);
+                        self.coverage.record_refusal("CheckAccess", &refusal);
                         words::refusal(&mut out, &refusal);
                     }
                 }
             }
             "feed" => {
-                let after = words.get("after").map_or(Position(0), words::position);
+                let after = words.get("after").map_or(Position(0), words::parse_position);
                 let found = feed::entries(&self.store, &self.tenant, after, 100).unwrap();
-                found.iter().for_each(|entry| words::feed(&mut out, entry));
-                self.shown.listed("Watch", "FeedEntry", !found.is_empty());
+                found.iter().for_each(|entry| words::write_feed_entry(&mut out, entry));
+                self.coverage.record_listing("Watch", "FeedEntry", !found.is_empty());
             }
             "suspended" => {
                 let all = feed::suspensions(&self.store, &self.tenant, None, 100).unwrap();
-                all.0.iter().for_each(|entry| words::feed(&mut out, entry));
+                all.0.iter().for_each(|entry| words::write_feed_entry(&mut out, entry));
             }
             "snapshot" => self.snapshot(&mut out),
-            "show-tenant" | "tenants" | "kinds" => self.look_at_tenants(words, &mut out),
-            "rows" => self.rows(&mut out),
+            "show-tenant" | "tenants" | "kinds" => self.read_tenants(words, &mut out),
+            "rows" => self.write_row_counts(&mut out),
             "sealed" => {
                 let seal = format!("seal of {}", words.noun());
                 let found = self.store.rows().iter().any(|(_, value)| {
@@ -106,9 +106,9 @@ impl<S: Store> Story<S> {
                 writeln!(out, "current {}", keys.current().0).unwrap();
             }
             "count" | "hits" | "revocation" | "next-sweep" => {
-                self.look_at_revocations(words, &mut out);
+                self.read_revocations(words, &mut out);
             }
-            "show-session" | "sessions" | "clients" => self.look_at_sessions(words, &mut out),
+            "show-session" | "sessions" | "clients" => self.read_sessions(words, &mut out),
             _ => return None,
         }
         Some(out)
@@ -120,22 +120,22 @@ impl<S: Store> Story<S> {
         while !last {
             let store = &self.store;
             let meta = self.store.meta();
-            let part = snapshot.part(store, meta, &self.tenant, 2).unwrap();
-            part.0.iter().for_each(|entry| words::feed(out, entry));
-            self.shown.listed("SnapshotRevocations", "FeedEntry", !part.0.is_empty());
+            let part = snapshot.next_part(store, meta, &self.tenant, 2).unwrap();
+            part.0.iter().for_each(|entry| words::write_feed_entry(out, entry));
+            self.coverage.record_listing("SnapshotRevocations", "FeedEntry", !part.0.is_empty());
             last = part.1;
         }
     }
 
-    fn look_at_tenants(&mut self, words: &Words, out: &mut String) {
+    fn read_tenants(&mut self, words: &StoryCommand, out: &mut String) {
         let store = &self.store;
         let tenant = &self.tenant;
         match words.verb() {
             "show-tenant" => {
                 let view = read::tenant(store, tenant).unwrap().ok_or(Refusal::TenantUnknown);
-                self.shown.read("GetTenant", "TenantView", &view);
+                self.coverage.record_read("GetTenant", "TenantView", &view);
                 match view {
-                    Ok(view) => words::tenant(out, &view),
+                    Ok(view) => words::write_tenant(out, &view),
                     Err(refusal) => words::refusal(out, &refusal),
                 }
             }
@@ -143,24 +143,24 @@ impl<S: Store> Story<S> {
                 let after = words.get("after").map(|name| TenantId::new(name).unwrap());
                 let max = words.number("max").unwrap_or(100) as usize;
                 let views = read::tenants(store, after.as_ref(), max).unwrap();
-                views.iter().for_each(|view| words::tenant(out, view));
-                self.shown.listed("ListTenants", "TenantViews", !views.is_empty());
+                views.iter().for_each(|view| words::write_tenant(out, view));
+                self.coverage.record_listing("ListTenants", "TenantViews", !views.is_empty());
             }
             _ => {
                 let known = read::tenant(store, tenant).unwrap().ok_or(Refusal::TenantUnknown);
-                self.shown.read("ListRecordKinds", "RecordKinds", &known);
+                self.coverage.record_read("ListRecordKinds", "RecordKinds", &known);
                 if let Err(refusal) = known {
                     return words::refusal(out, &refusal);
                 }
                 for (kind, settings, _) in read::record_kinds(store, tenant).unwrap() {
-                    records::kind_settings(out, &kind, &settings);
+                    records::write_kind_settings(out, &kind, &settings);
                 }
             }
         }
     }
 
     /// Writes all pages of a family listing, using the families' names in the story.
-    fn list(&mut self, out: &mut String, words: &Words) {
+    fn list_families(&mut self, out: &mut String, words: &StoryCommand) {
         let query = FamilyQuery {
             subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),
             client: words.get("client").map(|name| ClientId::new(name).unwrap()),
@@ -176,17 +176,17 @@ impl<S: Store> Story<S> {
         loop {
             let store = &self.store;
             let tenant = &self.tenant;
-            let slice =
-                read::families(store, self.now, tenant, &query, after, rows_max).map_err(refused);
-            self.shown.read("ListFamilies", "FamilySlice", &slice);
+            let slice = read::families(store, self.now, tenant, &query, after, rows_max)
+                .map_err(unwrap_refusal);
+            self.coverage.record_read("ListFamilies", "FamilySlice", &slice);
             // Counting families uses the same scan as listing them.
-            self.shown.read("CountFamilies", "Count", &slice);
+            self.coverage.record_read("CountFamilies", "Count", &slice);
             let slice = match slice {
                 Ok(slice) => slice,
                 Err(refusal) => return words::refusal(out, &refusal),
             };
             for view in slice.families {
-                let name = self.tokens.keys().find(|(name, _)| view.family.0 == named(name));
+                let name = self.tokens.keys().find(|(name, _)| view.family.0 == id_from_name(name));
                 let dead = if view.dead.is_some() { " (dead)" } else { "" };
                 write!(out, "{}{dead} ", name.unwrap().0).unwrap();
                 assert!(view.payload.is_empty(), "payloads are not listed");
@@ -200,12 +200,12 @@ impl<S: Store> Story<S> {
         }
     }
 
-    fn rows(&self, out: &mut String) {
+    fn write_row_counts(&self, out: &mut String) {
         let mut counts = BTreeMap::new();
         for (key, _) in self.store.rows() {
             // In the family index, the byte after the tenant's name is the row's subtype.
-            let what = if key[0] == 0x44 { key[3 + usize::from(key[2])] } else { 0 };
-            *counts.entry((key[0], what >= 0x10)).or_insert(0) += 1;
+            let subtype = if key[0] == 0x44 { key[3 + usize::from(key[2])] } else { 0 };
+            *counts.entry((key[0], subtype >= 0x10)).or_insert(0) += 1;
         }
         let kind = |(kind, roster): &(u8, bool)| match kind {
             0 => "levels",

@@ -21,44 +21,47 @@ use jeton_core::ids::*;
 use jeton_core::read;
 use jeton_core::reply::*;
 
-use super::store::refused;
-use super::words::{self, Words, instant, place, position, short_span, span};
-use super::{Store, Story, T0, named};
+use super::store::unwrap_refusal;
+use super::words::{
+    self, StoryCommand, format_duration, format_position, format_time, parse_duration,
+    parse_position,
+};
+use super::{Store, Story, T0, id_from_name};
 
 pub fn digest(name: &str) -> KeyDigest {
-    KeyDigest(named(name))
+    KeyDigest(id_from_name(name))
 }
 
-fn kind(words: &Words) -> RecordKind {
+fn kind(words: &StoryCommand) -> RecordKind {
     RecordKind::new(words.noun().split('/').next().unwrap()).unwrap()
 }
 
-fn key(words: &Words) -> KeyDigest {
+fn key(words: &StoryCommand) -> KeyDigest {
     digest(words.noun().split_once('/').expect("kind/key").1)
 }
 
-fn family(words: &Words, name: &str) -> Option<FamilyId> {
-    words.get(name).map(|name| FamilyId(named(name)))
+fn family(words: &StoryCommand, name: &str) -> Option<FamilyId> {
+    words.get(name).map(|name| FamilyId(id_from_name(name)))
 }
 
-fn preconditions(words: &Words) -> Vec<Precondition> {
+fn preconditions(words: &StoryCommand) -> Vec<Precondition> {
     let pairs = words.get("if").into_iter().flat_map(|text| text.split(','));
     let pairs = pairs.map(|pair| pair.split_once(':').expect("name:value"));
     pairs.map(|(name, value)| Precondition { name: name.into(), digest: digest(value) }).collect()
 }
 
-fn settings(words: &Words) -> RecordKindSettings {
+fn settings(words: &StoryCommand) -> RecordKindSettings {
     let number = |name| words.number(name).map(|number| number as u32);
     let attempts = number("misses").map(|misses| AttemptLimits {
         misses_per_guesser: misses,
         misses_per_tenant: number("tenant").unwrap_or(100),
-        window: words.get("window").map_or(DurationMs(60_000), span),
+        window: words.get("window").map_or(DurationMs(60_000), parse_duration),
     });
     let keep = words.get("keep").is_some();
     RecordKindSettings { on_expiry: if keep { OnExpiry::Keep } else { OnExpiry::Hide }, attempts }
 }
 
-fn put(words: &Words) -> PutRecord {
+fn parse_put(words: &StoryCommand) -> PutRecord {
     let mut index: Vec<_> =
         words.get("index").into_iter().flat_map(|keys| keys.split(',')).map(digest).collect();
     if words.get("unsorted").is_none() {
@@ -77,7 +80,7 @@ fn put(words: &Words) -> PutRecord {
             Some(version) => PutWhen::Version(version.parse().unwrap()),
         },
         value,
-        lifetime: words.get("lifetime").map(span),
+        lifetime: words.get("lifetime").map(parse_duration),
         index,
         roots: RecordRoots {
             subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),
@@ -89,39 +92,39 @@ fn put(words: &Words) -> PutRecord {
         },
         family: family(words, "for"),
         preconditions: preconditions(words),
-        authenticated_at: words.get("authenticated").map(position),
+        authenticated_at: words.get("authenticated").map(parse_position),
         ends_at: ends_at(words),
-        idle: words.get("idle").map(span),
+        idle: words.get("idle").map(parse_duration),
         made_from: words.get("from").map(|source| {
             let (kind, key) = source.split_once('/').expect("kind/key");
             RecordKey { kind: RecordKind::new(kind).unwrap(), key: digest(key) }
         }),
-        created: words.get("created").map(position),
+        created: words.get("created").map(parse_position),
     }
 }
 
-fn ends_at(words: &Words) -> Option<UnixMs> {
-    words.get("ends").map(|at| T0.plus(span(at)))
+fn ends_at(words: &StoryCommand) -> Option<UnixMs> {
+    words.get("ends").map(|at| T0.plus(parse_duration(at)))
 }
 
-fn change(words: &Words) -> UpdateRecord {
+fn parse_update(words: &StoryCommand) -> UpdateRecord {
     UpdateRecord {
         kind: kind(words),
         key: key(words),
         version: words.number("version"),
         value: words.get("value").map(|text| Bytes::from(text.to_owned())),
-        lifetime: words.get("lifetime").map(span),
+        lifetime: words.get("lifetime").map(parse_duration),
         ends_at: ends_at(words),
         index: words.get("index").map(|keys| {
             let mut keys: Vec<_> = keys.split(',').map(digest).collect();
             keys.sort();
             keys
         }),
-        created: words.get("created").map(position),
+        created: words.get("created").map(parse_position),
     }
 }
 
-fn consume_of(words: &Words) -> Consume {
+fn parse_consume(words: &StoryCommand) -> Consume {
     Consume {
         kind: kind(words),
         key: key(words),
@@ -134,7 +137,7 @@ fn consume_of(words: &Words) -> Consume {
 }
 
 /// Parses the `code=code/c` option of a new family. The other options are those of `consume`.
-pub fn code(words: &Words) -> Option<Box<Consume>> {
+pub fn code(words: &StoryCommand) -> Option<Box<Consume>> {
     let (code_kind, name) = words.get("code")?.split_once('/').expect("kind/key");
     Some(Box::new(Consume {
         kind: RecordKind::new(code_kind).unwrap(),
@@ -148,31 +151,31 @@ pub fn code(words: &Words) -> Option<Box<Consume>> {
 }
 
 /// Parses a record operation. Returns `None` for other commands.
-pub fn operation(words: &Words) -> Option<Operation> {
+pub fn parse_operation(words: &StoryCommand) -> Option<Operation> {
     let index = || digest(words.get("index").expect("an index key"));
     Some(match words.verb() {
         "kind" => Operation::SetRecordKind(SetRecordKind {
             kind: kind(words),
             settings: settings(words),
-            logins: words.get("logins").map(|answer| answer == "yes"),
+            logins: words.get("logins").map(|flag| flag == "yes"),
         }),
-        "put" => put(words).into(),
-        "change" => Operation::UpdateRecord(Box::new(change(words))),
+        "put" => parse_put(words).into(),
+        "change" => Operation::UpdateRecord(Box::new(parse_update(words))),
         "delete" => Operation::DeleteRecord(DeleteRecord {
             kind: kind(words),
             key: key(words),
             version: words.number("version"),
-            created: words.get("created").map(position),
+            created: words.get("created").map(parse_position),
         }),
         "cut-records" => {
             Operation::DeleteRecords(DeleteRecords { kind: kind(words), index: index() })
         }
         "collect" => Operation::CollectExpired(CollectExpired {
             kind: kind(words),
-            before: words.get("before").map_or(UnixMs(u64::MAX), |at| T0.plus(span(at))),
+            before: words.get("before").map_or(UnixMs(u64::MAX), |at| T0.plus(parse_duration(at))),
             rows_max: words.number("max").unwrap_or(1_000) as u32,
         }),
-        "consume" => consume_of(words).into(),
+        "consume" => parse_consume(words).into(),
         "look-up" => Operation::LookUpRecord(LookUpRecord {
             kind: kind(words),
             by: match words.get("index") {
@@ -185,8 +188,8 @@ pub fn operation(words: &Words) -> Option<Operation> {
             kind: kind(words),
             issuer: IssuerId::new(words.get("issuer").unwrap_or("web")).unwrap(),
             key: digest(words.get("key").expect("a key")),
-            expires_at: T0.plus(span(words.get("expires").expect("an end"))),
-            issued_at: words.get("issued").map(|after| T0.plus(span(after))),
+            expires_at: T0.plus(parse_duration(words.get("expires").expect("an end"))),
+            issued_at: words.get("issued").map(|after| T0.plus(parse_duration(after))),
         }),
         _ => return None,
     })
@@ -196,7 +199,7 @@ pub fn operation(words: &Words) -> Option<Operation> {
 pub type Listing = (RecordKind, KeyDigest, u32, Option<KeyDigest>);
 
 impl<S: Store> Story<S> {
-    pub fn look_at_records(&mut self, words: &Words, out: &mut String) {
+    pub fn read_records(&mut self, words: &StoryCommand, out: &mut String) {
         if matches!(words.verb(), "get" | "newest") {
             let store = &self.store;
             let now = self.now;
@@ -214,8 +217,8 @@ impl<S: Store> Story<S> {
                 }
                 None => read::record(store, now, tenant, &kind(words), &key(words)),
             };
-            let found = found.map_err(refused);
-            self.shown.read("GetRecord", "RecordView", &found);
+            let found = found.map_err(unwrap_refusal);
+            self.coverage.record_read("GetRecord", "RecordView", &found);
             match found {
                 Ok(found) => view(out, &found),
                 Err(refusal) => words::refusal(out, &refusal),
@@ -231,8 +234,8 @@ impl<S: Store> Story<S> {
         let tables = &self.store;
         let tenant = &self.tenant;
         let page = read::records(tables, self.now, tenant, kind, index, after.as_ref(), *max)
-            .map_err(refused);
-        self.shown.read("FindRecords", "RecordPage", &page);
+            .map_err(unwrap_refusal);
+        self.coverage.record_read("FindRecords", "RecordPage", &page);
         match page {
             Ok(page) => {
                 page.records.iter().for_each(|found| view(out, found));
@@ -246,19 +249,19 @@ impl<S: Store> Story<S> {
 }
 
 /// Writes the settings of a record kind for the `kinds` command.
-pub fn kind_settings(out: &mut String, kind: &RecordKind, settings: &RecordKindSettings) {
+pub fn write_kind_settings(out: &mut String, kind: &RecordKind, settings: &RecordKindSettings) {
     write!(out, "{kind}: {:?}", settings.on_expiry).unwrap();
-    if let Some(it) = settings.attempts {
-        let who = it.misses_per_guesser;
-        let tenant = it.misses_per_tenant;
-        write!(out, ", {who} misses a guesser, {tenant} in all").unwrap();
-        write!(out, ", in {}", short_span(it.window)).unwrap();
+    if let Some(limits) = settings.attempts {
+        let per_guesser = limits.misses_per_guesser;
+        let tenant = limits.misses_per_tenant;
+        write!(out, ", {per_guesser} misses a guesser, {tenant} in all").unwrap();
+        write!(out, ", in {}", format_duration(limits.window)).unwrap();
     }
     writeln!(out).unwrap();
 }
 
 /// Formats a short value as text, and a long value as its length.
-fn text(value: &[u8]) -> String {
+fn format_value(value: &[u8]) -> String {
     match value.len() {
         0..100 => String::from_utf8_lossy(value).into_owned(),
         long => format!("{long} bytes"),
@@ -266,15 +269,21 @@ fn text(value: &[u8]) -> String {
 }
 
 fn view(out: &mut String, view: &RecordView) {
-    write!(out, "{}, version {}", text(&view.value), view.version).unwrap();
-    write!(out, ", created {}, origin {}", place(view.created), place(view.origin)).unwrap();
+    write!(out, "{}, version {}", format_value(&view.value), view.version).unwrap();
+    write!(
+        out,
+        ", created {}, origin {}",
+        format_position(view.created),
+        format_position(view.origin)
+    )
+    .unwrap();
     match view.expires_at {
-        Some(at) if view.expired => write!(out, ", EXPIRED {}", instant(at)).unwrap(),
-        Some(at) => write!(out, ", ends {}", instant(at)).unwrap(),
+        Some(at) if view.expired => write!(out, ", EXPIRED {}", format_time(at)).unwrap(),
+        Some(at) => write!(out, ", ends {}", format_time(at)).unwrap(),
         None => {}
     }
     if let Some(at) = view.consumed_at {
-        write!(out, ", consumed {}", instant(at)).unwrap();
+        write!(out, ", consumed {}", format_time(at)).unwrap();
     }
     if let Some(grant) = &view.roots.grant {
         write!(out, ", grant {grant}").unwrap();
@@ -299,8 +308,13 @@ pub fn done(out: &mut String, done: &Done) -> bool {
         Done::Collected { count, more } => {
             writeln!(out, "collected {count}{}", if *more { ", and there are more" } else { "" })
         }
-        Done::Consumed(it) => {
-            writeln!(out, "FIRST: {}, origin {}", text(&it.value), place(it.origin))
+        Done::Consumed(consumed) => {
+            writeln!(
+                out,
+                "FIRST: {}, origin {}",
+                format_value(&consumed.value),
+                format_position(consumed.origin)
+            )
         }
         Done::Fresh => writeln!(out, "FRESH"),
         _ => return false,
@@ -311,21 +325,22 @@ pub fn done(out: &mut String, done: &Done) -> bool {
 
 /// Writes the refusal of a record operation. Returns `false` for other refusals.
 pub fn refusal(out: &mut String, refusal: &Refusal) -> bool {
-    let made = |family: &Option<FamilyId>| if family.is_some() { ", made a family" } else { "" };
+    let family_suffix =
+        |family: &Option<FamilyId>| if family.is_some() { ", made a family" } else { "" };
     match refusal {
         Refusal::PreconditionFailed => writeln!(out, "PRECONDITION_FAILED"),
         Refusal::Already { at, family } => {
-            writeln!(out, "ALREADY {}{}", instant(*at), made(family))
+            writeln!(out, "ALREADY {}{}", format_time(*at), family_suffix(family))
         }
         Refusal::AttemptsExceeded { retry_after } => {
-            writeln!(out, "ATTEMPTS_EXCEEDED: retry after {}", short_span(*retry_after))
+            writeln!(out, "ATTEMPTS_EXCEEDED: retry after {}", format_duration(*retry_after))
         }
         Refusal::Replay => writeln!(out, "REPLAY"),
         Refusal::Code(CodeRefusal::Already { at, family }) => {
-            writeln!(out, "CODE_ALREADY {}{}", instant(*at), made(family))
+            writeln!(out, "CODE_ALREADY {}{}", format_time(*at), family_suffix(family))
         }
         Refusal::Code(CodeRefusal::Expired { at }) => {
-            writeln!(out, "CODE_EXPIRED {}", instant(*at))
+            writeln!(out, "CODE_EXPIRED {}", format_time(*at))
         }
         Refusal::Code(CodeRefusal::NotFound) => writeln!(out, "CODE_NOT_FOUND"),
         Refusal::Code(CodeRefusal::PreconditionFailed) => {

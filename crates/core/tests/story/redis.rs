@@ -22,10 +22,10 @@ use jeton_core::ids::SubjectId;
 use jeton_core::redis;
 use jeton_core::reply::{KeyNotice, KeysRan, RedisAnswer};
 
-use super::words::{self, Words};
+use super::words::{self, StoryCommand};
 use super::{Store, Story};
 
-fn text(word: &str) -> Bytes {
+fn parse_argument(word: &str) -> Bytes {
     if let Some((letter, times)) = word.split_once('*')
         && let (1, Ok(times)) = (letter.len(), times.parse())
     {
@@ -40,7 +40,7 @@ fn rule(entry: &str) -> OwnerRule {
 
 /// Parses a Redis command. Also returns whether it is a write command.
 pub fn parse(line: &str, seed: u64) -> (Result<RedisCommand, String>, bool) {
-    let words: Vec<_> = line.split_whitespace().map(text).collect();
+    let words: Vec<_> = line.split_whitespace().map(parse_argument).collect();
     let name = String::from_utf8(words[0].to_ascii_lowercase()).unwrap();
     let spec = RedisCommandSpec::find(&name).unwrap_or_else(|| panic!("no such command: {name}"));
     (spec.parse(&words[1..], seed).map_err(|error| error.to_string()), spec.writes)
@@ -50,17 +50,17 @@ impl<S: Store> Story<S> {
     pub(super) fn redis(&mut self, line: &str) -> String {
         let (options, line): (Vec<_>, Vec<_>) =
             line.split(' ').partition(|word| word.contains('=') && word.is_ascii());
-        let options = Words::new(&format!("redis {}", options.join(" ")));
+        let options = StoryCommand::new(&format!("redis {}", options.join(" ")));
         let db = options.number("db").unwrap_or_default() as u8;
         if let Some(name) = options.get("watch") {
             let found =
                 redis::find(&self.store, self.now, &self.tenant, db, name.as_bytes()).unwrap();
-            let changed = found.as_ref().and_then(|it| it.key()).map(|key| key.changed);
-            self.watched.push(RedisKeyGuard { name: text(name), changed });
+            let changed = found.as_ref().and_then(|entry| entry.key()).map(|key| key.changed);
+            self.watched.push(RedisKeyGuard { name: parse_argument(name), changed });
             return String::new();
         }
         if options.get("subscribe").is_some() {
-            self.subscribes = true;
+            self.is_subscribed = true;
             return String::new();
         }
         if let Some(rows) = options.number("scan") {
@@ -70,24 +70,24 @@ impl<S: Store> Story<S> {
         let mut writes = false;
         for (seed, part) in (1..).zip(line.join(" ").split(" ; ")) {
             match parse(part, seed) {
-                (Ok(step), changes) => {
+                (Ok(step), is_write) => {
                     steps.push(step);
-                    writes |= changes;
+                    writes |= is_write;
                 }
                 (Err(error), _) => return format!("{error}\n"),
             }
         }
         let mut out = String::new();
         if !writes && options.get("whole").is_none() {
-            match redis::answer(&self.store, self.now, &self.tenant, db, &steps, false) {
-                Ok(answers) => show_all(&mut out, &answers),
-                Err(error) => words::refusal(&mut out, &super::store::refused(error)),
+            match redis::run_reads(&self.store, self.now, &self.tenant, db, &steps, false) {
+                Ok(replies) => write_replies(&mut out, &replies),
+                Err(error) => words::refusal(&mut out, &super::store::unwrap_refusal(error)),
             }
             return out;
         }
         let owners = options.get("owner").map(|owner| {
             let (name, subject) = owner.split_once(':').unwrap();
-            (text(name), SubjectId::new(subject).unwrap())
+            (parse_argument(name), SubjectId::new(subject).unwrap())
         });
         let guards = options.get("guard").map(|_| std::mem::take(&mut self.watched));
         let run = RunKeys {
@@ -101,7 +101,7 @@ impl<S: Store> Story<S> {
         let request = self.request(&options);
         let tenant = Some(self.tenant.clone());
         let operation = Operation::RunKeys(Box::new(run));
-        self.enter(vec![(Command { tenant, request, operation }, options)])
+        self.apply_entry(vec![(Command { tenant, request, operation }, options)])
     }
 
     fn scan(&self, db: u8, rows: usize) -> String {
@@ -132,13 +132,13 @@ pub fn ran(out: &mut String, ran: &KeysRan) -> std::fmt::Result {
     if let Some(error) = &ran.refused {
         return writeln!(out, "refused whole: {error}");
     }
-    for (count, what) in [(ran.unreadable, "unreadable"), (ran.late, "late")] {
+    for (count, label) in [(ran.unreadable, "unreadable"), (ran.late, "late")] {
         if count > 0 {
-            write!(out, "({count} {what}) ")?;
+            write!(out, "({count} {label}) ")?;
         }
     }
     match &ran.answers {
-        Some(answers) => show_all(out, answers),
+        Some(replies) => write_replies(out, replies),
         None => writeln!(out, "a guard failed").unwrap(),
     }
     Ok(())
@@ -154,20 +154,23 @@ pub fn notice(notice: &KeyNotice) -> String {
     format!("subscribers of {} get {}\n", channel.escape_ascii(), text.escape_ascii())
 }
 
-fn show_all(out: &mut String, answers: &[RedisAnswer]) {
-    let answers: Vec<_> = answers.iter().map(show).collect();
-    let all = if answers.is_empty() { "(nothing)".to_owned() } else { answers.join(" ; ") };
+fn write_replies(out: &mut String, replies: &[RedisAnswer]) {
+    let replies: Vec<_> = replies.iter().map(format_reply).collect();
+    let all = if replies.is_empty() { "(nothing)".to_owned() } else { replies.join(" ; ") };
     writeln!(out, "{all}").unwrap();
 }
 
 /// Formats a Redis reply compactly.
-pub fn show(answer: &RedisAnswer) -> String {
-    let all = |answers: &[RedisAnswer]| answers.iter().map(show).collect::<Vec<_>>().join(" ");
+pub fn format_reply(reply: &RedisAnswer) -> String {
+    let all =
+        |replies: &[RedisAnswer]| replies.iter().map(format_reply).collect::<Vec<_>>().join(" ");
     let pairs = |pairs: &[(RedisAnswer, RedisAnswer)]| {
-        let pairs = pairs.iter().map(|(key, value)| format!("{}: {}", show(key), show(value)));
+        let pairs = pairs
+            .iter()
+            .map(|(key, value)| format!("{}: {}", format_reply(key), format_reply(value)));
         pairs.collect::<Vec<_>>().join(", ")
     };
-    match answer {
+    match reply {
         RedisAnswer::Ok => "OK".to_owned(),
         RedisAnswer::Nil => "nil".to_owned(),
         RedisAnswer::NilList => "no list".to_owned(),
@@ -176,10 +179,10 @@ pub fn show(answer: &RedisAnswer) -> String {
         RedisAnswer::Text(text) if text.len() > 60 => format!("({} bytes)", text.len()),
         RedisAnswer::Text(text) => format!("{:?}", String::from_utf8_lossy(text)),
         RedisAnswer::Word(word) => word.to_string(),
-        RedisAnswer::List(answers) => format!("[{}]", all(answers)),
-        RedisAnswer::Set(answers) => format!("{{{}}}", all(answers)),
-        RedisAnswer::Map(of) => format!("{{{}}}", pairs(of)),
-        RedisAnswer::Pairs(of) => format!("[{}]", pairs(of)),
+        RedisAnswer::List(replies) => format!("[{}]", all(replies)),
+        RedisAnswer::Set(replies) => format!("{{{}}}", all(replies)),
+        RedisAnswer::Map(entries) => format!("{{{}}}", pairs(entries)),
+        RedisAnswer::Pairs(entries) => format!("[{}]", pairs(entries)),
         RedisAnswer::Error(error) => error.to_string(),
     }
 }

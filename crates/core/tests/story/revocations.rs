@@ -14,15 +14,15 @@ use std::sync::Arc;
 
 use jeton_core::command::*;
 use jeton_core::ids::*;
-use jeton_core::read::{self, MatchScope, MatchWalk};
+use jeton_core::read::{self, MatchCounter, MatchScope};
 use jeton_core::reply::*;
 use jeton_core::tables::ReadTables;
 
-use super::store::refused;
-use super::words::{self, Words};
-use super::{Store, Story, T0, named, sessions};
+use super::store::unwrap_refusal;
+use super::words::{self, StoryCommand};
+use super::{Store, Story, T0, id_from_name, sessions};
 
-fn criteria(words: &Words) -> Criteria {
+fn criteria(words: &StoryCommand) -> Criteria {
     Criteria {
         subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),
         client: words.get("client").map(|name| ClientId::new(name).unwrap()),
@@ -31,19 +31,19 @@ fn criteria(words: &Words) -> Criteria {
         region: words.get("region").map(Arc::from),
         ip: words.get("ip").map(|text| text.parse().unwrap()),
         attributes: words.attributes().unwrap_or_default(),
-        created_before: words.get("before").map(|text| T0.plus(words::span(text))),
+        created_before: words.get("before").map(|text| T0.plus(words::parse_duration(text))),
     }
 }
 
-fn except(words: &Words) -> Except {
+fn except(words: &StoryCommand) -> Except {
     let list = |name| words.get(name).into_iter().flat_map(|text| text.split(','));
     Except {
-        families: list("except").map(|name| FamilyId(named(name))).collect(),
+        families: list("except").map(|name| FamilyId(id_from_name(name))).collect(),
         sessions: list("spare").map(sessions::session).collect(),
     }
 }
 
-pub fn operation(words: &Words) -> Operation {
+pub fn parse_operation(words: &StoryCommand) -> Operation {
     let reason = words.get("reason").map(Arc::from);
     let matching = criteria(words);
     let except = except(words);
@@ -51,28 +51,28 @@ pub fn operation(words: &Words) -> Operation {
     Operation::RevokeWhere(Box::new(RevokeWhere { matching, except, reason, all_users }))
 }
 
-pub fn step(tenant: &TenantId, words: &Words) -> Operation {
+pub fn parse_sweep_step(tenant: &TenantId, words: &StoryCommand) -> Operation {
     Operation::SweepRevocation(SweepRevocation {
         tenant: tenant.clone(),
-        revocation: words::position(words.noun()),
+        revocation: words::parse_position(words.noun()),
         rows_max: words.number("rows").unwrap_or(1_000) as u32,
     })
 }
 
 impl<S: Store> Story<S> {
-    pub(super) fn look_at_revocations(&mut self, words: &Words, out: &mut String) {
+    pub(super) fn read_revocations(&mut self, words: &StoryCommand, out: &mut String) {
         let store = &self.store;
         let now = self.now;
         let tenant = &self.tenant;
         match words.verb() {
             "count" | "hits" => {
                 let matching = criteria(words);
-                let counted = match words.verb() {
-                    "count" => MatchScope::Would(except(words)),
-                    _ => MatchScope::Has(words::position(words.noun())),
+                let scope = match words.verb() {
+                    "count" => MatchScope::Proposed(except(words)),
+                    _ => MatchScope::Applied(words::parse_position(words.noun())),
                 };
-                let count = count(store, now, tenant, matching, counted);
-                self.shown.read("RevokeWhere", "MatchCount", &count);
+                let count = count(store, now, tenant, matching, scope);
+                self.coverage.record_read("RevokeWhere", "MatchCount", &count);
                 match count {
                     Ok(MatchCount { families, sessions, exact, records, redis_keys, .. }) => {
                         let about = if exact { "" } else { "about " };
@@ -86,9 +86,9 @@ impl<S: Store> Story<S> {
                 }
             }
             "revocation" => {
-                let at = words::position(words.noun());
-                let view = read::revocation(store, now, tenant, at).map_err(refused);
-                self.shown.read("GetRevocation", "RevocationView", &view);
+                let at = words::parse_position(words.noun());
+                let view = read::revocation(store, now, tenant, at).map_err(unwrap_refusal);
+                self.coverage.record_read("GetRevocation", "RevocationView", &view);
                 match view {
                     Ok(view) => write_view(out, &view),
                     Err(refusal) => words::refusal(out, &refusal),
@@ -97,7 +97,7 @@ impl<S: Store> Story<S> {
             _ => match read::next_revocation_sweep(store, None).unwrap() {
                 Some(due) => {
                     let crowd = if due.crowded { ", crowded" } else { "" };
-                    let at = words::place(due.revocation);
+                    let at = words::format_position(due.revocation);
                     writeln!(out, "{} {at}{crowd}", due.tenant).unwrap();
                 }
                 None => writeln!(out, "none").unwrap(),
@@ -111,11 +111,11 @@ fn count<T: ReadTables>(
     now: UnixMs,
     tenant: &TenantId,
     matching: Criteria,
-    counted: MatchScope,
+    scope: MatchScope,
 ) -> Result<MatchCount, Refusal> {
-    let mut walk = MatchWalk::new(matching, counted);
+    let mut scan = MatchCounter::new(matching, scope);
     loop {
-        if let Some(count) = walk.count_more(tables, now, tenant, 2).map_err(refused)? {
+        if let Some(count) = scan.count_more(tables, now, tenant, 2).map_err(unwrap_refusal)? {
             return Ok(count);
         }
     }
@@ -125,13 +125,14 @@ fn write_view(out: &mut String, view: &RevocationView) {
     let reason = view.reason.as_ref().map(|text| format!(", reason {text}"));
     let kept = view.kept.families.len() + view.kept.sessions.len();
     let kept = if kept > 0 { format!(", but for {kept}") } else { String::new() };
-    write!(out, "{} at {}", words::place(view.revocation), words::instant(view.at)).unwrap();
+    write!(out, "{} at {}", words::format_position(view.revocation), words::format_time(view.at))
+        .unwrap();
     write!(out, "{}{kept}: ", reason.unwrap_or_default()).unwrap();
     match view.sweep {
         None => writeln!(out, "a cutoff").unwrap(),
         Some(SweepProgress { looked, rows_estimate, families, sessions, done_at }) => {
             let state = match done_at {
-                Some(at) => format!("done {}", words::instant(at)),
+                Some(at) => format!("done {}", words::format_time(at)),
                 None => "active".to_owned(),
             };
             let marked = format!("marked {families} families, {sessions} sessions");
@@ -142,17 +143,17 @@ fn write_view(out: &mut String, view: &RevocationView) {
 }
 
 pub fn done(done: &Done) -> Option<String> {
-    let Done::RevokedWhere(it) = done else { return None };
-    let what = if it.predicate { "Predicate" } else { "Cut" };
-    let kept = it.kept.families.len() + it.kept.sessions.len();
-    Some(if kept > 0 { format!("{what}, but for {kept}") } else { what.to_owned() })
+    let Done::RevokedWhere(revoked) = done else { return None };
+    let label = if revoked.predicate { "Predicate" } else { "Cut" };
+    let kept = revoked.kept.families.len() + revoked.kept.sessions.len();
+    Some(if kept > 0 { format!("{label}, but for {kept}") } else { label.to_owned() })
 }
 
 pub fn event(kind: &EventKind) -> Option<String> {
     match kind {
         EventKind::Predicate { .. } => Some("all that matches is revoked".to_owned()),
         EventKind::PredicateSwept { revocation, .. } => {
-            Some(format!("all that {} has hit is marked", words::place(*revocation)))
+            Some(format!("all that {} has hit is marked", words::format_position(*revocation)))
         }
         _ => None,
     }

@@ -8,8 +8,8 @@ use jeton_core::ids::*;
 use jeton_core::reply::*;
 use jeton_core::{limits, read};
 
-use super::store::refused;
-use super::words::{self, Words};
+use super::store::unwrap_refusal;
+use super::words::{self, StoryCommand};
 use super::{Store, Story, T0};
 
 pub fn session(name: &str) -> SessionId {
@@ -17,29 +17,29 @@ pub fn session(name: &str) -> SessionId {
 }
 
 /// Parses `session s subject=alice …`.
-pub fn create(words: &Words) -> CreateSession {
+pub fn create(words: &StoryCommand) -> CreateSession {
     CreateSession {
         session: session(words.noun()),
         subject: SubjectId::new(words.get("subject").unwrap_or("alice")).unwrap(),
         device: words.get("device").map(|name| DeviceId::new(name).unwrap()),
         attributes: words.attributes().unwrap_or_default(),
         payload: Bytes::from(words.get("payload").unwrap_or_default().to_owned()),
-        lifetime: words.get("lifetime").map(words::span),
-        idle: words.get("idle").map(words::span),
-        authenticated_at: words.get("authenticated").map(words::position),
+        lifetime: words.get("lifetime").map(words::parse_duration),
+        idle: words.get("idle").map(words::parse_duration),
+        authenticated_at: words.get("authenticated").map(words::parse_position),
         proof: proof(words),
     }
 }
 
 /// Parses `proof=pwd,otp acr=gold at=+1m`.
-fn proof(words: &Words) -> Option<Proof> {
+fn proof(words: &StoryCommand) -> Option<Proof> {
     let methods = words.get("proof")?.split(',').map(Into::into).collect();
-    let at = words.get("at").map(|at| T0.plus(words::span(at)));
+    let at = words.get("at").map(|at| T0.plus(words::parse_duration(at)));
     Some(Proof { methods, context: words.get("acr").map(Into::into), at })
 }
 
 /// Parses `touch-session s version=1 payload=…`.
-pub fn touch(words: &Words) -> TouchSession {
+pub fn touch(words: &StoryCommand) -> TouchSession {
     TouchSession {
         session: session(words.noun()),
         version: words.number("version"),
@@ -52,7 +52,7 @@ pub fn touch(words: &Words) -> TouchSession {
 
 /// Parses the target of `suspend` or `resume`: `subject=alice`, `client=web`, `family=f` or
 /// `tenant`.
-pub fn suspendable(words: &Words) -> Suspendable {
+pub fn suspendable(words: &StoryCommand) -> Suspendable {
     if let Some(subject) = words.get("subject") {
         return Suspendable::Subject(SubjectId::new(subject).unwrap());
     }
@@ -60,25 +60,25 @@ pub fn suspendable(words: &Words) -> Suspendable {
         return Suspendable::Client(ClientId::new(client).unwrap());
     }
     if let Some(family) = words.get("family") {
-        return Suspendable::Family(FamilyId(super::named(family)));
+        return Suspendable::Family(FamilyId(super::id_from_name(family)));
     }
     assert_eq!(words.noun(), "tenant", "subject=, client=, family= or tenant");
     Suspendable::Tenant
 }
 
 impl<S: Store> Story<S> {
-    pub(super) fn look_at_sessions(&mut self, words: &Words, out: &mut String) {
+    pub(super) fn read_sessions(&mut self, words: &StoryCommand, out: &mut String) {
         let store = &self.store;
         let now = self.now;
         let tenant = &self.tenant;
         let rows_max = words.number("max").map_or(limits::PAGE_ROWS_MAX, |max| max as u32);
         match words.verb() {
             "show-session" => {
-                let view =
-                    read::session(store, now, tenant, &session(words.noun())).map_err(refused);
-                self.shown.read("GetSession", "SessionView", &view);
+                let view = read::session(store, now, tenant, &session(words.noun()))
+                    .map_err(unwrap_refusal);
+                self.coverage.record_read("GetSession", "SessionView", &view);
                 match view {
-                    Ok(view) => show(out, &view),
+                    Ok(view) => write_session(out, &view),
                     Err(refusal) => words::refusal(out, &refusal),
                 }
             }
@@ -88,11 +88,11 @@ impl<S: Store> Story<S> {
                 let ended = words.get("ended").is_some();
                 let after = after.as_ref();
                 let page = read::sessions(store, now, tenant, &subject, after, rows_max, ended);
-                let page = page.map_err(refused);
-                self.shown.read("ListSessions", "Page", &page);
+                let page = page.map_err(unwrap_refusal);
+                self.coverage.record_read("ListSessions", "Page", &page);
                 match page {
                     Ok(page) => {
-                        page.rows.iter().for_each(|view| show(out, view));
+                        page.rows.iter().for_each(|view| write_session(out, view));
                         writeln!(out, "{}", next(page.next)).unwrap();
                     }
                     Err(refusal) => words::refusal(out, &refusal),
@@ -103,8 +103,8 @@ impl<S: Store> Story<S> {
                 let session = session(words.noun());
                 let after = after.as_ref();
                 let page = read::session_clients(store, now, tenant, &session, after, rows_max);
-                let page = page.map_err(refused);
-                self.shown.read("ListSessionClients", "Page", &page);
+                let page = page.map_err(unwrap_refusal);
+                self.coverage.record_read("ListSessionClients", "Page", &page);
                 match page {
                     Ok(page) => {
                         let names: Vec<_> = page.rows.iter().map(ClientId::as_str).collect();
@@ -121,16 +121,16 @@ fn next(next: Option<impl std::fmt::Display>) -> String {
     next.map_or("end".to_owned(), |next| format!("next {next}"))
 }
 
-fn show(out: &mut String, view: &SessionView) {
+fn write_session(out: &mut String, view: &SessionView) {
     write!(out, "{} of {}", view.session, view.subject).unwrap();
     if let Some(device) = &view.device {
         write!(out, " on {device}").unwrap();
     }
-    let created = words::place(view.created);
-    let read = words::place(view.authenticated_at);
+    let created = words::format_position(view.created);
+    let read = words::format_position(view.authenticated_at);
     write!(out, ", version {}, created {created}, authenticated {read}", view.version).unwrap();
-    let idle = words::instant(view.idle_expires_at);
-    let ends = words::instant(view.expires_at);
+    let idle = words::format_time(view.idle_expires_at);
+    let ends = words::format_time(view.expires_at);
     write!(out, ", idle {idle}, ends {ends}, clients {}", view.clients).unwrap();
     for (name, value) in &view.attributes {
         write!(out, ", {name}: {value}").unwrap();
@@ -140,7 +140,7 @@ fn show(out: &mut String, view: &SessionView) {
         if let Some(context) = &proof.context {
             write!(out, " as {context}").unwrap();
         }
-        write!(out, " {}", words::instant(proof.at.unwrap())).unwrap();
+        write!(out, " {}", words::format_time(proof.at.unwrap())).unwrap();
     }
     if !view.payload.is_empty() {
         write!(out, ", payload {}", String::from_utf8_lossy(&view.payload)).unwrap();
@@ -158,20 +158,20 @@ fn show(out: &mut String, view: &SessionView) {
 pub fn done(done: &Done) -> Option<String> {
     Some(match done {
         Done::SessionCreated(created) => {
-            let ends = words::instant(created.expires_at);
-            let idle = words::instant(created.idle_expires_at);
+            let ends = words::format_time(created.expires_at);
+            let idle = words::format_time(created.idle_expires_at);
             format!("session created, ends {ends}, idle {idle}")
         }
         Done::SessionTouched(touched) => {
-            let idle = words::instant(touched.idle_expires_at);
+            let idle = words::format_time(touched.idle_expires_at);
             format!("session touched, version {}, idle {idle}", touched.version)
         }
         Done::SessionEnded(ended) => {
-            let how = if ended.already { "was dead already" } else { "session ended" };
+            let status = if ended.already { "was dead already" } else { "session ended" };
             let names: Vec<_> = ended.clients.iter().map(ClientId::as_str).collect();
             let more = if ended.more { " and more" } else { "" };
             let names = if names.is_empty() { "nobody".to_owned() } else { names.join(" ") };
-            format!("{how}: notify {names}{more}")
+            format!("{status}: notify {names}{more}")
         }
         Done::Suspended { already: false } => "suspended".to_owned(),
         Done::Suspended { already: true } => "was suspended already".to_owned(),
@@ -182,8 +182,8 @@ pub fn done(done: &Done) -> Option<String> {
 }
 
 /// Formats a session or suspension event. Returns `None` for other events.
-pub fn event(kind: &EventKind) -> Option<String> {
-    let named = |what: &Suspendable| match what {
+pub fn format_event(kind: &EventKind) -> Option<String> {
+    let describe = |what: &Suspendable| match what {
         Suspendable::Subject(subject) => format!("subject {subject}"),
         Suspendable::Client(client) => format!("client {client}"),
         Suspendable::Family(_) => "the family".to_owned(),
@@ -193,8 +193,8 @@ pub fn event(kind: &EventKind) -> Option<String> {
         EventKind::SessionEnded { session, subject } => {
             format!("session {session} of {subject} ended")
         }
-        EventKind::Suspended { what } => format!("{} suspended", named(what)),
-        EventKind::Resumed { what } => format!("{} resumed", named(what)),
+        EventKind::Suspended { what } => format!("{} suspended", describe(what)),
+        EventKind::Resumed { what } => format!("{} resumed", describe(what)),
         _ => return None,
     })
 }

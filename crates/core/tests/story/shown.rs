@@ -14,37 +14,37 @@ use jeton_core::reply::*;
 
 /// The pairs of operation and reply that occurred in a story.
 #[derive(Default)]
-pub struct Shown {
+pub struct ReplyCoverage {
     /// All distinct pairs.
     pub all: BTreeSet<(String, String)>,
     /// The pairs since the last `Story::take_replies`, in order.
     pub replies: Vec<(String, String)>,
 }
 
-impl Shown {
+impl ReplyCoverage {
     /// Records the result of a read. `label` names the successful reply.
-    pub fn read<T>(&mut self, operation: &str, what: &str, answer: &Result<T, Refusal>) {
-        match answer {
-            Ok(_) => self.insert(operation, what.to_owned()),
-            Err(why) => self.refused(operation, why),
+    pub fn record_read<T>(&mut self, operation: &str, label: &str, result: &Result<T, Refusal>) {
+        match result {
+            Ok(_) => self.insert(operation, label.to_owned()),
+            Err(reason) => self.record_refusal(operation, reason),
         }
     }
 
     /// Records a refusal.
-    pub fn refused(&mut self, operation: &str, why: &Refusal) {
-        self.insert(operation, refusal(why));
+    pub fn record_refusal(&mut self, operation: &str, reason: &Refusal) {
+        self.insert(operation, refusal(reason));
     }
 
     /// Records the reply of a listing that can't be refused, unless the listing was empty.
-    pub fn listed(&mut self, operation: &str, what: &str, found: bool) {
+    pub fn record_listing(&mut self, operation: &str, label: &str, found: bool) {
         if found {
-            self.insert(operation, what.to_owned());
+            self.insert(operation, label.to_owned());
         }
     }
 
     /// Records the result of an access token check.
-    pub fn access(&mut self, answer: &Access) {
-        let label = match answer {
+    pub fn record_access(&mut self, result: &Access) {
+        let label = match result {
             Access::Active => "Active".to_owned(),
             Access::Denied(Denied { basis, .. }) => format!("Denied({basis:?})"),
         };
@@ -64,7 +64,7 @@ impl Shown {
             // One API call maps to both `RevokeGrant` and `RevokeWhere`.
             Operation::RevokeGrant(_) => "RevokeWhere".to_owned(),
             // All other operations have the name of their variant.
-            operation => ident(operation).to_owned(),
+            operation => variant_name(operation).to_owned(),
         };
         // A retried rotation is served from the family's row, and has its own reply variants.
         if reply.position < entry && operation != "Rotate" {
@@ -74,14 +74,14 @@ impl Shown {
     }
 
     /// Records the final reply to a lock waiter.
-    pub fn settled(&mut self, reply: &Reply) {
+    pub fn record_waiter_reply(&mut self, reply: &Reply) {
         self.outcome("Acquire", &reply.outcome);
     }
 
     fn outcome(&mut self, operation: &str, outcome: &Result<Done, Refusal>) {
         match outcome {
-            Ok(answer) => self.insert(operation, done(answer)),
-            Err(why) => self.refused(operation, why),
+            Ok(result) => self.insert(operation, done(result)),
+            Err(reason) => self.record_refusal(operation, reason),
         }
     }
 
@@ -93,38 +93,42 @@ impl Shown {
 }
 
 /// Returns the name of an enum value's variant.
-fn ident(value: &impl Debug) -> String {
+fn variant_name(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     text.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default().to_owned()
 }
 
 fn done(done: &Done) -> String {
-    let which = match done {
+    let qualifier = match done {
         Done::Revoked { already: true }
         | Done::Suspended { already: true }
         | Done::Resumed { already: true } => "already",
         Done::SessionEnded(ended) if ended.already => "already",
         Done::Renewed { lost } if !lost.is_empty() => "lost",
         Done::RecordDeleted { existed: false } => "nothing",
-        Done::RevokedWhere(it) if it.predicate => "predicate",
+        Done::RevokedWhere(revoked) if revoked.predicate => "predicate",
         Done::Granted(granted) if granted.waited => "waited",
-        Done::Transacted(it) if matches!(it.ran, TransactionRun::Stopped { .. }) => "stopped",
-        _ => return ident(done),
+        Done::Transacted(transacted)
+            if matches!(transacted.ran, TransactionRun::Stopped { .. }) =>
+        {
+            "stopped"
+        }
+        _ => return variant_name(done),
     };
-    format!("{}({which})", ident(done))
+    format!("{}({qualifier})", variant_name(done))
 }
 
 /// Returns the API code of a refusal.
 fn refusal(refusal: &Refusal) -> String {
     match refusal {
-        Refusal::Code(why) => loud(&format!("Code{}", ident(why))),
-        other => loud(&ident(other)),
+        Refusal::Code(reason) => api_code(&format!("Code{}", variant_name(reason))),
+        other => api_code(&variant_name(other)),
     }
 }
 
 /// Converts a variant name to its API code, such as `NameReused` to `NAME_REUSED`. `Invalid`
 /// becomes the failure code `INVALID_REQUEST`.
-pub fn loud(name: &str) -> String {
+pub fn api_code(name: &str) -> String {
     if name == "Invalid" {
         return "INVALID_REQUEST".to_owned();
     }

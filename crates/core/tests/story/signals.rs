@@ -20,38 +20,41 @@ use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, Status, St
 use jeton_core::tables::ReadTables;
 use jeton_core::tracked;
 
-use super::named;
-use super::words::{self, Words};
+use super::id_from_name;
+use super::words::{self, StoryCommand};
 
-pub fn operation(words: &Words, tenant: &TenantId, now: UnixMs) -> Option<Operation> {
+pub fn parse_operation(words: &StoryCommand, tenant: &TenantId, now: UnixMs) -> Option<Operation> {
     let tenant = tenant.clone();
     let version = words.number("version").unwrap_or_default();
-    let gone = words.get("gone").is_some();
+    let is_removal = words.get("gone").is_some();
     Some(match words.verb() {
         "issuer" => {
-            let issuer = (!gone).then(|| issuer(words, now));
+            let issuer = (!is_removal).then(|| issuer(words, now));
             Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer, version }))
         }
         "stream" => {
             let id = StreamId::new(words.noun()).unwrap();
-            let stream = (!gone).then(|| stream(words));
+            let stream = (!is_removal).then(|| stream(words));
             Operation::SetStream(Box::new(SetStream { tenant, id, stream, version }))
         }
         "acknowledge" => Operation::AcknowledgeEvents(Box::new(AcknowledgeEvents {
             tenant,
             id: StreamId::new(words.noun()).unwrap(),
             acknowledged: Acknowledged {
-                through: EventPosition::all_of(words::position(words.get("through").unwrap())),
+                through: EventPosition::last_in_command(words::parse_position(
+                    words.get("through").unwrap(),
+                )),
                 at: now,
                 ahead: words.get("ahead").map_or_else(Vec::new, |text| {
-                    let event = |text| EventPosition { position: words::position(text), part: 0 };
+                    let event =
+                        |text| EventPosition { position: words::parse_position(text), part: 0 };
                     text.split(',').map(event).collect()
                 }),
             },
         })),
         "track" => Operation::TrackAccessToken(Box::new(TrackAccessToken {
-            claims: AccessClaims { jti: Jti::new(words.noun()).ok(), ..words.claims(named) },
-            expires_at: words.get("expires").map(|span| now.plus(words::span(span))),
+            claims: AccessClaims { jti: Jti::new(words.noun()).ok(), ..words.claims(id_from_name) },
+            expires_at: words.get("expires").map(|span| now.plus(words::parse_duration(span))),
         })),
         "signal" => Operation::SendSignal(Box::new(Signal {
             subject: words.get("subject").map(|name| SubjectId::new(name).unwrap()),
@@ -63,12 +66,12 @@ pub fn operation(words: &Words, tenant: &TenantId, now: UnixMs) -> Option<Operat
     })
 }
 
-fn issuer(words: &Words, now: UnixMs) -> Issuer {
+fn issuer(words: &StoryCommand, now: UnixMs) -> Issuer {
     let keys = words.get("keys").unwrap_or("k1").split(',').filter(|id| !id.is_empty());
     let key = |id: &str| SigningKey {
         id: id.into(),
-        private: Hidden(named(id).to_vec()),
-        signs_from: now.plus(words.get("ahead").map_or(DurationMs(0), words::span)),
+        private: Hidden(id_from_name(id).to_vec()),
+        signs_from: now.plus(words.get("ahead").map_or(DurationMs(0), words::parse_duration)),
         ends_at: None,
     };
     Issuer {
@@ -78,7 +81,7 @@ fn issuer(words: &Words, now: UnixMs) -> Issuer {
     }
 }
 
-fn stream(words: &Words) -> Stream {
+fn stream(words: &StoryCommand) -> Stream {
     let url = |name| words.get(name).map(Arc::from);
     let status = words.get("status").unwrap_or("enabled");
     Stream {
@@ -100,28 +103,32 @@ fn stream(words: &Words) -> Stream {
 }
 
 /// Formats the stored streams, issuers or tracked tokens. Returns `None` for other commands.
-pub fn answer_read(words: &Words, store: &impl ReadTables, tenant: &TenantId) -> Option<String> {
+pub fn execute_read(
+    words: &StoryCommand,
+    store: &impl ReadTables,
+    tenant: &TenantId,
+) -> Option<String> {
     let mut out = String::new();
     match words.verb() {
         "streams" => {
-            for (id, kept) in stream::of_tenant(store, tenant).unwrap() {
-                let (_, acknowledged) = stream::of(store, tenant, &id).unwrap().unwrap();
-                let status = kept.stream.status.name();
+            for (id, stored) in stream::list_for_tenant(store, tenant).unwrap() {
+                let (_, acknowledged) = stream::load(store, tenant, &id).unwrap().unwrap();
+                let status = stored.stream.status.name();
                 write!(
                     out,
                     "  {id} {status}, acknowledged to {}",
-                    words::place(acknowledged.through.position)
+                    words::format_position(acknowledged.through.position)
                 )
                 .unwrap();
                 for event in acknowledged.ahead {
-                    write!(out, ", and {}", words::place(event.position)).unwrap();
+                    write!(out, ", and {}", words::format_position(event.position)).unwrap();
                 }
                 writeln!(out).unwrap();
             }
         }
         "issuers" => {
-            for (tenant, kept) in issuer::all(store).unwrap() {
-                writeln!(out, "  {tenant} is {}", kept.issuer.url).unwrap();
+            for (tenant, stored) in issuer::load_all(store).unwrap() {
+                writeln!(out, "  {tenant} is {}", stored.issuer.url).unwrap();
             }
         }
         "tracked" => {

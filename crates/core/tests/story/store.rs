@@ -59,6 +59,6 @@ impl Store for Memory {
 }
 
 /// Returns the refusal of a failed read. Panics on a storage error, which no story should cause.
-pub fn refused(error: Error) -> Refusal {
+pub fn unwrap_refusal(error: Error) -> Refusal {
     error.refusal().unwrap()
 }

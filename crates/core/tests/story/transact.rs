@@ -12,8 +12,8 @@ use jeton_core::command::*;
 use jeton_core::ids::*;
 use jeton_core::reply::*;
 
-use super::words::{self, Words, position};
-use super::{Store, Story, named, records};
+use super::words::{self, StoryCommand, parse_position};
+use super::{Store, Story, id_from_name, records};
 
 fn record(text: &str) -> (RecordKind, KeyDigest) {
     let (kind, key) = text.split_once('/').expect("kind/key");
@@ -35,64 +35,80 @@ fn comparison(text: &str) -> Comparison {
             let mut words = noun.split(':');
             let (kind, key) = record(words.next().expect("a record"));
             let version = words.next().expect("a version").parse().unwrap();
-            Comparison::RecordVersion { kind, key, version, created: words.next().map(position) }
+            Comparison::RecordVersion {
+                kind,
+                key,
+                version,
+                created: words.next().map(parse_position),
+            }
         }
-        "alive" => Comparison::FamilyAlive { family: FamilyId(named(noun)) },
+        "alive" => Comparison::FamilyAlive { family: FamilyId(id_from_name(noun)) },
         "held" => {
             let (lock, fence) = noun.split_once(':').expect("a fence");
             let lock = LockName::new(lock).unwrap();
-            Comparison::LockHeld { lock, fence: position(fence).into() }
+            Comparison::LockHeld { lock, fence: parse_position(fence).into() }
         }
         other => panic!("nothing is compared by {other}"),
     }
 }
 
 impl<S: Store> Story<S> {
-    pub(super) fn transact(&mut self, words: &Words, request: Option<RequestName>) -> Operation {
+    pub(super) fn transact(
+        &mut self,
+        words: &StoryCommand,
+        request: Option<RequestName>,
+    ) -> Operation {
         let compare = words.get("if").into_iter().flat_map(|all| all.split(','));
         let compare = compare.map(comparison).collect();
         let mut then = Vec::new();
         let mut otherwise = Vec::new();
-        let mut held = true;
+        let mut is_then_branch = true;
         for words in words.parts() {
             if words.verb() == "else" {
-                held = false;
+                is_then_branch = false;
                 continue;
             }
             let part = Part::try_from(self.operation(words, request)).unwrap();
-            if held { then.push(part) } else { otherwise.push(part) }
+            if is_then_branch { then.push(part) } else { otherwise.push(part) }
         }
         Operation::Transact(Box::new(Transact { compare, then, otherwise }))
     }
 
     /// Records the tokens that a transaction issued.
-    pub(super) fn learn_all(&mut self, it: &Transacted, words: &Words, command: &Command) {
-        let (TransactionRun::Through(answers), Operation::Transact(operation)) =
-            (&it.ran, &command.operation)
+    pub(super) fn record_transaction_tokens(
+        &mut self,
+        transacted: &Transacted,
+        words: &StoryCommand,
+        command: &Command,
+    ) {
+        let (TransactionRun::Through(replies), Operation::Transact(operation)) =
+            (&transacted.ran, &command.operation)
         else {
             return;
         };
-        let held = it.unmet.is_none();
+        let is_then_branch = transacted.unmet.is_none();
         let parts = words.parts();
         let mut branches = parts.split(|words| words.verb() == "else");
-        let words = branches.nth(usize::from(!held)).unwrap_or_default();
-        for ((answer, words), part) in answers.iter().zip(words).zip(operation.branch(held)) {
+        let words = branches.nth(usize::from(!is_then_branch)).unwrap_or_default();
+        for ((reply, words), part) in
+            replies.iter().zip(words).zip(operation.branch(is_then_branch))
+        {
             let operation = part.clone().into();
-            self.learn(answer, words, &Command { operation, ..command.clone() });
+            self.record_token(reply, words, &Command { operation, ..command.clone() });
         }
     }
 }
 
-pub fn done(out: &mut String, it: &Transacted) -> std::fmt::Result {
-    match it.unmet {
+pub fn write_result(out: &mut String, transacted: &Transacted) -> std::fmt::Result {
+    match transacted.unmet {
         None => write!(out, "THEN")?,
-        Some(at) => write!(out, "OTHERWISE, comparison {at} did not hold")?,
+        Some(index) => write!(out, "OTHERWISE, comparison {index} did not hold")?,
     }
     let mut inner = String::new();
-    match &it.ran {
-        TransactionRun::Through(answers) => {
+    match &transacted.ran {
+        TransactionRun::Through(replies) => {
             writeln!(out)?;
-            answers.iter().for_each(|answer| words::reply(&mut inner, answer));
+            replies.iter().for_each(|reply| words::reply(&mut inner, reply));
         }
         TransactionRun::Stopped { operation, answer } => {
             writeln!(out, ", STOPPED by operation {operation}")?;

@@ -14,22 +14,22 @@ use jeton_core::reply::*;
 use super::T0;
 
 /// A parsed story command of the form `verb noun name=value …`.
-pub struct Words {
+pub struct StoryCommand {
     verb: String,
     noun: String,
-    named: BTreeMap<String, String>,
+    options: BTreeMap<String, String>,
     parts: Vec<Self>,
 }
 
-impl Words {
+impl StoryCommand {
     pub fn new(text: &str) -> Self {
         let mut parts = text.split(" & ");
         let mut words = parts.next().expect("words").split_whitespace().peekable();
         let verb = words.next().expect("a command").to_owned();
         let noun = words.next_if(|word| !word.contains('=')).unwrap_or_default().to_owned();
-        let named = words.map(|word| word.split_once('=').expect("name=value"));
-        let named = named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        Self { verb, noun, named, parts: parts.map(Self::new).collect() }
+        let options = words.map(|word| word.split_once('=').expect("name=value"));
+        let options = options.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Self { verb, noun, options, parts: parts.map(Self::new).collect() }
     }
 
     /// Returns the subcommands, each of which follows a ` & `.
@@ -46,7 +46,7 @@ impl Words {
     }
 
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.named.get(name).map(String::as_str)
+        self.options.get(name).map(String::as_str)
     }
 
     pub fn number(&self, name: &str) -> Option<u64> {
@@ -85,18 +85,18 @@ impl Words {
             device: self.get("device").map(|name| DeviceId::new(name).unwrap()),
             session: self.get("session").map(|name| SessionId::new(name).unwrap()),
             family: self.get("family").map(|name| FamilyId(family(name))),
-            position: self.get("position").map(position),
-            issued_at: self.get("issued").map(|text| T0.plus(span(text))),
+            position: self.get("position").map(parse_position),
+            issued_at: self.get("issued").map(|text| T0.plus(parse_duration(text))),
         }
     }
 
     pub fn settings(&self) -> SettingsChange {
         let number = |name| self.number(name).map(|value| value as u32);
         SettingsChange {
-            grace_default: self.get("grace").map(span),
-            family_lifetime_max: self.get("lifetime").map(span),
-            idle_default: self.get("idle").map(span),
-            access_ttl_max: self.get("access").map(span),
+            grace_default: self.get("grace").map(parse_duration),
+            family_lifetime_max: self.get("lifetime").map(parse_duration),
+            idle_default: self.get("idle").map(parse_duration),
+            access_ttl_max: self.get("access").map(parse_duration),
             rotation_burst: number("burst"),
             rotations_per_s: number("rate"),
             shadow: self.get("shadow").map(|value| value == "on"),
@@ -111,7 +111,7 @@ const UNITS: [(&str, u64); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Parses a duration such as `+5s`, `10m` or `250ms`.
-pub fn span(text: &str) -> DurationMs {
+pub fn parse_duration(text: &str) -> DurationMs {
     let text = text.trim_start_matches('+');
     let digits = text.trim_end_matches(char::is_alphabetic);
     let unit = &text[digits.len()..];
@@ -120,54 +120,54 @@ pub fn span(text: &str) -> DurationMs {
 }
 
 /// Parses the optional `grace=30s` and `until=used`.
-pub fn grace(words: &Words) -> Option<Grace> {
-    Grace::of(words.get("grace").map(span), words.get("until").is_some())
+pub fn grace(words: &StoryCommand) -> Option<Grace> {
+    Grace::from_fields(words.get("grace").map(parse_duration), words.get("until").is_some())
 }
 
 /// Parses a position such as `3.1`: the log index and the offset within the entry.
-pub fn position(text: &str) -> Position {
-    let (index, place) = text.split_once('.').expect("index.place");
-    Position::new(0, LogIndex(index.parse().unwrap()), place.parse().unwrap())
+pub fn parse_position(text: &str) -> Position {
+    let (index, offset) = text.split_once('.').expect("index.place");
+    Position::new(0, LogIndex(index.parse().unwrap()), offset.parse().unwrap())
 }
 
-pub fn short_span(span: DurationMs) -> String {
-    let mut left = span.0;
+pub fn format_duration(span: DurationMs) -> String {
+    let mut remaining = span.0;
     let mut out = String::new();
     for (unit, ms) in UNITS {
-        if left >= ms {
-            write!(out, "{}{unit}", left / ms).unwrap();
-            left %= ms;
+        if remaining >= ms {
+            write!(out, "{}{unit}", remaining / ms).unwrap();
+            remaining %= ms;
         }
     }
     if out.is_empty() { "0s".to_owned() } else { out }
 }
 
-pub fn instant(at: UnixMs) -> String {
-    format!("+{}", short_span(at.since(T0)))
+pub fn format_time(at: UnixMs) -> String {
+    format!("+{}", format_duration(at.since(T0)))
 }
 
-pub fn place(position: Position) -> String {
+pub fn format_position(position: Position) -> String {
     let bits = Position::PLACE_BITS;
     format!("{}.{}", position.0 >> bits, position.0 & ((1 << bits) - 1))
 }
 
 pub fn reply(out: &mut String, reply: &Reply) {
-    write!(out, "{} ", place(reply.position)).unwrap();
+    write!(out, "{} ", format_position(reply.position)).unwrap();
     match &reply.outcome {
-        Ok(answer) => done(out, answer),
-        Err(answer) => refusal(out, answer),
+        Ok(result) => done(out, result),
+        Err(reason) => refusal(out, reason),
     }
 }
 
 fn done(out: &mut String, done: &Done) {
-    let known = super::sessions::done(done).or_else(|| super::revocations::done(done));
-    if let Some(text) = known {
+    let formatted = super::sessions::done(done).or_else(|| super::revocations::done(done));
+    if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }
     match done {
         Done::FamilyCreated(created) => {
             let first = &created.first;
-            let ends = (instant(first.expires_at), instant(first.idle_expires_at));
+            let ends = (format_time(first.expires_at), format_time(first.idle_expires_at));
             write!(out, "created, ends {}, idle {}", ends.0, ends.1).unwrap();
             if !created.evicted.is_empty() {
                 write!(out, ", evicted {}", created.evicted.len()).unwrap();
@@ -176,16 +176,16 @@ fn done(out: &mut String, done: &Done) {
         }
         Done::Rotated(rotated) => {
             write!(out, "rotated: ").unwrap();
-            rotation(out, rotated)
+            write_rotation(out, rotated)
         }
         Done::Replayed(replayed) => {
             let seal = String::from_utf8_lossy(&replayed.seal);
-            write!(out, "replayed, {seal}{}: ", elsewhere(replayed.origin_match)).unwrap();
-            rotation(out, &replayed.rotated)
+            write!(out, "replayed, {seal}{}: ", origin_suffix(replayed.origin_match)).unwrap();
+            write_rotation(out, &replayed.rotated)
         }
         Done::Adopted(adopted) => {
-            write!(out, "adopted{}: ", elsewhere(adopted.origin_match)).unwrap();
-            rotation(out, &adopted.rotated)
+            write!(out, "adopted{}: ", origin_suffix(adopted.origin_match)).unwrap();
+            write_rotation(out, &adopted.rotated)
         }
         Done::Superseded { head } => writeln!(out, "superseded by generation {}", head.0),
         Done::TenantSet { version } => writeln!(out, "set, version {version}"),
@@ -198,19 +198,19 @@ fn done(out: &mut String, done: &Done) {
             writeln!(out, "swept: visited {visited}, reclaimed {reclaimed}{more}")
         }
         Done::Digest(_) => writeln!(out, "digest"),
-        Done::ClockSetBack(by) => writeln!(out, "clock set back by {}", short_span(*by)),
+        Done::ClockSetBack(by) => writeln!(out, "clock set back by {}", format_duration(*by)),
         Done::IdentitySet { version: 0 } => writeln!(out, "nobody any more"),
         Done::IdentitySet { version } => writeln!(out, "known, version {version}"),
         Done::OauthClientSet { version: 0 } => writeln!(out, "no client any more"),
         Done::OauthClientSet { version } => writeln!(out, "a client, version {version}"),
         Done::SubjectErased { next, erased, until } => {
             let more = if next.is_some() { ", more to do" } else { "" };
-            writeln!(out, "erased {erased} rows{more}, gone at {}", instant(*until))
+            writeln!(out, "erased {erased} rows{more}, gone at {}", format_time(*until))
         }
         Done::MemberNamed => writeln!(out, "named"),
         Done::AuditNoted => writeln!(out, "noted"),
         Done::LevelInForce(level) => writeln!(out, "level {level} in force"),
-        Done::Transacted(it) => super::transact::done(out, it),
+        Done::Transacted(transacted) => super::transact::write_result(out, transacted),
         Done::KeysRan(ran) => super::redis::ran(out, ran),
         other if super::locks::done(out, other) => Ok(()),
         other if super::records::done(out, other) => Ok(()),
@@ -219,25 +219,30 @@ fn done(out: &mut String, done: &Done) {
     .unwrap();
 }
 
-fn elsewhere(origin_match: OriginMatch) -> &'static str {
-    if origin_match.is_elsewhere() { ", elsewhere" } else { "" }
+fn origin_suffix(origin_match: OriginMatch) -> &'static str {
+    if origin_match.is_mismatch() { ", elsewhere" } else { "" }
 }
 
-fn rotation(out: &mut String, rotated: &Rotated) -> std::fmt::Result {
+fn write_rotation(out: &mut String, rotated: &Rotated) -> std::fmt::Result {
     let generation = rotated.generation.0;
-    let idle = instant(rotated.idle_expires_at);
+    let idle = format_time(rotated.idle_expires_at);
     let key = rotated.kid.map(|kid| format!(", key {}", kid.0)).unwrap_or_default();
     writeln!(out, "generation {generation}{key}, idle {idle}")
 }
 
 pub fn refusal(out: &mut String, refusal: &Refusal) {
     match refusal {
-        Refusal::Revoked(by) => cause(out, "REVOKED", by),
+        Refusal::Revoked(by) => write_cause(out, "REVOKED", by),
         Refusal::SessionDead { by: None } => writeln!(out, "SESSION_DEAD: there is none"),
-        Refusal::SessionDead { by: Some(by) } => cause(out, "SESSION_DEAD", by),
-        Refusal::Suspended(by) => cause(out, "SUSPENDED", by),
+        Refusal::SessionDead { by: Some(by) } => write_cause(out, "SESSION_DEAD", by),
+        Refusal::Suspended(by) => write_cause(out, "SUSPENDED", by),
         Refusal::Expired { absolute, idle } => {
-            writeln!(out, "EXPIRED: absolute {}, idle {}", instant(*absolute), instant(*idle))
+            writeln!(
+                out,
+                "EXPIRED: absolute {}, idle {}",
+                format_time(*absolute),
+                format_time(*idle)
+            )
         }
         Refusal::Integrity { head } => writeln!(out, "INTEGRITY: head is {}", head.0),
         Refusal::Reused(reuse) => {
@@ -245,10 +250,10 @@ pub fn refusal(out: &mut String, refusal: &Refusal) {
             write_reuse(out, reuse)
         }
         Refusal::RateLimited { retry_after } => {
-            writeln!(out, "RATE_LIMITED: retry after {}", short_span(*retry_after))
+            writeln!(out, "RATE_LIMITED: retry after {}", format_duration(*retry_after))
         }
         Refusal::SweepsPending { retry_after } => {
-            writeln!(out, "SWEEPS_PENDING: retry after {}", short_span(*retry_after))
+            writeln!(out, "SWEEPS_PENDING: retry after {}", format_duration(*retry_after))
         }
         Refusal::Spent { head } => writeln!(out, "SPENT: head is {}", head.0),
         Refusal::DigestInUse => writeln!(out, "DIGEST_IN_USE"),
@@ -257,7 +262,7 @@ pub fn refusal(out: &mut String, refusal: &Refusal) {
         Refusal::LimitReached { limit, max } => writeln!(out, "LIMIT_REACHED: {limit}={max}"),
         other if super::records::refusal(out, other) => Ok(()),
         Refusal::Held { holder, remaining } => {
-            writeln!(out, "HELD by {holder}, {} left", short_span(*remaining))
+            writeln!(out, "HELD by {holder}, {} left", format_duration(*remaining))
         }
         Refusal::Invalid { field, problem } => writeln!(out, "INVALID {field}: {problem}"),
         other => writeln!(out, "{other:?}"),
@@ -265,11 +270,11 @@ pub fn refusal(out: &mut String, refusal: &Refusal) {
     .unwrap();
 }
 
-fn cause(out: &mut String, refusal: &str, by: &RevokedBy) -> std::fmt::Result {
+fn write_cause(out: &mut String, refusal: &str, by: &RevokedBy) -> std::fmt::Result {
     let reason = by.reason.as_ref().map(|text| format!(", reason {text}"));
     let cause = by.cause;
-    let at = place(by.position);
-    let when = instant(by.at);
+    let at = format_position(by.position);
+    let when = format_time(by.at);
     writeln!(out, "{refusal} by {cause:?} at {at}, {when}{}", reason.unwrap_or_default())
 }
 
@@ -279,30 +284,31 @@ pub fn access(out: &mut String, access: &Access) {
         Access::Denied(by) => {
             let basis = by.basis;
             let cause = by.cause;
-            let at = place(by.position);
-            writeln!(out, "DENIED by {basis:?}: {cause:?} at {at}, {}", instant(by.at))
+            let at = format_position(by.position);
+            writeln!(out, "DENIED by {basis:?}: {cause:?} at {at}, {}", format_time(by.at))
         }
     }
     .unwrap();
 }
 
-pub fn feed(out: &mut String, entry: &FeedEntry) {
-    let at = place(entry.position);
+pub fn write_feed_entry(out: &mut String, entry: &FeedEntry) {
+    let at = format_position(entry.position);
     let until = entry.until.0.checked_sub(T0.0);
     let until = until.filter(|_| entry.until != UnixMs(u64::MAX)).map(DurationMs);
-    let until = until.map_or("for ever".to_owned(), |span| format!("until +{}", short_span(span)));
+    let until =
+        until.map_or("for ever".to_owned(), |span| format!("until +{}", format_duration(span)));
     writeln!(out, "{at} {:?}, {until}", entry.changes).unwrap();
 }
 
 fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
-    let age = reuse.age.map_or("unknown".to_owned(), short_span);
-    let known = |same: Option<bool>| match same {
+    let age = reuse.age.map_or("unknown".to_owned(), format_duration);
+    let describe = |same: Option<bool>| match same {
         Some(true) => "same",
         Some(false) => "another",
         None => "unknown",
     };
-    let device = known(reuse.same_device);
-    let ip = known(reuse.same_ip);
+    let device = describe(reuse.same_device);
+    let ip = describe(reuse.same_ip);
     let effect = if reuse.revoked { "revoked" } else { "spared" };
     let class = reuse.class;
     let gap = reuse.generation_gap;
@@ -310,10 +316,10 @@ fn write_reuse(out: &mut String, reuse: &Reuse) -> std::fmt::Result {
 }
 
 pub fn event(out: &mut String, event: &Event) {
-    write!(out, "  ! {} ", place(event.position)).unwrap();
+    write!(out, "  ! {} ", format_position(event.position)).unwrap();
     let kind = &event.kind;
-    let known = super::sessions::event(kind).or_else(|| super::revocations::event(kind));
-    if let Some(text) = known {
+    let formatted = super::sessions::format_event(kind).or_else(|| super::revocations::event(kind));
+    if let Some(text) = formatted {
         return writeln!(out, "{text}").unwrap();
     }
     match &event.kind {
@@ -338,39 +344,49 @@ pub fn event(out: &mut String, event: &Event) {
             let named = names.into_iter().filter_map(|(kind, name)| Some((kind, name?)));
             let text: String = named.map(|(kind, name)| format!(" {kind}={name}")).collect();
             let spared = except.families.len() + except.sessions.len();
-            let but = if spared > 0 { format!(", but for {spared}") } else { String::new() };
-            writeln!(out, "cutoff{}{but}", if text.is_empty() { " of the tenant" } else { &text })
+            let exceptions = if spared > 0 { format!(", but for {spared}") } else { String::new() };
+            writeln!(
+                out,
+                "cutoff{}{exceptions}",
+                if text.is_empty() { " of the tenant" } else { &text }
+            )
         }
         EventKind::Reauthentication { subject } => writeln!(out, "{subject} must log in anew"),
         EventKind::SoftQuota { kept } => writeln!(out, "quota crossed: {kept} rows"),
         EventKind::KeyCompromised { kid } => writeln!(out, "key {} is compromised", kid.0),
         EventKind::RecordReplayed { kind } => writeln!(out, "a {kind} came back"),
         EventKind::AccessTokenRevoked { jti, client, until } => {
-            writeln!(out, "access token {jti} of {client} revoked until {}", instant(*until))
+            writeln!(out, "access token {jti} of {client} revoked until {}", format_time(*until))
         }
         other => writeln!(out, "{other:?}"),
     }
     .unwrap();
 }
 
-pub fn tenant(out: &mut String, view: &TenantView) {
-    let grace = short_span(view.settings.grace_default);
+pub fn write_tenant(out: &mut String, view: &TenantView) {
+    let grace = format_duration(view.settings.grace_default);
     let version = view.version;
     write!(out, "{}, version {version}, grace {grace}, key {}", view.tenant, view.kid.0).unwrap();
     view.compromised.iter().for_each(|kid| write!(out, ", {} leaked", kid.0).unwrap());
     writeln!(out).unwrap();
 }
 
-pub fn family(out: &mut String, view: Result<FamilyView, Refusal>) {
+pub fn write_family(out: &mut String, view: Result<FamilyView, Refusal>) {
     let view = match view {
         Ok(view) => view,
-        Err(answer) => return refusal(out, &answer),
+        Err(reason) => return refusal(out, &reason),
     };
     let generation = view.generation.0;
     let version = view.version;
     write!(out, "{} on {}, generation {generation}", view.subject, view.client).unwrap();
-    write!(out, ", version {version}, created {}", place(view.created)).unwrap();
-    write!(out, ", origin {}, idle {}", place(view.origin), instant(view.idle_expires_at)).unwrap();
+    write!(out, ", version {version}, created {}", format_position(view.created)).unwrap();
+    write!(
+        out,
+        ", origin {}, idle {}",
+        format_position(view.origin),
+        format_time(view.idle_expires_at)
+    )
+    .unwrap();
     if let Some(ip) = &view.ip {
         write!(out, ", ip {ip}").unwrap();
     }

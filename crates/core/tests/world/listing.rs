@@ -5,18 +5,18 @@ use jeton_core::ids::*;
 use jeton_core::read::{self, FamilyQuery};
 use jeton_core::reply::*;
 
-use super::{Step, World, name, tenant_id};
+use super::{Step, World, name_from_bit, tenant_id};
 
 /// For some steps, returns a cap of one family per subject, or per subject and client.
 pub(super) fn cap(step: &Step) -> Option<FamilyCap> {
-    let scope = if step.back & 1 == 0 { CapScope::Subject } else { CapScope::SubjectClient };
-    let policy = if step.back & 2 == 0 { CapPolicy::EvictOldest } else { CapPolicy::Deny };
-    (step.who & 128 != 0).then_some(FamilyCap { max: 1, scope, policy })
+    let scope = if step.selector & 1 == 0 { CapScope::Subject } else { CapScope::SubjectClient };
+    let policy = if step.selector & 2 == 0 { CapPolicy::EvictOldest } else { CapPolicy::Deny };
+    (step.name_bits & 128 != 0).then_some(FamilyCap { max: 1, scope, policy })
 }
 
 impl World {
     /// Lists all matching families in pages of `rows_max`.
-    pub fn listed(&self, tenant: u8, query: &FamilyQuery, rows_max: usize) -> Vec<FamilyId> {
+    pub fn list_families(&self, tenant: u8, query: &FamilyQuery, rows_max: usize) -> Vec<FamilyId> {
         let mut after = None;
         let mut all = Vec::new();
         loop {
@@ -35,10 +35,10 @@ impl World {
     /// three page sizes give the same result.
     pub fn listings(&self) -> Vec<Vec<FamilyId>> {
         let mut listings = Vec::new();
-        for (tenant, who) in [(0, 0), (0, 3), (1, 0)] {
-            let subject = Some(SubjectId::new(&name("subject", who, 1)).unwrap());
-            let client = Some(ClientId::new(&name("client", who, 0)).unwrap());
-            let device = Some(DeviceId::new(&name("device", who, 2)).unwrap());
+        for (tenant, bits) in [(0, 0), (0, 3), (1, 0)] {
+            let subject = Some(SubjectId::new(&name_from_bit("subject", bits, 1)).unwrap());
+            let client = Some(ClientId::new(&name_from_bit("client", bits, 0)).unwrap());
+            let device = Some(DeviceId::new(&name_from_bit("device", bits, 2)).unwrap());
             for roots in 1..8 {
                 let query = FamilyQuery {
                     subject: subject.clone().filter(|_| roots & 1 != 0),
@@ -46,12 +46,16 @@ impl World {
                     device: device.clone().filter(|_| roots & 4 != 0),
                     session: None,
                     attributes: Vec::new(),
-                    include_dead: who == 0,
+                    include_dead: bits == 0,
                     grant: None,
                 };
-                let all = self.listed(tenant, &query, 64);
+                let all = self.list_families(tenant, &query, 64);
                 for rows_max in [1, 2] {
-                    assert_eq!(self.listed(tenant, &query, rows_max), all, "steps change nothing");
+                    assert_eq!(
+                        self.list_families(tenant, &query, rows_max),
+                        all,
+                        "steps change nothing"
+                    );
                 }
                 listings.push(all);
             }
@@ -63,10 +67,10 @@ impl World {
     /// families.
     pub fn check_listings(&self) {
         for tenant in [0, 1] {
-            for who in 0..4 {
-                let subject = SubjectId::new(&name("subject", who, 1)).unwrap();
-                let client = ClientId::new(&name("client", who, 0)).unwrap();
-                let keys = self.known.keys().filter(|key| key.0 == tenant);
+            for bits in 0..4 {
+                let subject = SubjectId::new(&name_from_bit("subject", bits, 1)).unwrap();
+                let client = ClientId::new(&name_from_bit("client", bits, 0)).unwrap();
+                let keys = self.families.keys().filter(|key| key.0 == tenant);
                 let known = keys.map(|(_, family)| *family);
                 let mut alive: Vec<_> = known
                     .filter_map(|family| {
@@ -80,7 +84,7 @@ impl World {
                 let subject = Some(subject);
                 let client = Some(client);
                 let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
-                assert_eq!(self.listed(tenant, &query, 2), alive);
+                assert_eq!(self.list_families(tenant, &query, 2), alive);
             }
         }
     }
@@ -89,15 +93,15 @@ impl World {
     pub(super) fn check_cap(&mut self, tenant: u8, command: &CreateFamily, reply: &Reply) {
         let Ok(Done::FamilyCreated(created)) = &reply.outcome else { return };
         for family in &created.evicted {
-            let evicted = self.known.get_mut(&(tenant, *family)).unwrap();
-            assert_eq!(evicted.dead, None, "only active families are evicted");
-            evicted.dead = Some(reply.position);
+            let evicted = self.families.get_mut(&(tenant, *family)).unwrap();
+            assert_eq!(evicted.revoked_position, None, "only active families are evicted");
+            evicted.revoked_position = Some(reply.position);
         }
         let Some(cap) = command.cap else { return };
         let client = Some(command.client.clone()).filter(|_| cap.scope == CapScope::SubjectClient);
         let subject = Some(command.subject.clone());
         let query = FamilyQuery { subject, client, ..FamilyQuery::default() };
-        let live = self.listed(tenant, &query, 64).len();
+        let live = self.list_families(tenant, &query, 64).len();
         assert!(live <= cap.max as usize, "{live} live under a cap of {}", cap.max);
     }
 }

@@ -11,9 +11,9 @@ use jeton_core::read;
 use jeton_core::reply::*;
 use proptest::prelude::*;
 
-use super::{Step, What, World, name, refused, tenant_id};
+use super::{Action, Step, World, name_from_bit, tenant_id, unwrap_refusal};
 
-const KEYS: u8 = 3;
+const KEY_COUNT: u8 = 3;
 const CONSUME: u8 = 6;
 pub(super) const PUT: u8 = 7;
 
@@ -23,39 +23,39 @@ struct ModelRecord {
     /// The last reported version of the record's current incarnation.
     version: u64,
     /// The values that were consumed.
-    taken: BTreeSet<Bytes>,
+    consumed_values: BTreeSet<Bytes>,
 }
 
 #[derive(Default)]
-pub struct Records {
-    known: BTreeMap<(TenantId, RecordKind, KeyDigest), ModelRecord>,
+pub struct RecordModel {
+    records: BTreeMap<(TenantId, RecordKind, KeyDigest), ModelRecord>,
     /// The expiry time of each accepted proof.
-    fresh: BTreeMap<(TenantId, KeyDigest), UnixMs>,
+    accepted_proofs: BTreeMap<(TenantId, KeyDigest), UnixMs>,
 }
 
-pub(super) fn what() -> impl Strategy<Value = What> {
-    prop_oneof![4 => Just(PUT), 3 => Just(CONSUME), 6 => 0..CONSUME].prop_map(What::Record)
+pub(super) fn record_action() -> impl Strategy<Value = Action> {
+    prop_oneof![4 => Just(PUT), 3 => Just(CONSUME), 6 => 0..CONSUME].prop_map(Action::Record)
 }
 
 /// Returns whether a retry may change the state. A retried lookup runs again and may now miss.
-pub(super) fn goes_on(operation: &Operation) -> bool {
+pub(super) fn retry_may_write(operation: &Operation) -> bool {
     matches!(operation, Operation::LookUpRecord(_))
 }
 
 fn kind(step: &Step) -> RecordKind {
-    RecordKind::new(&name("kind", step.who, 3)).unwrap()
+    RecordKind::new(&name_from_bit("kind", step.name_bits, 3)).unwrap()
 }
 
 fn key(step: &Step) -> KeyDigest {
-    KeyDigest([step.family.wrapping_add(step.back) % KEYS; 16])
+    KeyDigest([step.family.wrapping_add(step.selector) % KEY_COUNT; 16])
 }
 
 fn index(step: &Step) -> KeyDigest {
-    KeyDigest([0x10 + (step.who >> 4) % 2; 16])
+    KeyDigest([0x10 + (step.name_bits >> 4) % 2; 16])
 }
 
 fn preconditions(step: &Step) -> Vec<Precondition> {
-    let digest = KeyDigest([(step.who >> 1) % 2; 16]);
+    let digest = KeyDigest([(step.name_bits >> 1) % 2; 16]);
     vec![Precondition { name: "client".into(), digest }]
 }
 
@@ -64,25 +64,25 @@ pub(super) fn consume(step: &Step, family: Option<FamilyId>) -> Consume {
         kind: kind(step),
         key: key(step),
         preconditions: preconditions(step),
-        guesser: Some(KeyDigest([step.back; 16])),
+        guesser: Some(KeyDigest([step.selector; 16])),
         family,
-        revoke_on_replay: step.back & 2 != 0,
+        revoke_on_replay: step.selector & 2 != 0,
         keep_value: false,
     }
 }
 
 impl World {
-    pub(super) fn record_operation(&mut self, step: &Step, which: u8) -> Operation {
+    pub(super) fn record_operation(&mut self, step: &Step, action: u8) -> Operation {
         let kind = kind(step);
         let key = key(step);
-        let subject = SubjectId::new(&name("subject", step.who, 1)).unwrap();
-        match which {
+        let subject = SubjectId::new(&name_from_bit("subject", step.name_bits, 1)).unwrap();
+        match action {
             0 => Operation::SetRecordKind(SetRecordKind {
                 kind,
                 logins: None,
                 settings: RecordKindSettings {
-                    on_expiry: if step.back & 1 == 0 { OnExpiry::Hide } else { OnExpiry::Keep },
-                    attempts: (step.back & 4 != 0).then_some(AttemptLimits {
+                    on_expiry: if step.selector & 1 == 0 { OnExpiry::Hide } else { OnExpiry::Keep },
+                    attempts: (step.selector & 4 != 0).then_some(AttemptLimits {
                         misses_per_guesser: 1,
                         misses_per_tenant: 3,
                         window: DurationMs(60_000),
@@ -92,7 +92,7 @@ impl World {
             1 => Operation::DeleteRecord(DeleteRecord {
                 kind,
                 key,
-                version: (step.who & 1 != 0).then_some(1),
+                version: (step.name_bits & 1 != 0).then_some(1),
                 created: None,
             }),
             2 => Operation::DeleteRecords(DeleteRecords { kind, index: index(step) }),
@@ -103,34 +103,34 @@ impl World {
             }),
             4 => Operation::LookUpRecord(LookUpRecord {
                 kind,
-                by: match step.who & 1 {
+                by: match step.name_bits & 1 {
                     0 => RecordName::Key(key),
                     _ => RecordName::Index(index(step)),
                 },
-                guesser: KeyDigest([step.back; 16]),
+                guesser: KeyDigest([step.selector; 16]),
             }),
             5 => Operation::SeenOnce(SeenOnce {
                 kind,
                 issuer: IssuerId::new("issuer").unwrap(),
                 issued_at: None,
                 key,
-                expires_at: self.now.plus(DurationMs(u64::from(step.back) * 20_000)),
+                expires_at: self.now.plus(DurationMs(u64::from(step.selector) * 20_000)),
             }),
             CONSUME => Operation::Consume(Box::new(consume(step, Some(self.family_id(step))))),
             _ => Operation::PutRecord(Box::new(PutRecord {
                 kind,
                 key,
-                when: match step.back % 5 {
+                when: match step.selector % 5 {
                     0 => PutWhen::Always,
                     1 | 2 => PutWhen::Absent,
                     version => PutWhen::Version(u64::from(version) - 2),
                 },
                 // Every value is unique, so a reply shows which write it returns.
-                value: Bytes::from(self.requests.to_be_bytes().to_vec()),
-                lifetime: Some(DurationMs(1 + 30_000 * u64::from(step.back))),
-                index: (step.who & 64 != 0).then(|| index(step)).into_iter().collect(),
+                value: Bytes::from(self.request_count.to_be_bytes().to_vec()),
+                lifetime: Some(DurationMs(1 + 30_000 * u64::from(step.selector))),
+                index: (step.name_bits & 64 != 0).then(|| index(step)).into_iter().collect(),
                 roots: RecordRoots {
-                    subject: (step.who & 4 == 0).then_some(subject),
+                    subject: (step.name_bits & 4 == 0).then_some(subject),
                     ..RecordRoots::default()
                 },
                 family: None,
@@ -146,49 +146,54 @@ impl World {
 
     /// Checks the reply to a record operation against the earlier replies.
     pub(super) fn check_record(&mut self, command: &Command, reply: &Reply) {
-        let new = reply.position == self.machine.meta().position;
+        let is_new = reply.position == self.machine.meta().position;
         let tenant = command.tenant.clone().unwrap();
         match (&command.operation, &reply.outcome) {
-            (Operation::PutRecord(operation), Ok(Done::RecordPut { version })) if new => {
+            (Operation::PutRecord(operation), Ok(Done::RecordPut { version })) if is_new => {
                 let key = (tenant, operation.kind.clone(), operation.key);
-                let known = self.records.known.entry(key).or_default();
-                assert!(*version == 1 || *version == known.version + 1, "versions count changes");
+                let model = self.records.records.entry(key).or_default();
+                assert!(*version == 1 || *version == model.version + 1, "versions count changes");
                 assert!(*version == 1 || operation.when != PutWhen::Absent, "nothing is put over");
-                known.version = *version;
+                model.version = *version;
             }
             (Operation::Consume(operation), Ok(Done::Consumed(consumed))) => {
                 let key = (tenant, operation.kind.clone(), operation.key);
-                let known = self.records.known.entry(key).or_default();
-                let first = known.taken.insert(consumed.value.clone());
-                assert_eq!(first, new, "a value is handed out once, and to its winner again");
+                let model = self.records.records.entry(key).or_default();
+                let first = model.consumed_values.insert(consumed.value.clone());
+                assert_eq!(first, is_new, "a value is handed out once, and to its winner again");
             }
-            (Operation::SeenOnce(operation), Ok(Done::Fresh)) if new => {
-                let mut named = operation.key;
-                named.0[0] = operation.kind.as_str().as_bytes()[4];
-                let until = self.records.fresh.insert((tenant, named), operation.expires_at);
-                assert!(until.is_none_or(|until| until <= reply.at), "fresh twice");
+            (Operation::SeenOnce(operation), Ok(Done::Fresh)) if is_new => {
+                let mut proof_key = operation.key;
+                proof_key.0[0] = operation.kind.as_str().as_bytes()[4];
+                let previous_expiry =
+                    self.records.accepted_proofs.insert((tenant, proof_key), operation.expires_at);
+                assert!(
+                    previous_expiry.is_none_or(|previous_expiry| previous_expiry <= reply.at),
+                    "fresh twice"
+                );
             }
-            (Operation::DeleteRecord(operation), Ok(Done::RecordDeleted { .. })) if new => {
+            (Operation::DeleteRecord(operation), Ok(Done::RecordDeleted { .. })) if is_new => {
                 let kind = &operation.kind;
                 let key = &operation.key;
                 let read = read::record(&self.tables, self.now, &tenant, kind, key);
                 assert!(read.is_err(), "what was deleted is gone");
             }
-            (Operation::DeleteRecords(operation), Ok(Done::Cut)) if new => {
+            (Operation::DeleteRecords(operation), Ok(Done::Cut)) if is_new => {
                 let kind = &operation.kind;
                 let index = &operation.index;
                 let tables = &self.tables;
                 let now = self.now;
                 let page = read::records(tables, now, &tenant, kind, index, None, 10);
                 assert!(
-                    page.is_ok_and(|page| page.records.is_empty()) || self.counts(&tenant, kind)
+                    page.is_ok_and(|page| page.records.is_empty())
+                        || self.has_attempt_limits(&tenant, kind)
                 );
             }
             _ => {}
         }
     }
 
-    fn counts(&self, tenant: &TenantId, kind: &RecordKind) -> bool {
+    fn has_attempt_limits(&self, tenant: &TenantId, kind: &RecordKind) -> bool {
         let settings = read::record_kind(&self.tables, tenant, kind);
         settings.is_ok_and(|settings| settings.attempts.is_some())
     }
@@ -197,23 +202,23 @@ impl World {
     pub fn records(&self) -> Vec<Result<RecordView, Refusal>> {
         let tables = &self.tables;
         let now = self.now;
-        let mut shown = Vec::new();
-        for (tenant, who) in [(0, 0), (0, 8), (1, 0)] {
+        let mut views = Vec::new();
+        for (tenant, name_bits) in [(0, 0), (0, 8), (1, 0)] {
             let tenant = tenant_id(tenant);
-            let kind = kind(&Step { who, ..Step::calm() });
-            for byte in 0..KEYS {
+            let kind = kind(&Step { name_bits, ..Step::baseline() });
+            for byte in 0..KEY_COUNT {
                 let key = KeyDigest([byte; 16]);
-                shown.push(read::record(tables, now, &tenant, &kind, &key).map_err(refused));
+                views.push(read::record(tables, now, &tenant, &kind, &key).map_err(unwrap_refusal));
             }
             for byte in [0x10, 0x11] {
                 let index = KeyDigest([byte; 16]);
                 let page = read::records(tables, now, &tenant, &kind, &index, None, 10);
                 match page {
-                    Ok(page) => shown.extend(page.records.into_iter().map(Ok)),
-                    Err(error) => shown.push(Err(refused(error))),
+                    Ok(page) => views.extend(page.records.into_iter().map(Ok)),
+                    Err(error) => views.push(Err(unwrap_refusal(error))),
                 }
             }
         }
-        shown
+        views
     }
 }

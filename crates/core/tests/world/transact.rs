@@ -10,20 +10,20 @@ use jeton_core::reply::*;
 use super::{Step, World};
 
 /// The key prefix of cached replies.
-const REPLY: u8 = 0x41;
+const REPLY_PREFIX: u8 = 0x41;
 /// The key prefix of the expiry index. In such a key, the target row's key follows the timestamp.
-const DUE: u8 = 0x42;
+const EXPIRY_PREFIX: u8 = 0x42;
 
 impl World {
     /// Returns those operations of the steps that a transaction may contain.
     pub fn parts(&mut self, steps: &[Step]) -> Vec<Part> {
         let operations = steps.iter().map(|step| self.operation(step)).collect::<Vec<_>>();
-        let parts = operations.into_iter().zip(0_u64..).filter_map(|(operation, at)| {
+        let parts = operations.into_iter().zip(0_u64..).filter_map(|(operation, index)| {
             let mut part = Part::try_from(operation).ok()?;
             // No step runs between the parts, so their new digests would otherwise be equal.
             match &mut part {
-                Part::Rotate(operation) => operation.successor.0[8] ^= at as u8,
-                Part::CreateFamily(operation) => operation.digest.0[8] ^= at as u8,
+                Part::Rotate(operation) => operation.successor.0[8] ^= index as u8,
+                Part::CreateFamily(operation) => operation.digest.0[8] ^= index as u8,
                 _ => {}
             }
             Some(part)
@@ -35,7 +35,7 @@ impl World {
     pub fn transaction(&mut self, compare: Vec<Comparison>, then: Vec<Part>) -> Arc<Command> {
         let otherwise = then.iter().take(1).cloned().collect();
         let operation = Operation::Transact(Box::new(Transact { compare, then, otherwise }));
-        Arc::new(self.command(&Step::calm(), operation))
+        Arc::new(self.command(&Step::baseline(), operation))
     }
 
     /// Derives comparisons of every type from the objects that the steps refer to.
@@ -70,39 +70,42 @@ impl World {
 
     /// Applies commands in one entry, and returns their replies and events.
     pub fn apply(&mut self, commands: Vec<Arc<Command>>) -> (Vec<Reply>, Vec<Event>) {
-        let replies = self.said.replies.len();
-        let events = self.said.events.len();
-        self.enter(commands);
-        (self.said.replies[replies..].to_vec(), self.said.events[events..].to_vec())
+        let replies = self.output.replies.len();
+        let events = self.output.events.len();
+        self.apply_entry(commands);
+        (self.output.replies[replies..].to_vec(), self.output.events[events..].to_vec())
     }
 
     /// Converts a part of a transaction to a standalone command with the transaction's request id.
-    pub fn alone(command: &Command, part: &Part) -> Arc<Command> {
+    pub fn standalone_with_same_id(command: &Command, part: &Part) -> Arc<Command> {
         Arc::new(Command { operation: part.clone().into(), ..command.clone() })
     }
 
     /// Converts a part of a transaction to a standalone command with a new request id.
-    pub fn named_alone(&mut self, part: &Part) -> Arc<Command> {
-        Arc::new(self.command(&Step::calm(), part.clone().into()))
+    pub fn standalone_with_new_id(&mut self, part: &Part) -> Arc<Command> {
+        Arc::new(self.command(&Step::baseline(), part.clone().into()))
     }
 
     /// Returns all rows except for the reply cache.
     pub fn rows_without_replies(&self) -> BTreeMap<Bytes, Bytes> {
-        let remembers = |key: &[u8]| key[0] == REPLY || (key[0] == DUE && key[11] == REPLY);
-        let rows = self.tables.rows().filter(|(key, _)| !remembers(key));
+        let is_reply_cache = |key: &[u8]| {
+            key[0] == REPLY_PREFIX || (key[0] == EXPIRY_PREFIX && key[11] == REPLY_PREFIX)
+        };
+        let rows = self.tables.rows().filter(|(key, _)| !is_reply_cache(key));
         rows.map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
     /// Returns the versions and values of all records and the states of all families, without
     /// positions.
-    pub fn shown(&self) -> Vec<String> {
+    pub fn observable_state(&self) -> Vec<String> {
         let records = self.records().into_iter().map(|found| {
-            let found = found.map(|it| (it.value, it.version, it.consumed_at, it.family));
+            let found = found.map(|view| (view.value, view.version, view.consumed_at, view.family));
             format!("{:?}", found.map_err(|refusal| format!("{refusal:?}").len()))
         });
-        let families = self.views().into_iter().map(|found| {
-            let found = found
-                .map(|it| (it.generation, it.version, it.payload, it.grace, it.dead.is_some()));
+        let families = self.family_views().into_iter().map(|found| {
+            let found = found.map(|view| {
+                (view.generation, view.version, view.payload, view.grace, view.dead.is_some())
+            });
             format!("{:?}", found.map_err(drop))
         });
         records.chain(families).collect()

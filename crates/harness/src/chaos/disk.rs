@@ -14,21 +14,21 @@ use anyhow::{Context, Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
-use super::tool::{ToolFailed, run};
+use super::tool::{ToolError, run};
 
 /// The size of a disk. The image is a sparse file, so it uses only the space that the node writes.
-const BYTES: u64 = 2 << 30;
+const DISK_BYTES: u64 = 2 << 30;
 /// The allocation unit of the file systems.
 const BLOCK_BYTES: u64 = 4_096;
 /// The number of bytes written without fsync before a power cut.
 const UNSYNCED_BYTES: u64 = 1 << 20;
 /// The number of unmount retries for a busy disk, and the delay between them.
-const BUSY_TRIES: u32 = 200;
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
+const UNMOUNT_RETRIES: u32 = 200;
+const UNMOUNT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A Perl script that calls `FS_IOC_SHUTDOWN` (linux/fs.h) without flushing the journal, which safe
 /// Rust can't do. It writes the marker file right before, because the kernel may sync at any time.
-const CUT_POWER: &str = r#"
+const POWER_CUT_SCRIPT: &str = r#"
 my ($root, $bytes) = @ARGV;
 open(my $disk, "<", $root) or die "$!\n";
 open(my $proof, ">", "$root/unsynced") or die "$!\n";
@@ -39,7 +39,7 @@ ioctl($disk, 0x8004587d, $without_flush) or die "FS_IOC_SHUTDOWN: $!\n";
 
 /// A shell script that freezes the file system of its standard input 8 times for 0.3 s. It ignores
 /// termination signals other than SIGKILL, because a frozen file system can't be removed.
-const STAND_STILL: &str = r#"
+const STALL_SCRIPT: &str = r#"
 trap "" HUP INT QUIT TERM
 for _ in 1 2 3 4 5 6 7 8; do
   fsfreeze --freeze /proc/self/fd/0 || exit 1
@@ -52,51 +52,51 @@ done
 /// A mounted file system.
 pub(super) struct Disk {
     image: PathBuf,
-    mounted: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl Disk {
     /// Creates a disk and mounts it on `dir/disk-N`. Even-numbered disks use xfs if it is
     /// available, and all others use ext4.
     pub fn new(dir: &Path, number: usize) -> Result<Self> {
-        let mounted = dir.join(format!("disk-{number}"));
-        let image = mounted.with_extension("image");
-        std::fs::create_dir(&mounted).context("can't make a directory")?;
+        let mount_point = dir.join(format!("disk-{number}"));
+        let image = mount_point.with_extension("image");
+        std::fs::create_dir(&mount_point).context("can't make a directory")?;
         let file = OpenOptions::new().create_new(true).write(true).open(&image)?;
-        file.set_len(BYTES).context("can't make a file for a disk")?;
+        file.set_len(DISK_BYTES).context("can't make a file for a disk")?;
         if number % 2 == 1 || run("mkfs.xfs", &[&"-q", &image], "").is_err() {
             run("mkfs.ext4", &[&"-q", &"-F", &"-m", &"0", &image], "")?;
         }
-        let disk = Self { image, mounted };
+        let disk = Self { image, mount_point };
         disk.mount()?;
         Ok(disk)
     }
 
     /// Returns the node's data directory.
     pub fn data_dir(&self) -> PathBuf {
-        self.mounted.join("data")
+        self.mount_point.join("data")
     }
 
-    fn mount(&self) -> Result<(), ToolFailed> {
-        run("mount", &[&"-o", &"loop", &self.image, &self.mounted], "")
+    fn mount(&self) -> Result<(), ToolError> {
+        run("mount", &[&"-o", &"loop", &self.image, &self.mount_point], "")
     }
 
-    fn unmount(&self) -> Result<(), ToolFailed> {
+    fn unmount(&self) -> Result<(), ToolError> {
         let mut tries = 0;
-        while let Err(error) = run("umount", &[&self.mounted], "") {
+        while let Err(error) = run("umount", &[&self.mount_point], "") {
             match error.to_string() {
-                why if why.contains("not mounted") => break,
-                _ if tries == BUSY_TRIES => return Err(error),
+                message if message.contains("not mounted") => break,
+                _ if tries == UNMOUNT_RETRIES => return Err(error),
                 _ => {}
             }
             tries += 1;
-            std::thread::sleep(BUSY_PAUSE);
+            std::thread::sleep(UNMOUNT_RETRY_DELAY);
         }
         Ok(())
     }
 
     fn open(&self, name: &str) -> Result<File> {
-        let path = self.mounted.join(name);
+        let path = self.mount_point.join(name);
         let file = OpenOptions::new().create(true).truncate(true).write(true).open(&path);
         file.with_context(|| format!("can't open {}", path.display()))
     }
@@ -104,15 +104,20 @@ impl Disk {
     /// Simulates a power cut: later writes fail, and data without fsync is lost. The node must be
     /// paused, or its next fsync would persist the marker file, too.
     pub fn cut_power(&self) -> Result<()> {
-        Ok(run("perl", &[&"-e", &CUT_POWER, &self.mounted, &UNSYNCED_BYTES.to_string()], "")?)
+        Ok(run(
+            "perl",
+            &[&"-e", &POWER_CUT_SCRIPT, &self.mount_point, &UNSYNCED_BYTES.to_string()],
+            "",
+        )?)
     }
 
     /// Mounts the disk again, after its node was killed. Checks that unsynced bytes are lost.
     pub fn restore_power(&self) -> Result<()> {
         self.unmount()?;
         self.mount()?;
-        let left = self.mounted.join("unsynced").metadata().map_or(0, |file| file.len());
-        ensure!(left < UNSYNCED_BYTES, ToolFailed::new("the power cut lost nothing"));
+        let surviving_bytes =
+            self.mount_point.join("unsynced").metadata().map_or(0, |file| file.len());
+        ensure!(surviving_bytes < UNSYNCED_BYTES, ToolError::new("the power cut lost nothing"));
         Ok(())
     }
 
@@ -120,13 +125,13 @@ impl Disk {
     pub fn fill(&self) -> Result<()> {
         let file = self.open("ballast")?;
         let mut bytes = 0;
-        let mut step = BYTES;
+        let mut step = DISK_BYTES;
         while step >= BLOCK_BYTES {
             match fallocate(&file, FallocateFlags::empty(), bytes, step) {
                 Ok(()) => bytes += step,
                 Err(Errno::NOSPC) => step /= 2,
                 Err(error) => {
-                    return Err(ToolFailed::new(&format!("can't fill a disk: {error}")).into());
+                    return Err(ToolError::new(&format!("can't fill a disk: {error}")).into());
                 }
             }
         }
@@ -135,21 +140,21 @@ impl Disk {
 
     /// Truncates the ballast file. Without the fsync, a power cut would restore the ballast
     /// permanently.
-    pub fn make_room(&self) -> Result<()> {
+    pub fn free_space(&self) -> Result<()> {
         self.open("ballast")?.sync_all().context("can't sync an emptied file")
     }
 
     /// Stalls the disk repeatedly, for 2.4 s in total. Calls to fsync block during a stall.
-    pub async fn stand_still(&self) -> Result<()> {
+    pub async fn stall(&self) -> Result<()> {
         // The open directory keeps referring to this file system, even after an unmount.
         #[allow(clippy::disallowed_methods)] // this is not a node's file
-        let disk = File::open(&self.mounted).context("can't open a disk")?;
+        let disk = File::open(&self.mount_point).context("can't open a disk")?;
         let mut shell = tokio::process::Command::new("sh");
-        shell.args(["-c", STAND_STILL]).stdin(disk).stdout(Stdio::null()).stderr(Stdio::piped());
+        shell.args(["-c", STALL_SCRIPT]).stdin(disk).stdout(Stdio::null()).stderr(Stdio::piped());
         // In its own process group, the script gets no signals from the terminal or for our group.
-        let ended = shell.process_group(0).output().await.context("can't start sh")?;
-        let words = String::from_utf8_lossy(&ended.stderr).into_owned();
-        ensure!(ended.status.success(), ToolFailed::new(&format!("fsfreeze: {}", words.trim())));
+        let output = shell.process_group(0).output().await.context("can't start sh")?;
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.success(), ToolError::new(&format!("fsfreeze: {}", stderr.trim())));
         Ok(())
     }
 }

@@ -26,31 +26,33 @@ pub(super) struct Evidence<'e> {
 impl Evidence<'_> {
     /// Writes the evidence into the run's directory, next to the nodes' logs.
     pub fn write(&self, dir: &Path) -> Result<()> {
-        let write = |name: &str, text: &dyn Fn(&mut BufWriter<File>) -> io::Result<()>| {
-            let path = dir.join(name);
-            let file = OpenOptions::new().create_new(true).write(true).open(&path);
-            let written =
-                file.map(BufWriter::new).and_then(|mut to| text(&mut to).and_then(|()| to.flush()));
-            written.with_context(|| format!("can't write {}", path.display()))
-        };
+        let write =
+            |name: &str, write_contents: &dyn Fn(&mut BufWriter<File>) -> io::Result<()>| {
+                let path = dir.join(name);
+                let file = OpenOptions::new().create_new(true).write(true).open(&path);
+                let written = file.map(BufWriter::new).and_then(|mut writer| {
+                    write_contents(&mut writer).and_then(|()| writer.flush())
+                });
+                written.with_context(|| format!("can't write {}", path.display()))
+            };
         for (name, lines) in [("violations.txt", self.violations), ("faults.txt", self.faults)] {
-            write(name, &|to| lines.iter().try_for_each(|line| writeln!(to, "{line}")))?;
+            write(name, &|writer| lines.iter().try_for_each(|line| writeln!(writer, "{line}")))?;
         }
-        write("history.txt", &|to| self.history.write(to))
+        write("history.txt", &|writer| self.history.write(writer))
     }
 
     /// Writes the evidence into `destination`, copies the nodes' logs from `run`, and makes
     /// `destination` permanent. The nodes' disks may hold gigabytes, so they are not copied.
-    pub fn keep_in(&self, kept: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
-        self.write(kept.path())?;
+    pub fn save_to(&self, destination: Scratch, run: &Path, nodes: &[&str]) -> Result<PathBuf> {
+        self.write(destination.path())?;
         for node in nodes {
             let from = run.join(node);
-            let to = kept.path().join(node);
+            let to = destination.path().join(node);
             let copied = std::fs::create_dir(&to)
                 .and_then(|()| std::fs::copy(from.join("log"), to.join("log")));
             copied.with_context(|| format!("can't copy the log of {node}"))?;
         }
-        kept.keep()
+        destination.keep()
     }
 }
 
@@ -65,18 +67,18 @@ mod tests {
     #[allow(clippy::disallowed_methods)] // the files belong to the test alone
     fn history_and_logs_outlive_the_run() {
         let parent = tempfile::tempdir().unwrap();
-        let run = Scratch::within(parent.path()).unwrap();
+        let run = Scratch::new_in(parent.path()).unwrap();
         std::fs::create_dir(run.path().join("node-1")).unwrap();
         std::fs::write(run.path().join("node-1/log"), "a warning").unwrap();
         let held = Some(Call { invoked: Tick(1), returned: Tick(2) });
         let hold = Hold { lock: LockName::new("upstream").unwrap(), fence: Fence(7), held };
         let history = History { holds: vec![hold], ..History::default() };
         let evidence = Evidence { violations: &["lost".into()], faults: &[], history: &history };
-        let kept = Scratch::within(parent.path()).unwrap();
-        let kept = evidence.keep_in(kept, run.path(), &["node-1"]).unwrap();
-        drop((run, Scratch::within(parent.path()).unwrap()));
+        let destination = Scratch::new_in(parent.path()).unwrap();
+        let destination = evidence.save_to(destination, run.path(), &["node-1"]).unwrap();
+        drop((run, Scratch::new_in(parent.path()).unwrap()));
 
-        let read = |name| std::fs::read_to_string(kept.join(name)).unwrap();
+        let read = |name| std::fs::read_to_string(destination.join(name)).unwrap();
         assert_eq!(read("violations.txt"), "lost\n");
         assert_eq!(read("node-1/log"), "a warning");
         let line = "00:00:00.000001 to 00:00:00.000002  upstream is held with fence 7";

@@ -33,7 +33,7 @@ pub enum Fault {
 
 /// A resource that a fault requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Needs {
+pub(super) enum Requirement {
     Nothing,
     /// The binary of an older release.
     Release,
@@ -80,21 +80,21 @@ impl Fault {
     ///
     /// # Errors
     /// Fails for an unknown name, with a message that lists the valid names.
-    pub fn named(name: &str) -> Result<Self, String> {
+    pub fn from_name(name: &str) -> Result<Self, String> {
         Self::ALL.into_iter().find(|fault| fault.name() == name).ok_or_else(|| {
             let names = Self::ALL.map(Self::name).join(", ");
             format!("there is no such fault; write some of {names}")
         })
     }
 
-    pub(super) fn needs(self) -> Needs {
+    pub(super) fn requirement(self) -> Requirement {
         match self {
             Self::Kill | Self::Pause | Self::Outage | Self::Clock | Self::Member | Self::Bit => {
-                Needs::Nothing
+                Requirement::Nothing
             }
-            Self::Upgrade => Needs::Release,
-            Self::Partition => Needs::Network,
-            Self::FullDisk | Self::SlowDisk | Self::Power => Needs::Disks,
+            Self::Upgrade => Requirement::Release,
+            Self::Partition => Requirement::Network,
+            Self::FullDisk | Self::SlowDisk | Self::Power => Requirement::Disks,
         }
     }
 }

@@ -21,15 +21,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use super::tool::{ToolFailed, run};
+use super::tool::{ToolError, run};
 
 /// The node index from which the switch's addresses are derived.
-const SWITCH: usize = 253;
+const SWITCH_INDEX: usize = 253;
 
 /// The network namespaces of all nodes.
 pub(super) struct Network {
     /// The mount point of each node's network namespace.
-    spaces: Vec<PathBuf>,
+    namespaces: Vec<PathBuf>,
 }
 
 /// Returns the IP address of a node.
@@ -37,83 +37,83 @@ pub(super) fn address(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 7, 0, u8::try_from(node + 1).unwrap_or(u8::MAX))
 }
 
-fn hardware(node: usize) -> String {
+fn mac_address(node: usize) -> String {
     format!("02:00:00:00:00:{:02x}", node + 1)
 }
 
 /// Runs a batch of `ip` commands in the given network namespace, or in the current one.
-fn ip(space: Option<&Path>, commands: &str) -> Result<(), ToolFailed> {
-    match space {
+fn run_ip(namespace: Option<&Path>, commands: &str) -> Result<(), ToolError> {
+    match namespace {
         None => run("ip", &[&"-batch", &"-"], commands),
-        Some(space) => {
-            let space = format!("--net={}", space.display());
-            run("nsenter", &[&space, &"ip", &"-batch", &"-"], commands)
+        Some(namespace) => {
+            let namespace = format!("--net={}", namespace.display());
+            run("nsenter", &[&namespace, &"ip", &"-batch", &"-"], commands)
         }
     }
 }
 
 /// Brings up the loopback interface, which is down in a new network namespace.
-pub(super) fn enable_loopback() -> Result<(), ToolFailed> {
-    ip(None, "link set lo up\n")
+pub(super) fn enable_loopback() -> Result<(), ToolError> {
+    run_ip(None, "link set lo up\n")
 }
 
 impl Network {
     /// Creates the switch, and a network namespace for each node.
     pub fn new(dir: &Path, nodes: usize) -> Result<Self> {
-        let mac = hardware(SWITCH);
-        let own = address(SWITCH);
+        let mac = mac_address(SWITCH_INDEX);
+        let addr = address(SWITCH_INDEX);
         let commands = format!(
             "link add switch address {mac} type bridge\n\
-             address add {own}/24 dev switch\nlink set switch up\n"
+             address add {addr}/24 dev switch\nlink set switch up\n"
         );
-        ip(None, &commands)?;
+        run_ip(None, &commands)?;
         // Container hosts enable IP forwarding, and new namespaces inherit it.
         let forward = OpenOptions::new().write(true).open("/proc/sys/net/ipv4/ip_forward");
         forward.and_then(|mut file| file.write_all(b"0")).context("can't set ip_forward")?;
-        let mut network = Self { spaces: Vec::new() };
+        let mut network = Self { namespaces: Vec::new() };
         for node in 0..nodes {
-            let space = dir.join(format!("network-{}", node + 1));
-            OpenOptions::new().create_new(true).write(true).open(&space)?;
-            run("unshare", &[&format!("--net={}", space.display()), &"true"], "")?;
-            network.spaces.push(space.clone());
+            let namespace = dir.join(format!("network-{}", node + 1));
+            OpenOptions::new().create_new(true).write(true).open(&namespace)?;
+            run("unshare", &[&format!("--net={}", namespace.display()), &"true"], "")?;
+            network.namespaces.push(namespace.clone());
             let port = format!("port{node}");
-            let mac = hardware(node);
-            let own = address(node);
-            let space_name = space.display();
+            let mac = mac_address(node);
+            let addr = address(node);
+            let netns = namespace.display();
             let outside = format!(
-                "link add {port} type veth peer name eth0 netns {space_name}\n\
+                "link add {port} type veth peer name eth0 netns {netns}\n\
                  link set {port} master switch up\n"
             );
-            ip(None, &outside)?;
+            run_ip(None, &outside)?;
             let inside = format!(
-                "link set lo up\nlink set eth0 address {mac} up\naddress add {own}/24 dev eth0\n"
+                "link set lo up\nlink set eth0 address {mac} up\naddress add {addr}/24 dev eth0\n"
             );
-            ip(Some(&space), &inside)?;
+            run_ip(Some(&namespace), &inside)?;
         }
         network.cut(|_, _| false)?;
         Ok(network)
     }
 
     /// Returns the path of a node's network namespace.
-    pub fn space(&self, node: usize) -> PathBuf {
-        self.spaces[node].clone()
+    pub fn namespace(&self, node: usize) -> PathBuf {
+        self.namespaces[node].clone()
     }
 
     /// Cuts all links for which `is_cut(from, to)` is true, and repairs all others.
-    pub fn cut(&self, is_cut: impl Fn(usize, usize) -> bool) -> Result<(), ToolFailed> {
-        for (from, space) in self.spaces.iter().enumerate() {
-            let others = (0..self.spaces.len()).filter(|to| *to != from);
+    pub fn cut(&self, is_cut: impl Fn(usize, usize) -> bool) -> Result<(), ToolError> {
+        for (from, namespace) in self.namespaces.iter().enumerate() {
+            let others = (0..self.namespaces.len()).filter(|to| *to != from);
             let neighbours = others.map(|to| {
-                let mac = hardware(if is_cut(from, to) { SWITCH } else { to });
+                let mac = mac_address(if is_cut(from, to) { SWITCH_INDEX } else { to });
                 format!("neighbour replace {} lladdr {mac} dev eth0 nud permanent\n", address(to))
             });
-            ip(Some(space), &neighbours.collect::<String>())?;
+            run_ip(Some(namespace), &neighbours.collect::<String>())?;
         }
         Ok(())
     }
 
     /// Returns the number of packets lost on cut links so far.
-    pub fn lost(&self) -> Result<u64> {
+    pub fn lost_packet_count(&self) -> Result<u64> {
         let text = std::fs::read_to_string("/proc/net/snmp").context("can't read counters")?;
         lost_packets(&text).context("unexpected format of /proc/net/snmp")
     }
@@ -122,16 +122,16 @@ impl Network {
 /// Reads `InAddrErrors`: packets for other addresses, which are not forwarded.
 fn lost_packets(snmp: &str) -> Option<u64> {
     let mut lines = snmp.lines().filter_map(|line| line.strip_prefix("Ip: "));
-    let place = lines.next()?.split(' ').position(|name| name == "InAddrErrors")?;
-    lines.next()?.split(' ').nth(place)?.parse().ok()
+    let column = lines.next()?.split(' ').position(|name| name == "InAddrErrors")?;
+    lines.next()?.split(' ').nth(column)?.parse().ok()
 }
 
 impl Drop for Network {
     /// Unmounts the namespace files, so that they can be removed. An error means that a file is not
     /// mounted.
     fn drop(&mut self) {
-        for space in &self.spaces {
-            let _ = run("umount", &[space], "");
+        for namespace in &self.namespaces {
+            let _ = run("umount", &[namespace], "");
         }
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_packets_are_counted_by_the_kernel() {
+    fn lost_packet_count_is_parsed_from_snmp_counters() {
         let text = "Ip: Forwarding InHdrErrors InAddrErrors\nIp: 2 0 17\nIcmp: InMsgs\nIcmp: 3\n";
         assert_eq!(lost_packets(text), Some(17));
         assert_eq!(lost_packets("Icmp: 3\n"), None);

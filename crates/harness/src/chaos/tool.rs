@@ -6,28 +6,28 @@ use std::process::{Command, Stdio};
 
 /// A system tool is missing or has failed. This is an error of the harness, not of the cluster.
 #[derive(Debug)]
-pub(super) struct ToolFailed(String);
+pub(super) struct ToolError(String);
 
-impl ToolFailed {
-    pub fn new(why: &str) -> Self {
-        Self(why.to_owned())
+impl ToolError {
+    pub fn new(reason: &str) -> Self {
+        Self(reason.to_owned())
     }
 }
 
-impl std::fmt::Display for ToolFailed {
+impl std::fmt::Display for ToolError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for ToolFailed {}
+impl std::error::Error for ToolError {}
 
 /// A command-line argument: a string or a path.
 pub(super) type Argument<'a> = &'a dyn AsRef<OsStr>;
 
 /// Runs a tool with `input` on its standard input. Fails unless the tool exits successfully.
-pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result<(), ToolFailed> {
-    let failed = |why: String| ToolFailed(format!("{tool}: {why}"));
+pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result<(), ToolError> {
+    let failed = |reason: String| ToolError(format!("{tool}: {reason}"));
     let mut command = Command::new(tool);
     command.args(arguments).env("LC_ALL", "C");
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -36,9 +36,9 @@ pub(super) fn run(tool: &str, arguments: &[Argument<'_>], input: &str) -> Result
         // If the tool has already exited, its stderr gives the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
-    let ended = child.wait_with_output().map_err(|error| failed(error.to_string()))?;
-    if ended.status.success() {
+    let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;
+    if output.status.success() {
         return Ok(());
     }
-    Err(failed(format!("{} {}", ended.status, String::from_utf8_lossy(&ended.stderr).trim())))
+    Err(failed(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim())))
 }

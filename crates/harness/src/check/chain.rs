@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use jeton_core::ids::{Generation, Position};
 
-use super::{CheckReport, Rule, Story};
-use crate::history::{RotationSeen, Successor};
+use super::{CheckReport, FamilyTrace, Rule};
+use crate::history::{ObservedRotation, Successor};
 
 /// Checks that at most one caller rotated each generation. All callers must have received the same
 /// successor, created at the same position. Positions must grow along the chain.
-pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
-    let mut made: BTreeMap<Generation, Successor> = BTreeMap::new();
+pub(super) fn check(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
+    let mut successors: BTreeMap<Generation, Successor> = BTreeMap::new();
     let mut winners: BTreeMap<Generation, u32> = BTreeMap::new();
-    let mut add = |at, rule, detail| report.violations.push(story.violation_at(at, rule, detail));
-    for rotation in &story.family.rotations {
+    let mut add = |at, rule, detail| report.violations.push(trace.violation_at(at, rule, detail));
+    for rotation in &trace.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
-        if matches!(rotation.seen, RotationSeen::Rotated(_)) {
+        if matches!(rotation.seen, ObservedRotation::Rotated(_)) {
             *winners.entry(rotation.presented).or_default() += 1;
         }
         let presented = rotation.presented.0;
@@ -26,7 +26,7 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
                 format!("generation {presented} was answered with generation {generation}");
             add(rotation.presented, Rule::WrongAnswer, detail);
         }
-        let first = *made.entry(successor.generation).or_insert(*successor);
+        let first = *successors.entry(successor.generation).or_insert(*successor);
         if first.digest != successor.digest || first.position != successor.position {
             let detail = format!(
                 "two tokens of generation {generation}, made at {} and {at}",
@@ -36,12 +36,11 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
         }
     }
     for (Generation(generation), winners) in winners.into_iter().filter(|(_, count)| *count > 1) {
-        let detail =
-            format!("{winners} callers each won the rotation of generation {generation}");
+        let detail = format!("{winners} callers each won the rotation of generation {generation}");
         add(Generation(generation), Rule::DoubleSuccessor, detail);
     }
-    let mut before: Position = story.creation.position;
-    for (Generation(generation), Successor { position, .. }) in made {
+    let mut before: Position = trace.creation.position;
+    for (Generation(generation), Successor { position, .. }) in successors {
         if position <= before {
             let detail =
                 format!("generation {generation} was made at {position}, not after {before}");

@@ -1,42 +1,48 @@
 //! Checks codes: a code creates one family, for its own client, and a stolen code ends that family.
 
-use super::{CheckReport, Rule, Story, Violation};
-use crate::history::{CodeHistory, FamilySeen, History, Redeemed, Redeemer};
+use super::{CheckReport, FamilyTrace, Rule, Violation};
+use crate::history::{CodeHistory, History, ObservedFamily, Redeemer, RedemptionOutcome};
 
 /// Checks each code. Only its client may redeem it, and only once. Some attempt must succeed,
 /// unless the user was logged out meanwhile or an outcome is unknown.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
     for code in &history.codes {
-        check_answers(history, code, report);
-        let first = code.families().count();
-        if first > 1 {
-            let detail = format!("{first} callers redeemed the same code");
+        check_responses(history, code, report);
+        let winners = code.families().count();
+        if winners > 1 {
+            let detail = format!("{winners} callers redeemed the same code");
             report.violations.push(violation(Rule::DoubleRedemption, code, detail));
         }
-        let open = |seen: &Redeemed| matches!(seen, Redeemed::Unknown | Redeemed::Gone);
-        if first == 0 && !code.redemptions.iter().any(|it| open(&it.seen)) {
+        let is_inconclusive = |seen: &RedemptionOutcome| {
+            matches!(seen, RedemptionOutcome::Unknown | RedemptionOutcome::Gone)
+        };
+        if winners == 0
+            && !code.redemptions.iter().any(|redemption| is_inconclusive(&redemption.seen))
+        {
             let detail = "no caller could redeem a code".to_owned();
             report.violations.push(violation(Rule::Lost, code, detail));
         }
     }
 }
 
-fn check_answers(history: &History, code: &CodeHistory, report: &mut CheckReport) {
+fn check_responses(history: &History, code: &CodeHistory, report: &mut CheckReport) {
     for redemption in &code.redemptions {
         let by = redemption.by;
         let seen = &redemption.seen;
-        let (rule, what) = match (by, seen) {
-            (_, Redeemed::Unknown)
-            | (Redeemer::Stranger, Redeemed::Mismatch)
-            | (Redeemer::Client, Redeemed::First(_) | Redeemed::Already)
-            | (Redeemer::Thief, Redeemed::Already) => continue,
-            (_, Redeemed::Gone) if logged_out(history, code, redemption.call.returned) => continue,
-            (Redeemer::Thief | Redeemer::Stranger, Redeemed::First(_)) => {
+        let (rule, problem) = match (by, seen) {
+            (_, RedemptionOutcome::Unknown)
+            | (Redeemer::OtherClient, RedemptionOutcome::Mismatch)
+            | (Redeemer::Client, RedemptionOutcome::First(_) | RedemptionOutcome::Already)
+            | (Redeemer::Thief, RedemptionOutcome::Already) => continue,
+            (_, RedemptionOutcome::Gone) if logged_out(history, code, redemption.call.returned) => {
+                continue;
+            }
+            (Redeemer::Thief | Redeemer::OtherClient, RedemptionOutcome::First(_)) => {
                 (Rule::DoubleRedemption, "got a family for another's code")
             }
             _ => (Rule::WrongAnswer, "got a wrong response"),
         };
-        let detail = format!("{by:?} {what}: {seen:?}");
+        let detail = format!("{by:?} {problem}: {seen:?}");
         report.violations.push(violation(rule, code, detail));
     }
 }
@@ -50,15 +56,17 @@ fn logged_out(history: &History, code: &CodeHistory, before: crate::history::Tic
 }
 
 /// Checks that a family is inactive on every node after its code was presented again.
-pub(super) fn check_family(story: &Story<'_>, report: &mut CheckReport) {
-    let Some(code) = story.code else { return };
-    if !code.redemptions.iter().any(|it| it.by == Redeemer::Thief && it.seen == Redeemed::Already) {
+pub(super) fn check_family(trace: &FamilyTrace<'_>, report: &mut CheckReport) {
+    let Some(code) = trace.code else { return };
+    if !code.redemptions.iter().any(|redemption| {
+        redemption.by == Redeemer::Thief && redemption.seen == RedemptionOutcome::Already
+    }) {
         return;
     }
-    for (node, seen) in &story.seen {
-        if let Some(FamilySeen::Present { dead: None, .. }) = seen {
+    for (node, seen) in &trace.node_states {
+        if let Some(ObservedFamily::Present { dead: None, .. }) = seen {
             let detail = format!("{node} reports it active, although its code was replayed");
-            report.violations.push(story.violation(Rule::MissedTheft, detail));
+            report.violations.push(trace.violation(Rule::MissedTheft, detail));
         }
     }
 }
@@ -76,13 +84,16 @@ mod tests {
     use super::*;
     use crate::history::{Call, FamilyKey, Redemption, Revocation, Roots, Target, Tick};
 
-    fn made(n: u8) -> Redeemed {
+    fn first_redemption(n: u8) -> RedemptionOutcome {
         let tenant = TenantId::new("acme").unwrap();
-        Redeemed::First(FamilyKey { tenant, family: FamilyId([n; 16]) })
+        RedemptionOutcome::First(FamilyKey { tenant, family: FamilyId([n; 16]) })
     }
 
     /// Returns the rules that a history with these redemptions violates.
-    fn rules(redemptions: Vec<(Redeemer, Redeemed)>, logged_out: bool) -> Vec<Rule> {
+    fn violated_rules(
+        redemptions: Vec<(Redeemer, RedemptionOutcome)>,
+        logged_out: bool,
+    ) -> Vec<Rule> {
         let roots = Roots {
             subject: SubjectId::new("alice").unwrap(),
             client: ClientId::new("web").unwrap(),
@@ -105,28 +116,29 @@ mod tests {
     }
 
     #[test]
-    fn one_is_first_and_a_stranger_never() {
-        use Redeemer::{Client, Stranger, Thief};
+    fn code_is_redeemed_once_and_only_by_its_client() {
+        use Redeemer::{Client, OtherClient, Thief};
         let good = vec![
-            (Stranger, Redeemed::Mismatch),
-            (Client, Redeemed::Already),
-            (Client, made(1)),
-            (Thief, Redeemed::Already),
+            (OtherClient, RedemptionOutcome::Mismatch),
+            (Client, RedemptionOutcome::Already),
+            (Client, first_redemption(1)),
+            (Thief, RedemptionOutcome::Already),
         ];
         // A history without nodes proves nothing about their digests.
-        assert_eq!(rules(good, false), [Rule::Undecided]);
-        let twice = vec![(Client, made(1)), (Client, made(2))];
-        assert_eq!(rules(twice, false), [Rule::DoubleRedemption, Rule::Undecided]);
-        let stranger = vec![(Stranger, made(1))];
-        assert_eq!(rules(stranger, false), [Rule::DoubleRedemption, Rule::Undecided]);
-        let burnt = vec![(Stranger, Redeemed::Mismatch), (Client, Redeemed::Already)];
-        assert_eq!(rules(burnt, false), [Rule::Lost, Rule::Undecided]);
+        assert_eq!(violated_rules(good, false), [Rule::Undecided]);
+        let twice = vec![(Client, first_redemption(1)), (Client, first_redemption(2))];
+        assert_eq!(violated_rules(twice, false), [Rule::DoubleRedemption, Rule::Undecided]);
+        let wrong_client = vec![(OtherClient, first_redemption(1))];
+        assert_eq!(violated_rules(wrong_client, false), [Rule::DoubleRedemption, Rule::Undecided]);
+        let burnt =
+            vec![(OtherClient, RedemptionOutcome::Mismatch), (Client, RedemptionOutcome::Already)];
+        assert_eq!(violated_rules(burnt, false), [Rule::Lost, Rule::Undecided]);
     }
 
     #[test]
     fn a_code_is_gone_only_if_the_user_was_logged_out() {
-        let gone = || vec![(Redeemer::Client, Redeemed::Gone)];
-        assert_eq!(rules(gone(), true), [Rule::Undecided]);
-        assert_eq!(rules(gone(), false), [Rule::WrongAnswer, Rule::Undecided]);
+        let gone = || vec![(Redeemer::Client, RedemptionOutcome::Gone)];
+        assert_eq!(violated_rules(gone(), true), [Rule::Undecided]);
+        assert_eq!(violated_rules(gone(), false), [Rule::WrongAnswer, Rule::Undecided]);
     }
 }

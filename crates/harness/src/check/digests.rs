@@ -33,6 +33,6 @@ pub(super) fn check(nodes: &[NodeView], report: &mut CheckReport) {
 /// Returns the newest position at which every node reported a digest.
 pub fn common_position(nodes: &[NodeView]) -> Option<Position> {
     let (first, others) = nodes.split_first()?;
-    let shared = |at: &&Position| others.iter().all(|n| n.digests.contains_key(*at));
-    first.digests.keys().rev().find(shared).copied()
+    let is_common = |position: &&Position| others.iter().all(|n| n.digests.contains_key(*position));
+    first.digests.keys().rev().find(is_common).copied()
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jeton_core::ids::{Fence, LockName};
 
 use super::{CheckReport, Rule};
-use crate::history::{Guarded, GuardedWrite, History, Hold};
+use crate::history::{GuardedVersion, GuardedWrite, History, Hold};
 
 /// Checks that the holds of each lock, ordered by fence, never overlap.
 pub(super) fn check(history: &History, report: &mut CheckReport) {
@@ -21,9 +21,9 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
         let used = || holds.values().filter_map(|hold| Some((hold, hold.held?)));
         for ((earlier, first), (later, second)) in used().zip(used().skip(1)) {
             if second.invoked < first.returned {
-                let one = earlier.fence.0;
-                let two = later.fence.0;
-                let detail = format!("{lock}: {two} was held while {one} was");
+                let earlier_fence = earlier.fence.0;
+                let later_fence = later.fence.0;
+                let detail = format!("{lock}: {later_fence} was held while {earlier_fence} was");
                 report.add(Rule::LockOverlap, detail, &[earlier, later]);
             }
         }
@@ -38,30 +38,36 @@ fn check_guarded(history: &History, report: &mut CheckReport) {
     for hold in &history.holds {
         fences.entry(&hold.lock).or_default().insert(hold.fence.0);
     }
-    let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, Guarded)>> = BTreeMap::new();
+    let mut records: BTreeMap<&LockName, BTreeMap<u64, (&GuardedWrite, GuardedVersion)>> =
+        BTreeMap::new();
     for write in &history.guarded {
         let lock = &write.lock;
-        let Some(made) = write.made else { continue };
+        let Some(written) = write.written else { continue };
         fences.entry(lock).or_default().insert(write.fence.0);
         let versions = records.entry(lock).or_default();
-        if let Some((other, _)) = versions.insert(made.version, (write, made)) {
-            let detail = format!("{lock}: version {} was made twice", made.version);
+        if let Some((other, _)) = versions.insert(written.version, (write, written)) {
+            let detail = format!("{lock}: version {} was made twice", written.version);
             report.add(Rule::StaleWrite, detail, &[other, write]);
         }
     }
     for (lock, versions) in &records {
-        for ((one, earlier), (two, later)) in versions.values().zip(versions.values().skip(1)) {
-            if two.fence < one.fence || later.position <= earlier.position {
-                let detail = format!("{lock}: {} was written over {}", two.fence.0, one.fence.0);
-                report.add(Rule::StaleWrite, detail, &[one, two]);
+        for ((earlier_write, earlier), (later_write, later)) in
+            versions.values().zip(versions.values().skip(1))
+        {
+            if later_write.fence < earlier_write.fence || later.position <= earlier.position {
+                let detail = format!(
+                    "{lock}: {} was written over {}",
+                    later_write.fence.0, earlier_write.fence.0
+                );
+                report.add(Rule::StaleWrite, detail, &[earlier_write, later_write]);
             }
         }
-        for (write, made) in versions.values() {
+        for (write, written) in versions.values() {
             let fence = write.fence.0;
-            let at = made.position.0;
-            let newer = fences[lock].range(fence + 1..at.max(fence + 1)).next();
-            if at <= fence || newer.is_some() {
-                let detail = format!("{lock}: {fence} wrote at {at}, after {newer:?}");
+            let position = written.position.0;
+            let newer = fences[lock].range(fence + 1..position.max(fence + 1)).next();
+            if position <= fence || newer.is_some() {
+                let detail = format!("{lock}: {fence} wrote at {position}, after {newer:?}");
                 report.add(Rule::StaleWrite, detail, &[write]);
             }
         }
@@ -98,18 +104,21 @@ mod tests {
     }
 
     /// The fence of a write and, if it succeeded, the resulting version and position.
-    type Wrote = (u64, Option<(u64, u64)>);
+    type WriteCase = (u64, Option<(u64, u64)>);
 
     /// Counts violations in a history where the fences 10 and 20 were granted.
-    fn stale_writes(writes: &[Wrote]) -> usize {
+    fn stale_writes(writes: &[WriteCase]) -> usize {
         let lock = LockName::new("upstream").unwrap();
         let call = Call::since(Tick::now());
         let hold = |fence| Hold { lock: lock.clone(), fence: Fence(fence), held: None };
-        let guarded = writes.iter().map(|(fence, made)| GuardedWrite {
+        let guarded = writes.iter().map(|(fence, written)| GuardedWrite {
             lock: lock.clone(),
             fence: Fence(*fence),
             call,
-            made: made.map(|(version, at)| Guarded { version, position: Position(at) }),
+            written: written.map(|(version, position)| GuardedVersion {
+                version,
+                position: Position(position),
+            }),
         });
         let guarded = guarded.collect();
         let history = History { holds: vec![hold(10), hold(20)], guarded, ..History::default() };
@@ -120,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lock_guards_takes_no_write_that_comes_late() {
+    fn guarded_write_with_stale_fence_is_a_violation() {
         let first = (10, Some((1, 12)));
         assert_eq!(stale_writes(&[first, (20, Some((2, 22))), (10, None)]), 0);
         assert_eq!(stale_writes(&[first, (10, Some((2, 21)))]), 1, "20 was granted before");

@@ -3,31 +3,31 @@
 use jeton_core::ids::Position;
 use jeton_core::reply::RevocationCause;
 
-use super::{CheckReport, Rule, Story};
-use crate::history::{Call, Caller, DeadBy, FamilySeen, Redeemer, RotationSeen};
+use super::{CheckReport, FamilyTrace, Rule};
+use crate::history::{Call, Caller, EndReason, ObservedFamily, ObservedRotation, Redeemer};
 
 /// Checks that every node reports a revoked family as inactive. No operation on it may succeed at a
 /// later position, or if it was called after the revocation's response. Every refusal as "revoked"
 /// must name a cause that a caller created.
-pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
+pub(super) fn check(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     check_nodes(story, report);
     check_successes(story, report);
     check_refusals(story, report);
 }
 
-fn check_nodes(story: &Story<'_>, report: &mut CheckReport) {
-    let first = story.in_force().filter_map(|r| r.acknowledged).min();
-    for (node, seen) in &story.seen {
-        let Some(FamilySeen::Present { dead, .. }) = seen else { continue };
+fn check_nodes(story: &FamilyTrace<'_>, report: &mut CheckReport) {
+    let first = story.effective_revocations().filter_map(|r| r.acknowledged).min();
+    for (node, seen) in &story.node_states {
+        let Some(ObservedFamily::Present { dead, .. }) = seen else { continue };
         let found = match (dead, first) {
-            (None, Some(at)) => {
-                Some((Rule::Lost, format!("{node} says it lives, revoked at {at}")))
+            (None, Some(revoked_at)) => {
+                Some((Rule::Lost, format!("{node} says it lives, revoked at {revoked_at}")))
             }
-            (Some(DeadBy::Other(why)), _) => {
-                Some((Rule::FalseRevocation, format!("{node} says it is over: {why}")))
+            (Some(EndReason::Other(reason)), _) => {
+                Some((Rule::FalseRevocation, format!("{node} says it is over: {reason}")))
             }
-            (Some(DeadBy::Revoked { cause, position }), _)
-                if !explained(story, *cause, *position, None) =>
+            (Some(EndReason::Revoked { cause, position }), _)
+                if !is_explained(story, *cause, *position, None) =>
             {
                 let detail =
                     format!("{node} reports a revocation by {cause:?} at {position}: by nobody");
@@ -39,17 +39,17 @@ fn check_nodes(story: &Story<'_>, report: &mut CheckReport) {
     }
 }
 
-fn check_successes(story: &Story<'_>, report: &mut CheckReport) {
+fn check_successes(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     let in_force: Vec<(Position, Call)> =
-        story.in_force().filter_map(|r| Some((r.acknowledged?, r.call))).collect();
+        story.effective_revocations().filter_map(|r| Some((r.acknowledged?, r.call))).collect();
     for rotation in &story.family.rotations {
         let Some(successor) = rotation.seen.successor() else { continue };
-        let broken = in_force
-            .iter()
-            .find(|(at, call)| successor.position > *at || rotation.call.invoked > call.returned);
-        if let Some((at, _)) = broken {
+        let broken = in_force.iter().find(|(revoked_at, call)| {
+            successor.position > *revoked_at || rotation.call.invoked > call.returned
+        });
+        if let Some((revoked_at, _)) = broken {
             let detail = format!(
-                "revoked at {at}, yet generation {} got a successor made at {}",
+                "revoked at {revoked_at}, yet generation {} got a successor made at {}",
                 rotation.presented.0, successor.position
             );
             report.violations.push(story.violation_at(
@@ -61,15 +61,15 @@ fn check_successes(story: &Story<'_>, report: &mut CheckReport) {
     }
 }
 
-fn check_refusals(story: &Story<'_>, report: &mut CheckReport) {
+fn check_refusals(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     for rotation in &story.family.rotations {
         let detail = match &rotation.seen {
-            RotationSeen::Revoked { cause, position }
-                if !explained(story, *cause, *position, Some(rotation.call)) =>
+            ObservedRotation::Revoked { cause, position }
+                if !is_explained(story, *cause, *position, Some(rotation.call)) =>
             {
                 format!("a refresh met a revocation by {cause:?} at {position}: by nobody")
             }
-            RotationSeen::Reused { .. } if rotation.caller == Caller::Owner => {
+            ObservedRotation::Reused { .. } if rotation.caller == Caller::Owner => {
                 format!("the owner's own generation {} was judged stolen", rotation.presented.0)
             }
             _ => continue,
@@ -79,8 +79,8 @@ fn check_refusals(story: &Story<'_>, report: &mut CheckReport) {
 }
 
 /// Whether a caller created this cause at this position, before the call `refused` returned.
-fn explained(
-    story: &Story<'_>,
+fn is_explained(
+    story: &FamilyTrace<'_>,
     cause: RevocationCause,
     position: Position,
     refused: Option<Call>,
@@ -96,9 +96,9 @@ fn explained(
         let redemptions = story.code.into_iter().flat_map(|code| &code.redemptions);
         return redemptions.into_iter().any(|r| r.by == Redeemer::Thief && before(r.call));
     }
-    story.aimed.iter().any(|revocation| {
+    story.revocations.iter().any(|revocation| {
         revocation.target.cause() == cause
             && before(revocation.call)
-            && revocation.acknowledged.is_none_or(|at| at == position)
+            && revocation.acknowledged.is_none_or(|revoked_at| revoked_at == position)
     })
 }

@@ -1,17 +1,17 @@
 //! Checks that a spent token presented after its grace period is detected, and that its family is
 //! revoked.
 
-use super::{CheckReport, Rule, Story};
-use crate::history::{Caller, FamilySeen, RotationSeen};
+use super::{CheckReport, FamilyTrace, Rule};
+use crate::history::{Caller, ObservedFamily, ObservedRotation};
 
 /// Checks that no thief received a token. Once a thief has a response, the family must be inactive
 /// on every node, and no later call on the family may succeed.
-pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
+pub(super) fn check(story: &FamilyTrace<'_>, report: &mut CheckReport) {
     for theft in story.family.rotations.iter().filter(|r| r.caller == Caller::Thief) {
         let caught = match &theft.seen {
-            RotationSeen::Reused { revoked: true } | RotationSeen::Revoked { .. } => true,
+            ObservedRotation::Reused { revoked: true } | ObservedRotation::Revoked { .. } => true,
             // The cluster may or may not have checked the token. Refusals are reported elsewhere.
-            RotationSeen::Unknown | RotationSeen::Refused(_) => continue,
+            ObservedRotation::Unknown | ObservedRotation::Refused(_) => continue,
             _ => false,
         };
         if !caught {
@@ -22,8 +22,8 @@ pub(super) fn check(story: &Story<'_>, report: &mut CheckReport) {
             report.violations.push(story.violation(Rule::MissedTheft, detail));
             continue;
         }
-        for (node, seen) in &story.seen {
-            if let Some(FamilySeen::Present { dead: None, .. }) = seen {
+        for (node, seen) in &story.node_states {
+            if let Some(ObservedFamily::Present { dead: None, .. }) = seen {
                 let detail = format!("{node} says it lives after a caught theft");
                 report.violations.push(story.violation(Rule::MissedTheft, detail));
             }

@@ -7,12 +7,12 @@ use jeton_core::reply::RevocationCause;
 
 use super::{Rule, check_history};
 use crate::history::{
-    Call, Caller, Creation, DeadBy, FamilyKey, FamilySeen, History, NodeView, Revocation, Roots,
-    Rotation, RotationSeen, Successor, Target, Tick,
+    Call, Caller, Creation, EndReason, FamilyKey, History, NodeView, ObservedFamily,
+    ObservedRotation, Revocation, Roots, Rotation, Successor, Target, Tick,
 };
 
 /// A history under construction. Ticks and positions grow with each event.
-struct Tale {
+struct Scenario {
     history: History,
     nodes: Vec<NodeView>,
     tick: u64,
@@ -32,35 +32,36 @@ fn subject(name: &str) -> Target {
     }
 }
 
-fn alive(head: u64) -> FamilySeen {
-    FamilySeen::Present { head: Generation(head), dead: None, newest_valid: Some(true) }
+fn alive(head: u64) -> ObservedFamily {
+    ObservedFamily::Present { head: Generation(head), dead: None, newest_valid: Some(true) }
 }
 
-fn dead(head: u64, cause: RevocationCause, position: Position) -> FamilySeen {
-    let dead = Some(DeadBy::Revoked { cause, position });
-    FamilySeen::Present { head: Generation(head), dead, newest_valid: None }
+fn dead(head: u64, cause: RevocationCause, position: Position) -> ObservedFamily {
+    let dead = Some(EndReason::Revoked { cause, position });
+    ObservedFamily::Present { head: Generation(head), dead, newest_valid: None }
 }
 
-impl Tale {
+impl Scenario {
     /// Creates a history in which alice's new family exists on three consistent nodes.
     fn new() -> Self {
-        let mut tale =
+        let mut scenario =
             Self { history: History::default(), nodes: Vec::new(), tick: 0, position: 0 };
         let roots = Roots {
             subject: SubjectId::new("alice").unwrap(),
             client: ClientId::new("web").unwrap(),
             device: None,
         };
-        let creation = Creation { roots, position: tale.place(), call: tale.call() };
-        tale.history.families.entry(key()).or_default().creation = Some(creation);
+        let creation =
+            Creation { roots, position: scenario.next_position(), call: scenario.call() };
+        scenario.history.families.entry(key()).or_default().creation = Some(creation);
         for node in ["one", "two", "three"] {
             let digests = [(Position(4_096), "aa".to_owned())].into();
-            tale.nodes.push(NodeView { node: node.into(), digests, ..NodeView::default() });
+            scenario.nodes.push(NodeView { node: node.into(), digests, ..NodeView::default() });
         }
-        tale
+        scenario
     }
 
-    fn place(&mut self) -> Position {
+    fn next_position(&mut self) -> Position {
         self.position += 1;
         Position(self.position)
     }
@@ -70,7 +71,7 @@ impl Tale {
         Call { invoked: Tick(self.tick), returned: Tick(self.tick + 1) }
     }
 
-    fn present(&mut self, presented: u64, caller: Caller, seen: RotationSeen) -> &mut Self {
+    fn present(&mut self, presented: u64, caller: Caller, seen: ObservedRotation) -> &mut Self {
         let call = self.call();
         let rotation = Rotation { presented: Generation(presented), caller, call, seen };
         self.history.families.entry(key()).or_default().rotations.push(rotation);
@@ -79,7 +80,7 @@ impl Tale {
 
     fn rotated(&mut self, presented: u64) -> &mut Self {
         let successor = self.successor(presented + 1, 0);
-        self.present(presented, Caller::Owner, RotationSeen::Rotated(successor))
+        self.present(presented, Caller::Owner, ObservedRotation::Rotated(successor))
     }
 
     fn successor(&mut self, generation: u64, salt: u8) -> Successor {
@@ -88,25 +89,25 @@ impl Tale {
         Successor {
             generation: Generation(generation),
             digest: SecretDigest(digest),
-            position: self.place(),
+            position: self.next_position(),
         }
     }
 
     fn revoked(&mut self, target: Target) -> Position {
         let call = self.call();
-        let at = self.place();
-        self.history.revocations.push(Revocation { target, call, acknowledged: Some(at) });
-        at
+        let revoked_at = self.next_position();
+        self.history.revocations.push(Revocation { target, call, acknowledged: Some(revoked_at) });
+        revoked_at
     }
 
-    fn everywhere(&mut self, seen: &FamilySeen) -> &mut Self {
+    fn set_on_all_nodes(&mut self, seen: &ObservedFamily) -> &mut Self {
         for node in &mut self.nodes {
             node.families.insert(key(), seen.clone());
         }
         self
     }
 
-    fn rules(&self) -> Vec<Rule> {
+    fn violated_rules(&self) -> Vec<Rule> {
         let report = check_history(&self.history, &self.nodes);
         let mut rules: Vec<Rule> = report.violations.iter().map(|v| v.rule).collect();
         rules.sort_unstable();
@@ -117,237 +118,245 @@ impl Tale {
 
 #[test]
 fn a_good_history_passes() {
-    let mut tale = Tale::new();
-    tale.rotated(0).rotated(1);
-    let again = tale.history.families[&key()].rotations[1].seen.clone();
-    let RotationSeen::Rotated(successor) = again else { panic!("not rotated") };
-    tale.present(1, Caller::Owner, RotationSeen::Replayed(successor));
-    tale.everywhere(&alive(2));
-    assert_eq!(tale.rules(), []);
-    assert!(check_history(&tale.history, &tale.nodes).digests_equal(&tale.nodes));
+    let mut scenario = Scenario::new();
+    scenario.rotated(0).rotated(1);
+    let again = scenario.history.families[&key()].rotations[1].seen.clone();
+    let ObservedRotation::Rotated(successor) = again else { panic!("not rotated") };
+    scenario.present(1, Caller::Owner, ObservedRotation::Replayed(successor));
+    scenario.set_on_all_nodes(&alive(2));
+    assert_eq!(scenario.violated_rules(), []);
+    assert!(check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
 }
 
 #[test]
 fn a_lost_rotation_is_found_on_a_single_node() {
-    let mut tale = Tale::new();
-    tale.rotated(0).rotated(1).everywhere(&alive(2));
-    tale.nodes[1].families.insert(key(), alive(1));
-    assert_eq!(tale.rules(), [Rule::Lost]);
+    let mut scenario = Scenario::new();
+    scenario.rotated(0).rotated(1).set_on_all_nodes(&alive(2));
+    scenario.nodes[1].families.insert(key(), alive(1));
+    assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
 fn a_lost_family_is_found() {
-    let mut tale = Tale::new();
-    tale.everywhere(&alive(0));
-    tale.nodes[2].families.insert(key(), FamilySeen::Missing);
-    assert_eq!(tale.rules(), [Rule::Lost]);
+    let mut scenario = Scenario::new();
+    scenario.set_on_all_nodes(&alive(0));
+    scenario.nodes[2].families.insert(key(), ObservedFamily::Missing);
+    assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn another_head_of_the_same_generation_is_found() {
-    let mut tale = Tale::new();
-    tale.rotated(0).everywhere(&alive(1));
-    let other = FamilySeen::Present { head: Generation(1), dead: None, newest_valid: Some(false) };
-    tale.nodes[0].families.insert(key(), other);
-    assert_eq!(tale.rules(), [Rule::Lost]);
+fn different_head_token_of_same_generation_is_detected() {
+    let mut scenario = Scenario::new();
+    scenario.rotated(0).set_on_all_nodes(&alive(1));
+    let other =
+        ObservedFamily::Present { head: Generation(1), dead: None, newest_valid: Some(false) };
+    scenario.nodes[0].families.insert(key(), other);
+    assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
-fn a_head_that_nobody_was_given_is_found_unless_an_outcome_is_unknown() {
-    let mut tale = Tale::new();
-    tale.rotated(0).everywhere(&alive(2));
-    assert_eq!(tale.rules(), [Rule::WrongAnswer]);
-    tale.present(1, Caller::Owner, RotationSeen::Unknown);
-    assert_eq!(tale.rules(), []);
-    tale.everywhere(&alive(3));
-    assert_eq!(tale.rules(), [Rule::WrongAnswer]);
+fn unacknowledged_head_is_a_violation_unless_an_outcome_is_unknown() {
+    let mut scenario = Scenario::new();
+    scenario.rotated(0).set_on_all_nodes(&alive(2));
+    assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
+    scenario.present(1, Caller::Owner, ObservedRotation::Unknown);
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.set_on_all_nodes(&alive(3));
+    assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
-fn a_rotation_that_was_answered_revoked_may_have_happened_before() {
-    let mut tale = Tale::new();
-    let at = tale.revoked(subject("alice"));
-    let seen = RotationSeen::Revoked { cause: RevocationCause::Cutoff, position: at };
-    tale.present(0, Caller::Owner, seen);
-    tale.everywhere(&dead(1, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), []);
-    tale.everywhere(&dead(2, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), [Rule::WrongAnswer]);
+fn rotation_refused_as_revoked_may_have_taken_effect_earlier() {
+    let mut scenario = Scenario::new();
+    let revoked_at = scenario.revoked(subject("alice"));
+    let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position: revoked_at };
+    scenario.present(0, Caller::Owner, seen);
+    scenario.set_on_all_nodes(&dead(1, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.set_on_all_nodes(&dead(2, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
 fn two_successors_of_one_token_are_found() {
-    let mut tale = Tale::new();
-    tale.rotated(0);
-    let fork = tale.successor(1, 9);
-    tale.present(0, Caller::Owner, RotationSeen::Replayed(fork)).everywhere(&alive(1));
-    assert_eq!(tale.rules(), [Rule::DoubleSuccessor]);
+    let mut scenario = Scenario::new();
+    scenario.rotated(0);
+    let fork = scenario.successor(1, 9);
+    scenario
+        .present(0, Caller::Owner, ObservedRotation::Replayed(fork))
+        .set_on_all_nodes(&alive(1));
+    assert_eq!(scenario.violated_rules(), [Rule::DoubleSuccessor]);
 }
 
 #[test]
 fn two_winners_of_one_rotation_are_found() {
-    let mut tale = Tale::new();
-    tale.rotated(0);
-    let same = tale.history.families[&key()].rotations[0].seen.clone();
-    tale.present(0, Caller::Owner, same).everywhere(&alive(1));
-    assert_eq!(tale.rules(), [Rule::DoubleSuccessor]);
+    let mut scenario = Scenario::new();
+    scenario.rotated(0);
+    let same = scenario.history.families[&key()].rotations[0].seen.clone();
+    scenario.present(0, Caller::Owner, same).set_on_all_nodes(&alive(1));
+    assert_eq!(scenario.violated_rules(), [Rule::DoubleSuccessor]);
 }
 
 #[test]
-fn a_chain_that_runs_backwards_is_found() {
-    let mut tale = Tale::new();
-    let early = tale.successor(2, 0);
-    tale.rotated(0);
-    tale.present(1, Caller::Owner, RotationSeen::Rotated(early)).everywhere(&alive(2));
-    assert_eq!(tale.rules(), [Rule::WrongAnswer]);
+fn successors_with_decreasing_positions_are_detected() {
+    let mut scenario = Scenario::new();
+    let early = scenario.successor(2, 0);
+    scenario.rotated(0);
+    scenario
+        .present(1, Caller::Owner, ObservedRotation::Rotated(early))
+        .set_on_all_nodes(&alive(2));
+    assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
-fn a_revoked_family_that_still_lives_on_a_node_is_found() {
-    let mut tale = Tale::new();
-    let at = tale.revoked(subject("alice"));
-    tale.everywhere(&dead(0, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), []);
-    tale.nodes[0].families.insert(key(), alive(0));
-    assert_eq!(tale.rules(), [Rule::Lost]);
+fn revoked_family_still_active_on_a_node_is_detected() {
+    let mut scenario = Scenario::new();
+    let revoked_at = scenario.revoked(subject("alice"));
+    scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.nodes[0].families.insert(key(), alive(0));
+    assert_eq!(scenario.violated_rules(), [Rule::Lost]);
 }
 
 #[test]
 fn a_rotation_after_a_revocation_is_found() {
-    let mut tale = Tale::new();
-    let at = tale.revoked(subject("alice"));
-    tale.rotated(0).everywhere(&dead(1, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), [Rule::SucceededWhenDead]);
+    let mut scenario = Scenario::new();
+    let revoked_at = scenario.revoked(subject("alice"));
+    scenario.rotated(0).set_on_all_nodes(&dead(1, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), [Rule::SucceededWhenDead]);
 }
 
 #[test]
 fn a_replay_that_was_called_after_a_revocation_is_found() {
-    let mut tale = Tale::new();
-    tale.rotated(0);
-    let RotationSeen::Rotated(old) = tale.history.families[&key()].rotations[0].seen else {
+    let mut scenario = Scenario::new();
+    scenario.rotated(0);
+    let ObservedRotation::Rotated(old) = scenario.history.families[&key()].rotations[0].seen else {
         panic!("not rotated")
     };
-    let at = tale.revoked(Target::Family(key()));
-    tale.everywhere(&dead(1, RevocationCause::Family, at));
-    assert_eq!(tale.rules(), []);
-    tale.present(0, Caller::Owner, RotationSeen::Replayed(old));
-    assert_eq!(tale.rules(), [Rule::SucceededWhenDead]);
+    let revoked_at = scenario.revoked(Target::Family(key()));
+    scenario.set_on_all_nodes(&dead(1, RevocationCause::Family, revoked_at));
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.present(0, Caller::Owner, ObservedRotation::Replayed(old));
+    assert_eq!(scenario.violated_rules(), [Rule::SucceededWhenDead]);
 }
 
 #[test]
-fn a_death_that_nobody_caused_is_found() {
-    let mut tale = Tale::new();
-    let at = tale.revoked(subject("bob"));
-    tale.everywhere(&alive(0));
-    assert_eq!(tale.rules(), []);
-    tale.nodes[2].families.insert(key(), dead(0, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), [Rule::FalseRevocation]);
+fn revocation_without_cause_is_detected() {
+    let mut scenario = Scenario::new();
+    let revoked_at = scenario.revoked(subject("bob"));
+    scenario.set_on_all_nodes(&alive(0));
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.nodes[2].families.insert(key(), dead(0, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
 #[test]
-fn a_cutoff_does_not_reach_what_was_created_after_it() {
-    let mut tale = Tale::new();
-    let at = tale.revoked(subject("alice"));
-    let born = tale.place();
-    let creation = tale.history.families.get_mut(&key()).and_then(|f| f.creation.as_mut());
-    creation.unwrap().position = born;
-    tale.everywhere(&alive(0));
-    assert_eq!(tale.rules(), []);
-    tale.everywhere(&dead(0, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), [Rule::FalseRevocation]);
+fn cutoff_does_not_cover_families_created_later() {
+    let mut scenario = Scenario::new();
+    let revoked_at = scenario.revoked(subject("alice"));
+    let created_at = scenario.next_position();
+    let creation = scenario.history.families.get_mut(&key()).and_then(|f| f.creation.as_mut());
+    creation.unwrap().position = created_at;
+    scenario.set_on_all_nodes(&alive(0));
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
 #[test]
-fn an_answer_of_revoked_before_any_revocation_is_a_false_revocation() {
-    let mut tale = Tale::new();
+fn revoked_response_before_any_revocation_is_a_false_revocation() {
+    let mut scenario = Scenario::new();
     let position = Position(99);
-    let seen = RotationSeen::Revoked { cause: RevocationCause::Cutoff, position };
-    tale.present(0, Caller::Owner, seen);
-    tale.position = 98;
-    let at = tale.revoked(subject("alice"));
-    assert_eq!(at, position);
-    tale.everywhere(&dead(0, RevocationCause::Cutoff, at));
-    assert_eq!(tale.rules(), [Rule::FalseRevocation]);
+    let seen = ObservedRotation::Revoked { cause: RevocationCause::Cutoff, position };
+    scenario.present(0, Caller::Owner, seen);
+    scenario.position = 98;
+    let revoked_at = scenario.revoked(subject("alice"));
+    assert_eq!(revoked_at, position);
+    scenario.set_on_all_nodes(&dead(0, RevocationCause::Cutoff, revoked_at));
+    assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
 #[test]
-fn an_owner_who_is_judged_a_thief_is_a_false_revocation() {
-    let mut tale = Tale::new();
-    tale.present(0, Caller::Owner, RotationSeen::Reused { revoked: true });
-    let at = tale.place();
-    tale.everywhere(&dead(0, RevocationCause::Reuse, at));
-    assert_eq!(tale.rules(), [Rule::FalseRevocation]);
+fn treating_the_owner_as_a_thief_is_a_false_revocation() {
+    let mut scenario = Scenario::new();
+    scenario.present(0, Caller::Owner, ObservedRotation::Reused { revoked: true });
+    let revoked_at = scenario.next_position();
+    scenario.set_on_all_nodes(&dead(0, RevocationCause::Reuse, revoked_at));
+    assert_eq!(scenario.violated_rules(), [Rule::FalseRevocation]);
 }
 
 #[test]
 fn a_caught_theft_passes_and_a_missed_one_is_found() {
-    let mut tale = Tale::new();
-    tale.rotated(0).rotated(1);
-    tale.present(0, Caller::Thief, RotationSeen::Reused { revoked: true });
-    let at = tale.place();
-    tale.everywhere(&dead(2, RevocationCause::Reuse, at));
-    assert_eq!(tale.rules(), []);
-    tale.nodes[1].families.insert(key(), alive(2));
-    assert_eq!(tale.rules(), [Rule::MissedTheft]);
+    let mut scenario = Scenario::new();
+    scenario.rotated(0).rotated(1);
+    scenario.present(0, Caller::Thief, ObservedRotation::Reused { revoked: true });
+    let revoked_at = scenario.next_position();
+    scenario.set_on_all_nodes(&dead(2, RevocationCause::Reuse, revoked_at));
+    assert_eq!(scenario.violated_rules(), []);
+    scenario.nodes[1].families.insert(key(), alive(2));
+    assert_eq!(scenario.violated_rules(), [Rule::MissedTheft]);
 
-    let mut tale = Tale::new();
-    tale.rotated(0);
-    let RotationSeen::Rotated(loot) = tale.history.families[&key()].rotations[0].seen else {
+    let mut scenario = Scenario::new();
+    scenario.rotated(0);
+    let ObservedRotation::Rotated(stolen) = scenario.history.families[&key()].rotations[0].seen
+    else {
         panic!("not rotated")
     };
-    tale.present(0, Caller::Thief, RotationSeen::Replayed(loot)).everywhere(&alive(1));
-    assert_eq!(tale.rules(), [Rule::MissedTheft]);
+    scenario
+        .present(0, Caller::Thief, ObservedRotation::Replayed(stolen))
+        .set_on_all_nodes(&alive(1));
+    assert_eq!(scenario.violated_rules(), [Rule::MissedTheft]);
 }
 
 #[test]
-fn an_unknown_revocation_explains_a_death_and_promises_none() {
+fn revocation_with_unknown_outcome_allows_active_or_revoked_family() {
     for seen in [alive(0), dead(0, RevocationCause::Cutoff, Position(50))] {
-        let mut tale = Tale::new();
-        let call = tale.call();
+        let mut scenario = Scenario::new();
+        let call = scenario.call();
         let unknown = Revocation { target: subject("alice"), call, acknowledged: None };
-        tale.history.revocations.push(unknown);
-        tale.everywhere(&seen);
-        assert_eq!(tale.rules(), []);
+        scenario.history.revocations.push(unknown);
+        scenario.set_on_all_nodes(&seen);
+        assert_eq!(scenario.violated_rules(), []);
     }
 }
 
 #[test]
-fn a_refusal_that_only_a_forgetful_store_gives_is_found() {
-    let mut tale = Tale::new();
-    tale.present(0, Caller::Owner, RotationSeen::Refused("NOT_FOUND".into()));
-    tale.everywhere(&alive(0));
-    assert_eq!(tale.rules(), [Rule::WrongAnswer]);
+fn not_found_for_an_existing_family_is_a_violation() {
+    let mut scenario = Scenario::new();
+    scenario.present(0, Caller::Owner, ObservedRotation::Refused("NOT_FOUND".into()));
+    scenario.set_on_all_nodes(&alive(0));
+    assert_eq!(scenario.violated_rules(), [Rule::WrongAnswer]);
 }
 
 #[test]
-fn replicas_that_differ_are_found_and_no_common_position_is_undecided() {
-    let mut tale = Tale::new();
-    tale.everywhere(&alive(0));
-    tale.nodes[2].digests = [(Position(4_096), "bb".to_owned())].into();
-    assert_eq!(tale.rules(), [Rule::DigestsDiffer]);
-    assert!(!check_history(&tale.history, &tale.nodes).digests_equal(&tale.nodes));
-    tale.nodes[2].digests = [(Position(8_192), "aa".to_owned())].into();
-    assert_eq!(tale.rules(), [Rule::Undecided]);
+fn digest_mismatch_is_a_violation_and_no_common_position_is_undecided() {
+    let mut scenario = Scenario::new();
+    scenario.set_on_all_nodes(&alive(0));
+    scenario.nodes[2].digests = [(Position(4_096), "bb".to_owned())].into();
+    assert_eq!(scenario.violated_rules(), [Rule::DigestsDiffer]);
+    assert!(!check_history(&scenario.history, &scenario.nodes).digests_equal(&scenario.nodes));
+    scenario.nodes[2].digests = [(Position(8_192), "aa".to_owned())].into();
+    assert_eq!(scenario.violated_rules(), [Rule::Undecided]);
 }
 
 #[test]
-fn a_node_that_was_not_asked_leaves_the_case_undecided() {
-    let mut tale = Tale::new();
-    tale.everywhere(&alive(0));
-    tale.nodes[0].families.clear();
-    assert_eq!(tale.rules(), [Rule::Undecided]);
+fn unqueried_node_leaves_the_result_undecided() {
+    let mut scenario = Scenario::new();
+    scenario.set_on_all_nodes(&alive(0));
+    scenario.nodes[0].families.clear();
+    assert_eq!(scenario.violated_rules(), [Rule::Undecided]);
 }
 
 /// This history results if the store treats a delayed duplicate of the owner's request as theft.
 #[test]
 fn a_reuse_without_a_thief_is_printed_with_the_last_rotations() {
-    let mut tale = Tale::new();
+    let mut scenario = Scenario::new();
     for generation in 0..20 {
-        tale.rotated(generation);
+        scenario.rotated(generation);
     }
-    let at = tale.place();
-    tale.everywhere(&dead(20, RevocationCause::Reuse, at));
-    let report = check_history(&tale.history, &tale.nodes);
+    let revoked_at = scenario.next_position();
+    scenario.set_on_all_nodes(&dead(20, RevocationCause::Reuse, revoked_at));
+    let report = check_history(&scenario.history, &scenario.nodes);
     let printed = report.violations[0].to_string();
     assert!(
         printed.starts_with("FalseRevocation") && printed.contains("by Reuse at 22: by nobody")

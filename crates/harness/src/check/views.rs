@@ -9,16 +9,17 @@ pub(super) fn check(history: &History, report: &mut CheckReport) {
     for delay in &history.view_delays {
         let tenant = &delay.tenant;
         let subject = &delay.subject;
-        let at = delay.position;
+        let position = delay.position;
         if delay.denied_after.is_none() {
-            let detail =
-                format!("a view of {tenant} never received the revocation of {subject} at {at}");
+            let detail = format!(
+                "a view of {tenant} never received the revocation of {subject} at {position}"
+            );
             report.add(Rule::Lost, detail, &[delay]);
         }
-        if delay.let_in > 0 {
+        if delay.wrongly_allowed > 0 {
             let detail = format!(
-                "a view of {tenant} let {subject} in {} times, cut at {at}, which it knew",
-                delay.let_in
+                "a view of {tenant} let {subject} in {} times, cut at {position}, which it knew",
+                delay.wrongly_allowed
             );
             report.add(Rule::StaleView, detail, &[delay]);
         }
@@ -45,7 +46,7 @@ mod tests {
             position: Position(7),
             acknowledged: Tick(1),
             denied_after: Some(Duration::from_millis(2)),
-            let_in: 0,
+            wrongly_allowed: 0,
             wrongly_denied: false,
         };
         change(&mut delay);
@@ -59,7 +60,7 @@ mod tests {
     fn a_view_that_misses_or_invents_a_revocation_is_a_violation() {
         assert_eq!(rules(|_| {}), []);
         assert_eq!(rules(|delay| delay.denied_after = None), [Rule::Lost]);
-        assert_eq!(rules(|delay| delay.let_in = 1), [Rule::StaleView]);
+        assert_eq!(rules(|delay| delay.wrongly_allowed = 1), [Rule::StaleView]);
         assert_eq!(rules(|delay| delay.wrongly_denied = true), [Rule::FalseRevocation]);
     }
 }

@@ -4,37 +4,41 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use super::{CheckReport, Rule};
-use crate::history::web::{Access, LoginHistory, LoginKind, LoginSeen, LoginUse};
+use crate::history::web::{Access, LoginHistory, LoginKind, LoginUse, ObservedLogin};
 use crate::history::{Call, Tick};
 
 /// How long after a revocation `SET` can't restore a Redis session: the guaranteed 10 s, minus a
 /// margin for clock skew.
-const LATE_SET_REFUSED: Duration = Duration::from_secs(8);
+const LATE_SET_REFUSAL_WINDOW: Duration = Duration::from_secs(8);
 
 /// Checks one login. An access that is concurrent with the logout may see either state, until some
 /// access has observed the logout.
 pub fn check_login(login: &LoginHistory) -> CheckReport {
-    let is_ended = |it: &&LoginUse| it.seen == LoginSeen::Ended;
-    let begun = login.ended.map(|(_, call)| call.invoked);
-    let too_early = |it: &&LoginUse| begun.is_none_or(|begun| it.call.returned < begun);
+    let is_ended = |login_use: &&LoginUse| login_use.seen == ObservedLogin::Ended;
+    let end_invoked = login.ended.map(|(_, call)| call.invoked);
+    let too_early = |login_use: &&LoginUse| {
+        end_invoked.is_none_or(|end_invoked| login_use.call.returned < end_invoked)
+    };
     let found = match (login.uses.iter().filter(is_ended).find(too_early), login.ended) {
         (Some(_), _) => Some((Rule::FalseRevocation, "was ended by nobody")),
         (None, Some((_, end))) => {
-            let seen = login.uses.iter().filter(is_ended).map(|it| it.call.returned);
-            let over = seen.fold(end.returned, Tick::min);
-            let mut later = login.uses.iter().filter(|it| it.call.invoked > over);
+            let seen = login.uses.iter().filter(is_ended).map(|login_use| login_use.call.returned);
+            let ended_by = seen.fold(end.returned, Tick::min);
+            let mut later = login.uses.iter().filter(|login_use| login_use.call.invoked > ended_by);
             later
-                .any(|it| it.seen == LoginSeen::Active && !may_be_new(login, end, it))
+                .any(|login_use| {
+                    login_use.seen == ObservedLogin::Active && !may_be_new(login, end, login_use)
+                })
                 .then_some((Rule::SucceededWhenDead, "is active after its end"))
         }
         (None, None) => None,
     };
     let mut report = CheckReport::default();
-    if let Some((rule, what)) = found {
+    if let Some((rule, description)) = found {
         let end = login.ended.map(|(ending, call)| format!("{call}  {ending:?}"));
-        let uses = login.uses.iter().map(|it| it as &dyn Display);
-        let involved: Vec<_> = end.iter().map(|it| it as &dyn Display).chain(uses).collect();
-        report.add(rule, format!("{:?} {} {what}", login.kind, login.name), &involved);
+        let uses = login.uses.iter().map(|login_use| login_use as &dyn Display);
+        let involved: Vec<_> = end.iter().map(|line| line as &dyn Display).chain(uses).collect();
+        report.add(rule, format!("{:?} {} {description}", login.kind, login.name), &involved);
     }
     report
 }
@@ -43,13 +47,14 @@ pub fn check_login(login: &LoginHistory) -> CheckReport {
 fn may_be_new(login: &LoginHistory, end: Call, read: &LoginUse) -> bool {
     let is_late = |save: &LoginUse| {
         let latest = match save.seen {
-            LoginSeen::Unknown => read.call.returned,
+            ObservedLogin::Unknown => read.call.returned,
             _ => save.call.returned.min(read.call.returned),
         };
-        save.call.invoked < read.call.returned && latest.since(end.invoked) > LATE_SET_REFUSED
+        save.call.invoked < read.call.returned
+            && latest.since(end.invoked) > LATE_SET_REFUSAL_WINDOW
     };
     login.kind == LoginKind::RedisSession
-        && login.uses.iter().any(|it| it.access == Access::Save && is_late(it))
+        && login.uses.iter().any(|login_use| login_use.access == Access::Save && is_late(login_use))
 }
 
 #[cfg(test)]
@@ -58,13 +63,13 @@ mod tests {
     use crate::history::web::Access::{Read, Save};
     use crate::history::web::Ending;
     use crate::history::web::LoginKind::{Family, RedisSession, WebSession};
-    use crate::history::web::LoginSeen::{Accepted, Active, Ended, Unknown};
+    use crate::history::web::ObservedLogin::{Accepted, Active, Ended, Unknown};
 
     /// An access: its start and end in seconds, its kind, and its result.
-    type Use = (u64, u64, Access, LoginSeen);
+    type Use = (u64, u64, Access, ObservedLogin);
 
     /// Checks a login with these uses. If `is_ended`, an erasure runs from second 10 to 15.
-    fn judge(kind: LoginKind, is_ended: bool, uses: &[Use]) -> CheckReport {
+    fn check_uses(kind: LoginKind, is_ended: bool, uses: &[Use]) -> CheckReport {
         let call = |from: u64, to: u64| Call {
             invoked: Tick(from * 1_000_000),
             returned: Tick(to * 1_000_000),
@@ -77,44 +82,51 @@ mod tests {
     }
 
     fn rule(kind: LoginKind, is_ended: bool, uses: &[Use]) -> Option<Rule> {
-        judge(kind, is_ended, uses).violations.first().map(|it| it.rule)
+        check_uses(kind, is_ended, uses).violations.first().map(|violation| violation.rule)
     }
 
     #[test]
-    fn a_login_that_returns_is_found() {
-        let back = Some(Rule::SucceededWhenDead);
+    fn login_active_after_its_end_is_detected() {
+        let resurrected = Some(Rule::SucceededWhenDead);
         for kind in [WebSession, RedisSession, Family] {
             let good = [(1, 2, Read, Active), (11, 12, Read, Ended), (11, 17, Read, Active)];
             assert_eq!(rule(kind, true, &good), None);
-            assert_eq!(rule(kind, true, &[(16, 17, Read, Active)]), back);
-            assert_eq!(rule(kind, true, &[(11, 12, Read, Ended), (13, 14, Read, Active)]), back);
+            assert_eq!(rule(kind, true, &[(16, 17, Read, Active)]), resurrected);
+            assert_eq!(
+                rule(kind, true, &[(11, 12, Read, Ended), (13, 14, Read, Active)]),
+                resurrected
+            );
         }
-        assert_eq!(rule(WebSession, true, &[(16, 17, Save, Active)]), back);
+        assert_eq!(rule(WebSession, true, &[(16, 17, Save, Active)]), resurrected);
     }
 
     #[test]
-    fn only_a_set_that_may_be_very_late_excuses_a_redis_session() {
-        let back = Some(Rule::SucceededWhenDead);
+    fn only_a_very_late_set_may_restore_a_redis_session() {
+        let resurrected = Some(Rule::SucceededWhenDead);
         let after = |kind, save| rule(kind, true, &[save, (30, 31, Read, Active)]);
-        assert_eq!(after(RedisSession, (16, 17, Save, Accepted)), back);
-        assert_eq!(after(RedisSession, (32, 33, Save, Accepted)), back);
+        assert_eq!(after(RedisSession, (16, 17, Save, Accepted)), resurrected);
+        assert_eq!(after(RedisSession, (32, 33, Save, Accepted)), resurrected);
         assert_eq!(after(RedisSession, (16, 25, Save, Accepted)), None);
         assert_eq!(after(RedisSession, (16, 17, Save, Unknown)), None);
-        assert_eq!(after(WebSession, (16, 25, Save, Unknown)), back);
+        assert_eq!(after(WebSession, (16, 25, Save, Unknown)), resurrected);
     }
 
     #[test]
-    fn a_bystander_who_is_logged_out_is_found() {
-        let out = Some(Rule::FalseRevocation);
+    fn logout_of_an_unrelated_user_is_detected() {
+        let logged_out = Some(Rule::FalseRevocation);
         assert_eq!(rule(WebSession, false, &[(1, 2, Save, Unknown), (20, 21, Read, Active)]), None);
-        assert_eq!(rule(RedisSession, false, &[(20, 21, Read, Ended)]), out);
-        assert_eq!(rule(WebSession, true, &[(1, 2, Save, Ended)]), out, "before its end began");
+        assert_eq!(rule(RedisSession, false, &[(20, 21, Read, Ended)]), logged_out);
+        assert_eq!(
+            rule(WebSession, true, &[(1, 2, Save, Ended)]),
+            logged_out,
+            "before its end began"
+        );
     }
 
     #[test]
     fn a_violation_prints_its_operations_with_their_times() {
         assert_eq!(
-            judge(Family, true, &[(61, 62, Read, Active)]).violations[0].to_string(),
+            check_uses(Family, true, &[(61, 62, Read, Active)]).violations[0].to_string(),
             "SucceededWhenDead: Family cookie is active after its end\n  \
              00:00:10.000000 to 00:00:15.000000  Erasure\n  \
              00:01:01.000000 to 00:01:02.000000  Read: Active"

@@ -23,7 +23,7 @@ pub struct Redemption {
     /// The start and end of the call.
     pub call: Call,
     /// The response.
-    pub seen: Redeemed,
+    pub seen: RedemptionOutcome,
 }
 
 /// A caller that presents a code.
@@ -32,14 +32,14 @@ pub enum Redeemer {
     /// The client that the code was created for, or another instance of it.
     Client,
     /// Another client, which must neither redeem nor invalidate the code.
-    Stranger,
+    OtherClient,
     /// A thief who presents the code after it was redeemed. This ends the family created from it.
     Thief,
 }
 
 /// The response to an attempt to redeem a code.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Redeemed {
+pub enum RedemptionOutcome {
     /// A family, created from the code.
     First(FamilyKey),
     /// Another attempt had already redeemed the code.
@@ -58,7 +58,7 @@ impl CodeHistory {
     /// Returns the families created from the code. There must be at most one.
     pub fn families(&self) -> impl Iterator<Item = &FamilyKey> {
         self.redemptions.iter().filter_map(|redemption| match &redemption.seen {
-            Redeemed::First(key) => Some(key),
+            RedemptionOutcome::First(key) => Some(key),
             _ => None,
         })
     }

@@ -28,12 +28,12 @@ pub struct GuardedWrite {
     /// The start and end of the call.
     pub call: Call,
     /// The version that the write created, or `None` if it was refused.
-    pub made: Option<Guarded>,
+    pub written: Option<GuardedVersion>,
 }
 
 /// A version of a guarded record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guarded {
+pub struct GuardedVersion {
     /// The record's version.
     pub version: u64,
     /// Position of the write.

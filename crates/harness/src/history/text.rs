@@ -4,8 +4,8 @@
 use std::{fmt, io};
 
 use super::{
-    Call, Creation, GuardedWrite, History, Hold, Redemption, Revocation, Rotation, RotationSeen,
-    ViewDelay,
+    Call, Creation, GuardedWrite, History, Hold, ObservedRotation, Redemption, Revocation,
+    Rotation, ViewDelay,
 };
 
 impl fmt::Display for Call {
@@ -24,8 +24,10 @@ impl fmt::Display for Rotation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}  {:?} presents generation {}: ", self.call, self.caller, self.presented.0)?;
         match &self.seen {
-            RotationSeen::Rotated(it) => write!(f, "rotated at {}", it.position),
-            RotationSeen::Replayed(it) => write!(f, "replayed from {}", it.position),
+            ObservedRotation::Rotated(successor) => write!(f, "rotated at {}", successor.position),
+            ObservedRotation::Replayed(successor) => {
+                write!(f, "replayed from {}", successor.position)
+            }
             other => write!(f, "{other:?}"),
         }
     }
@@ -61,8 +63,8 @@ impl fmt::Display for Hold {
 impl fmt::Display for GuardedWrite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}  write under {} with fence {}: ", self.call, self.lock, self.fence.0)?;
-        match self.made {
-            Some(made) => write!(f, "version {} at {}", made.version, made.position),
+        match self.written {
+            Some(written) => write!(f, "version {} at {}", written.version, written.position),
             None => f.write_str("refused"),
         }
     }
@@ -78,21 +80,21 @@ impl fmt::Display for ViewDelay {
 
 impl History {
     /// Writes every operation as text, grouped by family, code, revocations and locks.
-    pub fn write(&self, to: &mut impl io::Write) -> io::Result<()> {
+    pub fn write(&self, out: &mut impl io::Write) -> io::Result<()> {
         for (key, family) in &self.families {
-            writeln!(to, "family {} {}", key.tenant, key.family)?;
-            family.creation.iter().try_for_each(|it| writeln!(to, "  {it}"))?;
-            family.rotations.iter().try_for_each(|it| writeln!(to, "  {it}"))?;
+            writeln!(out, "family {} {}", key.tenant, key.family)?;
+            family.creation.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+            family.rotations.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
         }
         for code in &self.codes {
-            writeln!(to, "code {} {}", code.tenant, code.roots.subject)?;
-            code.redemptions.iter().try_for_each(|it| writeln!(to, "  {it}"))?;
+            writeln!(out, "code {} {}", code.tenant, code.roots.subject)?;
+            code.redemptions.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
         }
-        writeln!(to, "revocations")?;
-        self.revocations.iter().try_for_each(|it| writeln!(to, "  {it}"))?;
-        self.view_delays.iter().try_for_each(|it| writeln!(to, "  {it}"))?;
-        writeln!(to, "locks")?;
-        self.holds.iter().try_for_each(|it| writeln!(to, "  {it}"))?;
-        self.guarded.iter().try_for_each(|it| writeln!(to, "  {it}"))
+        writeln!(out, "revocations")?;
+        self.revocations.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+        self.view_delays.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+        writeln!(out, "locks")?;
+        self.holds.iter().try_for_each(|operation| writeln!(out, "  {operation}"))?;
+        self.guarded.iter().try_for_each(|operation| writeln!(out, "  {operation}"))
     }
 }

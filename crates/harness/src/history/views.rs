@@ -20,7 +20,7 @@ pub struct ViewDelay {
     /// Time from the acknowledgement until the view denied access; `None` if it never did.
     pub denied_after: Option<Duration>,
     /// How often the view allowed access although it claimed to be newer than the acknowledgement.
-    pub let_in: u64,
+    pub wrongly_allowed: u64,
     /// Whether the view denied access to a user who was not revoked.
     pub wrongly_denied: bool,
 }

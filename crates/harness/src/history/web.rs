@@ -37,7 +37,7 @@ pub enum Access {
 
 /// The result of an access to a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoginSeen {
+pub enum ObservedLogin {
     /// The user is logged in.
     Active,
     /// The user is logged out.
@@ -56,7 +56,7 @@ pub struct LoginUse {
     /// Whether the call was a read or a save.
     pub access: Access,
     /// The response.
-    pub seen: LoginSeen,
+    pub seen: ObservedLogin,
 }
 
 /// A login whose creation was acknowledged, and all accesses to it.

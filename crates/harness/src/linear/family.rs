@@ -20,7 +20,7 @@ pub enum Family {
         /// The token that was presented.
         presented: u64,
         /// The response.
-        answer: Option<Exchange>,
+        answer: Option<RotateOutcome>,
     },
     /// Checks whether a token is the newest token of an active family.
     Validate {
@@ -37,7 +37,7 @@ pub enum Family {
 /// The response to a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
-pub enum Exchange {
+pub enum RotateOutcome {
     /// This caller's successor is the newest token.
     Rotated(SecretDigest),
     /// Another caller's successor is the newest token.
@@ -53,7 +53,7 @@ pub enum Exchange {
 
 /// State of a family.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Chain {
+pub struct FamilyState {
     newest: u64,
     /// Digest of the newest token; `None`: no caller has seen it.
     digest: Option<SecretDigest>,
@@ -61,42 +61,44 @@ pub struct Chain {
 }
 
 impl Operation for Family {
-    type Object = Chain;
+    type Object = FamilyState;
 
-    fn apply(&self, chain: &Chain) -> Vec<Chain> {
-        let same = |possible: bool| if possible { vec![chain.clone()] } else { Vec::new() };
-        let with = |newest, digest| vec![Chain { newest, digest, revoked: false }];
+    fn apply(&self, chain: &FamilyState) -> Vec<FamilyState> {
+        let unchanged_if = |possible: bool| if possible { vec![chain.clone()] } else { Vec::new() };
+        let with_head = |newest, digest| vec![FamilyState { newest, digest, revoked: false }];
         match *self {
-            Self::Revoke => vec![Chain { revoked: true, ..chain.clone() }],
+            Self::Revoke => vec![FamilyState { revoked: true, ..chain.clone() }],
             Self::Validate { presented, valid } => {
-                same(valid == (presented == chain.newest && !chain.revoked))
+                unchanged_if(valid == (presented == chain.newest && !chain.revoked))
             }
             Self::Rotate { answer, .. } if chain.revoked => {
-                same(matches!(answer, None | Some(Exchange::Revoked)))
+                unchanged_if(matches!(answer, None | Some(RotateOutcome::Revoked)))
             }
             Self::Rotate { presented, answer } if presented == chain.newest => match answer {
-                None | Some(Exchange::Superseded { .. } | Exchange::Revoked) => {
-                    with(presented + 1, None)
+                None | Some(RotateOutcome::Superseded { .. } | RotateOutcome::Revoked) => {
+                    with_head(presented + 1, None)
                 }
-                Some(Exchange::Rotated(digest)) => with(presented + 1, Some(digest)),
+                Some(RotateOutcome::Rotated(digest)) => with_head(presented + 1, Some(digest)),
                 Some(_) => Vec::new(),
             },
             Self::Rotate { presented, answer } if presented + 1 == chain.newest => match answer {
-                None => same(true),
-                Some(Exchange::Replayed(digest)) if chain.digest.is_none_or(|it| it == digest) => {
-                    with(chain.newest, Some(digest))
+                None => unchanged_if(true),
+                Some(RotateOutcome::Replayed(digest))
+                    if chain.digest.is_none_or(|known| known == digest) =>
+                {
+                    with_head(chain.newest, Some(digest))
                 }
                 Some(_) => Vec::new(),
             },
-            Self::Rotate { answer, .. } => same(match answer {
+            Self::Rotate { answer, .. } => unchanged_if(match answer {
                 None => true,
-                Some(Exchange::Superseded { newest }) => newest == chain.newest,
+                Some(RotateOutcome::Superseded { newest }) => newest == chain.newest,
                 Some(_) => false,
             }),
         }
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match *self {
             Self::Rotate { presented, .. } => Some(Self::Rotate { presented, answer: None }),
             Self::Validate { .. } => None,

@@ -17,7 +17,7 @@ pub enum Lock {
         /// The holder.
         holder: u32,
         /// The response.
-        answer: Option<Acquired>,
+        answer: Option<AcquireOutcome>,
     },
     /// Releases the lock, and returns whether the holder had it.
     Release {
@@ -38,7 +38,7 @@ pub enum Lock {
 /// The response to an acquisition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
-pub enum Acquired {
+pub enum AcquireOutcome {
     /// The lock was granted with this fence.
     Granted(u64),
     /// Another holder has the lock.
@@ -47,7 +47,7 @@ pub enum Acquired {
 
 /// State of a lock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub struct Held {
+pub struct LockState {
     /// The holder, and its fence if a caller has seen it.
     by: Option<(u32, Option<u64>)>,
     /// The largest fence seen so far.
@@ -55,44 +55,44 @@ pub struct Held {
 }
 
 impl Operation for Lock {
-    type Object = Held;
+    type Object = LockState;
 
-    fn apply(&self, lock: &Held) -> Vec<Held> {
-        let only = |possible: bool| if possible { vec![lock.clone()] } else { Vec::new() };
-        let free = || vec![Held { by: None, fence: lock.fence }];
+    fn apply(&self, lock: &LockState) -> Vec<LockState> {
+        let unchanged_if = |possible: bool| if possible { vec![lock.clone()] } else { Vec::new() };
+        let free = || vec![LockState { by: None, fence: lock.fence }];
         match *self {
             Self::Acquire { holder, answer } => match (answer, lock.by) {
-                (Some(Acquired::Granted(fence)), None) if fence > lock.fence => {
-                    vec![Held { by: Some((holder, Some(fence))), fence }]
+                (Some(AcquireOutcome::Granted(fence)), None) if fence > lock.fence => {
+                    vec![LockState { by: Some((holder, Some(fence))), fence }]
                 }
-                (Some(Acquired::HeldBy(other)), Some((by, _))) => only(by == other),
+                (Some(AcquireOutcome::HeldBy(other)), Some((by, _))) => unchanged_if(by == other),
                 (Some(_), _) => Vec::new(),
-                (None, None) => vec![Held { by: Some((holder, None)), fence: lock.fence }],
-                (None, Some(_)) => only(true),
+                (None, None) => vec![LockState { by: Some((holder, None)), fence: lock.fence }],
+                (None, Some(_)) => unchanged_if(true),
             },
             Self::Release { holder, held } => {
                 let holds = lock.by.is_some_and(|(by, _)| by == holder);
                 match held {
                     Some(held) if held != holds => Vec::new(),
                     _ if holds => free(),
-                    _ => only(true),
+                    _ => unchanged_if(true),
                 }
             }
-            Self::Look { held: None } => only(lock.by.is_none()),
+            Self::Look { held: None } => unchanged_if(lock.by.is_none()),
             Self::Look { held: Some((holder, fence)) } => match lock.by {
                 Some((by, seen)) if by == holder && seen.is_none_or(|seen| seen == fence) => {
                     let fence_grows = seen.is_some() || fence > lock.fence;
                     if !fence_grows {
                         return Vec::new();
                     }
-                    vec![Held { by: Some((holder, Some(fence))), fence }]
+                    vec![LockState { by: Some((holder, Some(fence))), fence }]
                 }
                 _ => Vec::new(),
             },
         }
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match *self {
             Self::Acquire { holder, .. } => Some(Self::Acquire { holder, answer: None }),
             Self::Release { holder, .. } => Some(Self::Release { holder, held: None }),

@@ -13,16 +13,16 @@ pub enum Record {
     /// Writes a value.
     Put {
         /// The condition.
-        when: When,
+        when: PutCondition,
         /// The value.
         value: u32,
         /// The version that it created, or the reason for the refusal.
-        answer: Option<Result<u64, Refused>>,
+        answer: Option<Result<u64, RecordRefusal>>,
     },
     /// Consumes the value. Only one caller receives it.
     Consume {
         /// The value, or the reason for the refusal.
-        answer: Option<Result<u32, Refused>>,
+        answer: Option<Result<u32, RecordRefusal>>,
     },
     /// Deletes the record.
     Delete {
@@ -41,7 +41,7 @@ pub enum Record {
 /// The condition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
-pub enum When {
+pub enum PutCondition {
     /// No condition.
     Always,
     /// There is no record.
@@ -53,7 +53,7 @@ pub enum When {
 /// Why an operation changed nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(tag = "is", content = "of")]
-pub enum Refused {
+pub enum RecordRefusal {
     /// A record exists.
     Exists,
     /// There is no record.
@@ -68,21 +68,23 @@ pub enum Refused {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Register {
     /// The record's version and value, if it exists.
-    kept: Option<(u64, u32)>,
+    stored: Option<(u64, u32)>,
     consumed: bool,
 }
 
 impl Register {
     /// The version that a write would create.
-    fn put(&self, when: When) -> Result<u64, Refused> {
-        match (when, self.kept) {
-            _ if self.consumed => Err(Refused::Consumed),
-            (When::Always | When::Absent, None) => Ok(1),
-            (When::Always, Some((version, _))) => Ok(version + 1),
-            (When::Absent, Some(_)) => Err(Refused::Exists),
-            (When::Version(_), None) => Err(Refused::Missing),
-            (When::Version(asked), Some((version, _))) if asked == version => Ok(version + 1),
-            (When::Version(_), Some((version, _))) => Err(Refused::Changed(version)),
+    fn put(&self, when: PutCondition) -> Result<u64, RecordRefusal> {
+        match (when, self.stored) {
+            _ if self.consumed => Err(RecordRefusal::Consumed),
+            (PutCondition::Always | PutCondition::Absent, None) => Ok(1),
+            (PutCondition::Always, Some((version, _))) => Ok(version + 1),
+            (PutCondition::Absent, Some(_)) => Err(RecordRefusal::Exists),
+            (PutCondition::Version(_), None) => Err(RecordRefusal::Missing),
+            (PutCondition::Version(expected), Some((version, _))) if expected == version => {
+                Ok(version + 1)
+            }
+            (PutCondition::Version(_), Some((version, _))) => Err(RecordRefusal::Changed(version)),
         }
     }
 }
@@ -92,36 +94,39 @@ impl Operation for Record {
 
     fn apply(&self, record: &Register) -> Vec<Register> {
         // Whether the response is possible, and the state afterwards.
-        let (as_answered, after) = match self {
+        let (is_possible, after) = match self {
             Self::Put { when, value, answer } => {
-                let made = record.put(*when);
-                let kept = made.ok().map(|version| (version, *value)).or(record.kept);
-                (answer.is_none_or(|it| it == made), Register { kept, ..record.clone() })
+                let result = record.put(*when);
+                let stored = result.ok().map(|version| (version, *value)).or(record.stored);
+                (
+                    answer.is_none_or(|observed| observed == result),
+                    Register { stored, ..record.clone() },
+                )
             }
             Self::Consume { answer } => {
-                let got = match record.kept {
-                    _ if record.consumed => Err(Refused::Consumed),
-                    None => Err(Refused::Missing),
+                let result = match record.stored {
+                    _ if record.consumed => Err(RecordRefusal::Consumed),
+                    None => Err(RecordRefusal::Missing),
                     Some((_, value)) => Ok(value),
                 };
-                let after = match record.kept {
-                    Some((version, _)) if got.is_ok() => {
-                        Register { kept: Some((version + 1, 0)), consumed: true }
+                let after = match record.stored {
+                    Some((version, _)) if result.is_ok() => {
+                        Register { stored: Some((version + 1, 0)), consumed: true }
                     }
                     _ => record.clone(),
                 };
-                (answer.is_none_or(|it| it == got), after)
+                (answer.is_none_or(|observed| observed == result), after)
             }
             Self::Delete { existed } => {
-                let same = existed.is_none_or(|it| it == record.kept.is_some());
-                (same, Register { kept: None, ..record.clone() })
+                let same = existed.is_none_or(|observed| observed == record.stored.is_some());
+                (same, Register { stored: None, ..record.clone() })
             }
-            Self::Get { found } => (*found == record.kept, record.clone()),
+            Self::Get { found } => (*found == record.stored, record.clone()),
         };
-        if as_answered { vec![after] } else { Vec::new() }
+        if is_possible { vec![after] } else { Vec::new() }
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match *self {
             Self::Put { when, value, .. } => Some(Self::Put { when, value, answer: None }),
             Self::Consume { .. } => Some(Self::Consume { answer: None }),

@@ -20,19 +20,19 @@ pub enum Session {
     End {
         /// The session's state before the call.
         #[serde(rename = "answer")]
-        before: Option<Sign>,
+        before: Option<SessionState>,
     },
     /// Touches or reads the session.
     Look {
         /// The session's state.
         #[serde(rename = "answer")]
-        found: Sign,
+        found: SessionState,
     },
 }
 
 /// State of a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize)]
-pub enum Sign {
+pub enum SessionState {
     /// The session never existed.
     #[default]
     Unknown,
@@ -43,23 +43,25 @@ pub enum Sign {
 }
 
 impl Operation for Session {
-    type Object = Sign;
+    type Object = SessionState;
 
-    fn apply(&self, sign: &Sign) -> Vec<Sign> {
-        let is_new = *sign == Sign::Unknown;
-        let (as_answered, after) = match *self {
-            Self::Create { made } => {
-                (made.is_none_or(|made| made == is_new), if is_new { Sign::Active } else { *sign })
-            }
-            Self::End { before } => {
-                (before.is_none_or(|it| it == *sign), if is_new { *sign } else { Sign::Ended })
-            }
-            Self::Look { found } => (found == *sign, *sign),
+    fn apply(&self, state: &SessionState) -> Vec<SessionState> {
+        let is_new = *state == SessionState::Unknown;
+        let (is_possible, after) = match *self {
+            Self::Create { made } => (
+                made.is_none_or(|created| created == is_new),
+                if is_new { SessionState::Active } else { *state },
+            ),
+            Self::End { before } => (
+                before.is_none_or(|observed| observed == *state),
+                if is_new { *state } else { SessionState::Ended },
+            ),
+            Self::Look { found } => (found == *state, *state),
         };
-        if as_answered { vec![after] } else { Vec::new() }
+        if is_possible { vec![after] } else { Vec::new() }
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match self {
             Self::Create { .. } => Some(Self::Create { made: None }),
             Self::End { .. } => Some(Self::End { before: None }),

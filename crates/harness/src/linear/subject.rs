@@ -34,9 +34,9 @@ impl Operation for Subject {
     fn apply(&self, active_logins: &BTreeSet<u32>) -> Vec<BTreeSet<u32>> {
         match self {
             Self::LogIn { login } => {
-                let mut more = active_logins.clone();
-                more.insert(*login);
-                vec![more]
+                let mut updated = active_logins.clone();
+                updated.insert(*login);
+                vec![updated]
             }
             Self::LogOutEverywhere => vec![BTreeSet::new()],
             Self::Look { login, active } if active_logins.contains(login) == *active => {
@@ -46,7 +46,7 @@ impl Operation for Subject {
         }
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match self {
             Self::LogIn { .. } | Self::LogOutEverywhere => Some(self.clone()),
             Self::Look { .. } => None,

@@ -31,9 +31,9 @@ impl Operation for Watch {
     fn apply(&self, revoked: &Vec<u32>) -> Vec<Vec<u32>> {
         match self {
             Self::Revoke { subject } => {
-                let mut more = revoked.clone();
-                more.push(*subject);
-                vec![more]
+                let mut updated = revoked.clone();
+                updated.push(*subject);
+                vec![updated]
             }
             Self::Receive { place, subject } if revoked.get(*place) == subject.as_ref() => {
                 vec![revoked.clone()]
@@ -42,7 +42,7 @@ impl Operation for Watch {
         }
     }
 
-    fn unanswered(&self) -> Option<Self> {
+    fn without_response(&self) -> Option<Self> {
         match self {
             Self::Revoke { .. } => Some(self.clone()),
             Self::Receive { .. } => None,

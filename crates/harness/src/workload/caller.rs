@@ -11,58 +11,58 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::family::Held;
-use super::plan::{REST, SHORT_GRACE, TENANTS};
-use super::{Workload, present};
-use crate::history::{self, RotationSeen, Target};
+use super::family::OwnedFamily;
+use super::plan::{SHORT_GRACE, TENANTS, THEFT_DELAY};
+use super::{Workload, calls};
+use crate::history::{self, ObservedRotation, Target};
 
 /// Frequency of each scenario, per thousand. The remainder are plain rotations.
-const LOST_REPLIES: u32 = 60;
-const STAMPEDES: u32 = 3;
-const ROBBERIES: u32 = 12;
-const LOGOUTS: u32 = 2;
+const LOST_REPLIES_PER_MILLE: u32 = 60;
+const STAMPEDES_PER_MILLE: u32 = 3;
+const THEFTS_PER_MILLE: u32 = 12;
+const LOGOUTS_PER_MILLE: u32 = 2;
 
 /// Longest time after which a reply is treated as lost.
 const LOST_AFTER_MS_MAX: u64 = 12;
 
 /// If two rotations take longer than this together, the cluster may have recorded an outage.
-const UNINTERRUPTED_MAX: Duration = Duration::from_secs(2);
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(2);
 /// After the cluster has served for this long, every grace has ended, even if an outage restarted
 /// it.
-const GRACES_END: Duration = SHORT_GRACE.saturating_mul(4);
+const RESTARTED_GRACE_MAX: Duration = SHORT_GRACE.saturating_mul(4);
 
 pub(crate) struct Caller {
     workload: Arc<Workload>,
     number: usize,
     rng: StdRng,
-    families: Vec<Held>,
+    families: Vec<OwnedFamily>,
     /// Families that stay idle until a thief presents one of their tokens, ordered by the time of
     /// the theft.
-    victims: VecDeque<(Instant, Held)>,
+    victims: VecDeque<(Instant, OwnedFamily)>,
     /// The latest interval in which this caller's rotations prove that there was no outage.
-    served: Range<Instant>,
+    outage_free: Range<Instant>,
 }
 
 /// The state of a family after a scenario.
-enum Fate {
-    Lives,
-    Dead,
+enum FamilyStatus {
+    Active,
+    Ended,
 }
 
 impl Caller {
-    pub(crate) fn new(workload: Arc<Workload>, number: usize, families: Vec<Held>) -> Self {
+    pub(crate) fn new(workload: Arc<Workload>, number: usize, families: Vec<OwnedFamily>) -> Self {
         let seed = workload.plan.seed ^ (number as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let rng = StdRng::seed_from_u64(seed);
         let now = Instant::now();
-        Self { workload, number, rng, families, victims: VecDeque::new(), served: now..now }
+        Self { workload, number, rng, families, victims: VecDeque::new(), outage_free: now..now }
     }
 
     /// Runs until the workload stops. Returns the families that are considered active.
-    pub(crate) async fn run(mut self) -> Vec<Held> {
-        while !self.workload.stopped() {
+    pub(crate) async fn run(mut self) -> Vec<OwnedFamily> {
+        while !self.workload.is_stopped() {
             if self.victims.front().is_some_and(|(due, _)| *due <= Instant::now()) {
                 if let Some((due, victim)) = self.victims.pop_front() {
-                    self.rob(victim, due - REST).await;
+                    self.simulate_theft(victim, due - THEFT_DELAY).await;
                 }
                 continue;
             }
@@ -70,147 +70,182 @@ impl Caller {
                 sleep(Duration::from_millis(50)).await;
                 continue;
             }
-            let place = self.rng.random_range(0..self.families.len());
-            let held = self.families.swap_remove(place);
-            self.scene(held).await;
-            sleep(self.workload.plan.pause).await;
+            let index = self.rng.random_range(0..self.families.len());
+            let family = self.families.swap_remove(index);
+            self.run_scenario(family).await;
+            sleep(self.workload.plan.think_time).await;
         }
-        self.families.into_iter().chain(self.victims.into_iter().map(|(_, held)| held)).collect()
+        self.families
+            .into_iter()
+            .chain(self.victims.into_iter().map(|(_, family)| family))
+            .collect()
     }
 
-    async fn scene(&mut self, mut held: Held) {
-        let dice = self.rng.random_range(0..1_000);
-        let thieves = TENANTS[held.tenant].thieves;
-        let fate = if dice < LOST_REPLIES {
-            self.lose_reply(&mut held).await
-        } else if dice < LOST_REPLIES + STAMPEDES && !thieves {
-            self.stampede(&mut held).await
-        } else if dice < LOST_REPLIES + ROBBERIES && thieves && !held.spent.is_empty() {
-            return self.victims.push_back((Instant::now() + REST, held));
-        } else if dice >= 1_000 - LOGOUTS {
-            self.log_out(&held).await
+    async fn run_scenario(&mut self, mut family: OwnedFamily) {
+        let roll = self.rng.random_range(0..1_000);
+        let thieves = TENANTS[family.tenant].has_thieves;
+        let status = if roll < LOST_REPLIES_PER_MILLE {
+            self.lose_reply(&mut family).await
+        } else if roll < LOST_REPLIES_PER_MILLE + STAMPEDES_PER_MILLE && !thieves {
+            self.stampede(&mut family).await
+        } else if roll < LOST_REPLIES_PER_MILLE + THEFTS_PER_MILLE
+            && thieves
+            && !family.spent.is_empty()
+        {
+            return self.victims.push_back((Instant::now() + THEFT_DELAY, family));
+        } else if roll >= 1_000 - LOGOUTS_PER_MILLE {
+            self.log_out(&family).await
         } else {
-            self.rotate(&mut held).await
+            self.rotate(&mut family).await
         };
-        self.settle(held, fate).await;
+        self.keep_or_replace(family, status).await;
     }
 
     /// Keeps an active family. If it was revoked, the user logs in again.
-    async fn settle(&mut self, held: Held, fate: Fate) {
-        match fate {
-            Fate::Lives => self.families.push(held),
-            Fate::Dead if self.workload.stopped() => {}
-            Fate::Dead => {
-                let new = self.workload.create(self.client(0), held.tenant, held.roots).await;
+    async fn keep_or_replace(&mut self, family: OwnedFamily, status: FamilyStatus) {
+        match status {
+            FamilyStatus::Active => self.families.push(family),
+            FamilyStatus::Ended if self.workload.is_stopped() => {}
+            FamilyStatus::Ended => {
+                let new = self.workload.create(self.client(0), family.tenant, family.roots).await;
                 self.families.extend(new.ok());
             }
         }
     }
 
-    async fn rotate(&mut self, held: &mut Held) -> Fate {
+    async fn rotate(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let invoked = Instant::now();
-        let (seen, token) = self.present(held).await;
+        let (seen, token) = self.present(family).await;
         if token.is_some() {
-            if self.served.end.elapsed() > UNINTERRUPTED_MAX {
-                self.served.start = Instant::now();
+            if self.outage_free.end.elapsed() > OUTAGE_THRESHOLD {
+                self.outage_free.start = Instant::now();
             }
-            self.served.end = invoked;
+            self.outage_free.end = invoked;
         }
-        after(held, seen, token)
+        apply_response(family, seen, token)
     }
 
     /// Loses a reply on purpose, then retries with the same request id.
-    async fn lose_reply(&mut self, held: &mut Held) -> Fate {
+    async fn lose_reply(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let request = RequestId(self.rng.random());
-        let patience = Duration::from_millis(self.rng.random_range(0..LOST_AFTER_MS_MAX));
+        let reply_timeout = Duration::from_millis(self.rng.random_range(0..LOST_AFTER_MS_MAX));
         let Workload { tenants, recorder, .. } = &*self.workload;
-        let tenant = &tenants[held.tenant];
-        let token = &held.token;
-        let rotate = |client| present::rotate(client, tenant, token, &held.roots, request);
+        let tenant = &tenants[family.tenant];
+        let token = &family.token;
+        let rotate = |client| calls::rotate(client, tenant, token, &family.roots, request);
         let invoked = recorder.invoke();
         let owner = history::Caller::Owner;
-        if let Ok((seen, _)) = timeout(patience, rotate(self.client(0))).await {
+        if let Ok((seen, _)) = timeout(reply_timeout, rotate(self.client(0))).await {
             // The response did arrive, so the retry must return the same result.
-            recorder.rotation(invoked, &held.key, token.generation(), owner, seen);
+            recorder.rotation(invoked, &family.key, token.generation(), owner, seen);
         }
         let (seen, successor) = rotate(self.client(1)).await;
-        recorder.rotation(invoked, &held.key, token.generation(), owner, seen.clone());
-        after(held, seen, successor)
+        recorder.rotation(invoked, &family.key, token.generation(), owner, seen.clone());
+        apply_response(family, seen, successor)
     }
 
     /// Presents one token many times at once, through all nodes.
-    async fn stampede(&mut self, held: &mut Held) -> Fate {
+    async fn stampede(&mut self, family: &mut OwnedFamily) -> FamilyStatus {
         let workload = Arc::clone(&self.workload);
-        let Ok(_turn) = workload.stampedes.try_acquire() else {
-            return self.rotate(held).await;
+        let Ok(_permit) = workload.stampedes.try_acquire() else {
+            return self.rotate(family).await;
         };
         let callers = (0..workload.plan.stampede).map(|n| {
             let client = &workload.pinned[n % workload.pinned.len()];
             let request = RequestId(self.rng.random());
-            play(&workload, client, held, &held.token, request, history::Caller::Owner)
+            rotate_and_record(
+                &workload,
+                client,
+                family,
+                &family.token,
+                request,
+                history::Caller::Owner,
+            )
         });
-        let answers = join_all(callers).await;
-        let mut dead = false;
-        for (seen, token) in answers {
-            dead |= matches!(after(held, seen, token), Fate::Dead);
+        let responses = join_all(callers).await;
+        let mut has_ended = false;
+        for (seen, token) in responses {
+            has_ended |= matches!(apply_response(family, seen, token), FamilyStatus::Ended);
         }
-        if dead { Fate::Dead } else { Fate::Lives }
+        if has_ended { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
 
     /// A thief presents a spent token of an unused family. In half of the cases, its owner rotates
     /// at the same time.
-    async fn rob(&mut self, mut held: Held, unused_since: Instant) {
+    async fn simulate_theft(&mut self, mut family: OwnedFamily, unused_since: Instant) {
         // After an outage, the token that was spent last may be within its grace again.
-        let may_have_grace = self.served.end < self.served.start.max(unused_since) + GRACES_END;
-        let beyond_grace = held.spent.len() - usize::from(may_have_grace);
+        let may_have_grace =
+            self.outage_free.end < self.outage_free.start.max(unused_since) + RESTARTED_GRACE_MAX;
+        let beyond_grace = family.spent.len() - usize::from(may_have_grace);
         if beyond_grace == 0 {
-            return self.families.push(held);
+            return self.families.push(family);
         }
         let stolen = self.rng.random_range(0..beyond_grace);
-        let Some(stolen) = held.spent.get(stolen).cloned() else { return };
+        let Some(stolen) = family.spent.get(stolen).cloned() else { return };
         let owner_too = self.rng.random_bool(0.5);
         let thief = RequestId(self.rng.random());
         let owner = RequestId(self.rng.random());
         let workload = &self.workload;
-        let theft = play(workload, self.client(1), &held, &stolen, thief, history::Caller::Thief);
+        let theft = rotate_and_record(
+            workload,
+            self.client(1),
+            &family,
+            &stolen,
+            thief,
+            history::Caller::Thief,
+        );
         let (theft, rotation) = if owner_too {
-            let rotation =
-                play(workload, self.client(0), &held, &held.token, owner, history::Caller::Owner);
+            let rotation = rotate_and_record(
+                workload,
+                self.client(0),
+                &family,
+                &family.token,
+                owner,
+                history::Caller::Owner,
+            );
             let (theft, rotation) = tokio::join!(theft, rotation);
             (theft, Some(rotation))
         } else {
             (theft.await, None)
         };
-        let served = rotation.map(|(seen, token)| after(&mut held, seen, token));
-        let fate = match theft.0 {
+        let owner_status = rotation.map(|(seen, token)| apply_response(&mut family, seen, token));
+        let status = match theft.0 {
             // The outcome is unknown; the next rotation will show it.
-            RotationSeen::Unknown => served.unwrap_or(Fate::Lives),
+            ObservedRotation::Unknown => owner_status.unwrap_or(FamilyStatus::Active),
             // The owner notices, and logs in again.
             _ => {
-                self.present(&held).await;
-                Fate::Dead
+                self.present(&family).await;
+                FamilyStatus::Ended
             }
         };
-        self.settle(held, fate).await;
+        self.keep_or_replace(family, status).await;
     }
 
     /// The user logs out of one family, identified by its token or its id.
-    async fn log_out(&mut self, held: &Held) -> Fate {
+    async fn log_out(&mut self, family: &OwnedFamily) -> FamilyStatus {
         let by_token = self.rng.random_bool(0.5);
-        let key = held.key.clone();
+        let key = family.key.clone();
         let target = if by_token { Target::Token(key) } else { Target::Family(key) };
         let invoked = self.workload.recorder.invoke();
-        let token = by_token.then_some(&held.token);
-        let at = present::revoke_family(self.client(0), &held.key, token, &held.roots).await;
-        self.workload.recorder.revocation(invoked, target, at);
-        if at.is_some() { Fate::Dead } else { Fate::Lives }
+        let token = by_token.then_some(&family.token);
+        let position =
+            calls::revoke_family(self.client(0), &family.key, token, &family.roots).await;
+        self.workload.recorder.revocation(invoked, target, position);
+        if position.is_some() { FamilyStatus::Ended } else { FamilyStatus::Active }
     }
 
     /// The owner presents the newest token.
-    async fn present(&mut self, held: &Held) -> (RotationSeen, Option<RefreshToken>) {
+    async fn present(&mut self, family: &OwnedFamily) -> (ObservedRotation, Option<RefreshToken>) {
         let request = RequestId(self.rng.random());
-        play(&self.workload, self.client(0), held, &held.token, request, history::Caller::Owner)
-            .await
+        rotate_and_record(
+            &self.workload,
+            self.client(0),
+            family,
+            &family.token,
+            request,
+            history::Caller::Owner,
+        )
+        .await
     }
 
     /// Returns this caller's client for `offset` 0, and another caller's client otherwise.
@@ -221,33 +256,45 @@ impl Caller {
 }
 
 /// Presents a token and records the response.
-async fn play(
+async fn rotate_and_record(
     workload: &Workload,
     client: &Client,
-    held: &Held,
+    family: &OwnedFamily,
     token: &RefreshToken,
     request: RequestId,
-    who: history::Caller,
-) -> (RotationSeen, Option<RefreshToken>) {
+    caller: history::Caller,
+) -> (ObservedRotation, Option<RefreshToken>) {
     let invoked = workload.recorder.invoke();
-    let tenant = &workload.tenants[held.tenant];
-    let answer = present::rotate(client, tenant, token, &held.roots, request).await;
-    workload.recorder.rotation(invoked, &held.key, token.generation(), who, answer.0.clone());
-    answer
+    let tenant = &workload.tenants[family.tenant];
+    let response = calls::rotate(client, tenant, token, &family.roots, request).await;
+    workload.recorder.rotation(
+        invoked,
+        &family.key,
+        token.generation(),
+        caller,
+        response.0.clone(),
+    );
+    response
 }
 
 /// Updates the owner's family after a response.
-fn after(held: &mut Held, seen: RotationSeen, token: Option<RefreshToken>) -> Fate {
+fn apply_response(
+    family: &mut OwnedFamily,
+    seen: ObservedRotation,
+    token: Option<RefreshToken>,
+) -> FamilyStatus {
     match seen {
-        RotationSeen::Reused { .. } | RotationSeen::Revoked { .. } | RotationSeen::Refused(_) => {
-            return Fate::Dead;
+        ObservedRotation::Reused { .. }
+        | ObservedRotation::Revoked { .. }
+        | ObservedRotation::Refused(_) => {
+            return FamilyStatus::Ended;
         }
         // The token may be spent, so presenting it under a new request id could count as theft.
-        RotationSeen::Unknown => return Fate::Dead,
+        ObservedRotation::Unknown => return FamilyStatus::Ended,
         _ => {}
     }
     if let Some(token) = token {
-        held.renewed(token);
+        family.store_successor(token);
     }
-    Fate::Lives
+    FamilyStatus::Active
 }

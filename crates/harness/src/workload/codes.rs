@@ -8,13 +8,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::sleep;
 
-use super::{Workload, present};
-use crate::history::{CodeHistory, Redeemed, Redeemer, Redemption, Roots};
+use super::{Workload, calls};
+use crate::history::{CodeHistory, Redeemer, Redemption, RedemptionOutcome, Roots};
 
 /// Number of client instances that redeem one code at once.
-const COPIES: usize = 6;
+const CLIENT_INSTANCES: usize = 6;
 /// A client that the code does not belong to.
-const STRANGER: &str = "stranger";
+const OTHER_CLIENT: &str = "stranger";
 /// Each code is stolen with a probability of 1 in this number.
 const STOLEN_ONE_IN: u32 = 4;
 
@@ -22,30 +22,32 @@ const STOLEN_ONE_IN: u32 = 4;
 pub(crate) async fn run(workload: Arc<Workload>) {
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x636f_6465);
     let mut number = 0_u64;
-    while !workload.stopped() {
-        sleep(workload.plan.code_every).await;
+    while !workload.is_stopped() {
+        sleep(workload.plan.code_interval).await;
         number += 1;
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
         let Ok((tenant, roots)) = workload.roots(&user, &mut rng) else { continue };
         let code = format!("{}-{number}", workload.plan.seed);
         let stolen = rng.random_ratio(1, STOLEN_ONE_IN);
-        one(&workload, tenant, roots, &code, stolen).await;
+        exercise_code(&workload, tenant, roots, &code, stolen).await;
     }
 }
 
-async fn one(workload: &Workload, tenant: usize, roots: Roots, code: &str, stolen: bool) {
+async fn exercise_code(workload: &Workload, tenant: usize, roots: Roots, code: &str, stolen: bool) {
     let id = &workload.tenants[tenant];
-    if present::put_code(&workload.clients[0], id, code, &roots).await.is_none() {
+    if calls::put_code(&workload.clients[0], id, code, &roots).await.is_none() {
         return;
     }
     // The unrelated client tries once alone, and once concurrently with the legitimate client.
-    let mut redemptions = vec![redeem(workload, 0, tenant, &roots, code, Redeemer::Stranger).await];
-    let all = (0..=COPIES).map(|nth| {
-        let by = if nth == COPIES / 2 { Redeemer::Stranger } else { Redeemer::Client };
+    let mut redemptions =
+        vec![redeem(workload, 0, tenant, &roots, code, Redeemer::OtherClient).await];
+    let attempts = (0..=CLIENT_INSTANCES).map(|nth| {
+        let by = if nth == CLIENT_INSTANCES / 2 { Redeemer::OtherClient } else { Redeemer::Client };
         redeem(workload, nth, tenant, &roots, code, by)
     });
-    redemptions.extend(join_all(all).await);
-    let redeemed = redemptions.iter().any(|it| matches!(it.seen, Redeemed::First(_)));
+    redemptions.extend(join_all(attempts).await);
+    let redeemed =
+        redemptions.iter().any(|redemption| matches!(redemption.seen, RedemptionOutcome::First(_)));
     if redeemed && stolen {
         redemptions.push(redeem(workload, 1, tenant, &roots, code, Redeemer::Thief).await);
     }
@@ -62,15 +64,15 @@ async fn redeem(
 ) -> Redemption {
     let client = &workload.pinned[nth % workload.pinned.len()];
     let as_client = match by {
-        Redeemer::Stranger => STRANGER,
+        Redeemer::OtherClient => OTHER_CLIENT,
         Redeemer::Client | Redeemer::Thief => roots.client.as_str(),
     };
     let revoke = by == Redeemer::Thief;
     let recorder = &workload.recorder;
     let invoked = recorder.invoke();
     let id = &workload.tenants[tenant];
-    let (seen, position) = present::redeem(client, id, code, roots, as_client, revoke).await;
-    if let (Redeemed::First(key), Redeemer::Client) = (&seen, by) {
+    let (seen, position) = calls::redeem(client, id, code, roots, as_client, revoke).await;
+    if let (RedemptionOutcome::First(key), Redeemer::Client) = (&seen, by) {
         recorder.created(invoked, key.clone(), roots.clone(), position);
     }
     recorder.redemption(invoked, by, seen)

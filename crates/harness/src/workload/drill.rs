@@ -14,15 +14,15 @@ use crate::recorder::{Recorder, Totals};
 use crate::survey;
 
 /// Timeout for a cluster to agree on a leader, or for a node to be ready again.
-const COME_BACK: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum time left in a run for one more kill, in addition to the node's downtime.
-const AFTER_KILL: Duration = Duration::from_secs(4);
+const TIME_AFTER_KILL_MIN: Duration = Duration::from_secs(4);
 /// Interval between checks of whether every kind of event has occurred.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const COVERAGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Progress of a drill, for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Moment {
+pub enum DrillProgress {
     /// Setup is done.
     Ready {
         /// Families that were created.
@@ -36,7 +36,7 @@ pub enum Moment {
         node: String,
     },
     /// All killed nodes are ready again.
-    Back {
+    Recovered {
         /// The names of the restarted nodes.
         node: String,
         /// Longest time without a successful write after any kill so far.
@@ -70,10 +70,11 @@ impl Drill {
         plan: Plan,
         cluster: &mut Cluster,
         recorder: Recorder,
-        notify: impl Fn(Moment),
+        notify: impl Fn(DrillProgress),
     ) -> Result<Self> {
-        let kills =
-            async |cluster: &mut Cluster| kill_again(&plan, cluster, &recorder, &notify).await;
+        let kills = async |cluster: &mut Cluster| {
+            kill_periodically(&plan, cluster, &recorder, &notify).await
+        };
         Self::run_while(plan.clone(), cluster, recorder.clone(), &notify, kills).await
     }
 
@@ -83,50 +84,53 @@ impl Drill {
         plan: Plan,
         cluster: &mut Cluster,
         recorder: Recorder,
-        notify: impl Fn(Moment),
-        happen: impl AsyncFnOnce(&mut Cluster) -> Result<u32>,
+        notify: impl Fn(DrillProgress),
+        inject_faults: impl AsyncFnOnce(&mut Cluster) -> Result<u32>,
     ) -> Result<Self> {
         let clients = cluster.callers().await?;
         let pinned = cluster.pinned()?;
         let workload = Workload::new(plan, clients, pinned, recorder.clone())?;
         let started = Instant::now();
         let shares = workload.setup().await.context("setup failed")?;
-        notify(Moment::Ready { families: recorder.totals().created, took: started.elapsed() });
+        notify(DrillProgress::Ready {
+            families: recorder.totals().created,
+            took: started.elapsed(),
+        });
 
         let running = tokio::spawn(Arc::clone(&workload).run(shares));
-        let killed = happen(cluster).await;
+        let killed = inject_faults(cluster).await;
         workload.stop();
         let unavailable = recorder.gap_end();
         let newest = running.await.context("the workload panicked")??;
         let leader_kills = killed?;
 
-        cluster.wait_ready(COME_BACK).await?;
+        cluster.wait_ready(RECOVERY_TIMEOUT).await?;
         let totals = recorder.totals();
         let history = recorder.take();
-        notify(Moment::Surveying { families: history.families.len() });
+        notify(DrillProgress::Surveying { families: history.families.len() });
         let nodes = survey::survey(cluster, &history, &newest).await;
-        let judged = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
-        recorder.give_back(history);
-        let (verdict, nodes) = judged?;
+        let checked = nodes.map(|nodes| (check_history(&history, &nodes), nodes));
+        recorder.restore(history);
+        let (verdict, nodes) = checked?;
         let digests_equal = verdict.digests_equal(&nodes);
         Ok(Self { totals, leader_kills, unavailable, digests_equal, verdict })
     }
 }
 
 /// Kills nodes in the middle of the run, or as often as planned. Returns at the end of the run.
-async fn kill_again(
+async fn kill_periodically(
     plan: &Plan,
     cluster: &mut Cluster,
     recorder: &Recorder,
-    notify: &impl Fn(Moment),
+    notify: &impl Fn(DrillProgress),
 ) -> Result<u32> {
     let end = Instant::now() + plan.duration;
     let mut kills = 0;
-    if let Some(every) = plan.kill_every {
-        let mut next = Instant::now() + every.min(plan.duration * 2 / 5);
-        while kills == 0 || next + plan.down + AFTER_KILL < end {
+    if let Some(interval) = plan.kill_interval {
+        let mut next = Instant::now() + interval.min(plan.duration * 2 / 5);
+        while kills == 0 || next + plan.downtime + TIME_AFTER_KILL_MIN < end {
             sleep_until(next).await;
-            let leader = cluster.leader(COME_BACK).await?;
+            let leader = cluster.leader(RECOVERY_TIMEOUT).await?;
             let victims = match plan.kill {
                 Kill::Leader => vec![leader],
                 Kill::All => (0..cluster.len()).collect(),
@@ -136,21 +140,21 @@ async fn kill_again(
             recorder.gap_start();
             cluster.kill_together(&victims).await?;
             kills += 1;
-            notify(Moment::Killed { node: node.clone() });
-            tokio::time::sleep(plan.down).await;
+            notify(DrillProgress::Killed { node: node.clone() });
+            tokio::time::sleep(plan.downtime).await;
             for victim in &victims {
                 cluster.restart(*victim)?;
             }
             for victim in victims {
-                cluster.wait_node_ready(victim, Instant::now() + COME_BACK).await?;
+                cluster.wait_node_ready(victim, Instant::now() + RECOVERY_TIMEOUT).await?;
             }
-            notify(Moment::Back { node, unavailable: recorder.gap_end() });
-            next = Instant::now() + every;
+            notify(DrillProgress::Recovered { node, unavailable: recorder.gap_end() });
+            next = Instant::now() + interval;
         }
     }
     sleep_until(end).await;
-    while !recorder.totals().have_all() && Instant::now() < end + plan.patience {
-        sleep(LOOK_EVERY).await;
+    while !recorder.totals().covers_all_events() && Instant::now() < end + plan.coverage_timeout {
+        sleep(COVERAGE_POLL_INTERVAL).await;
     }
     Ok(kills)
 }

@@ -8,10 +8,10 @@ use crate::history::{FamilyKey, Roots};
 
 /// Number of spent tokens that are kept. It is larger than the store's ring, so that thieves
 /// present tokens of every age.
-const SPENT_MAX: usize = 8;
+const SPENT_TOKENS_MAX: usize = 8;
 
 /// A family and its tokens.
-pub struct Held {
+pub struct OwnedFamily {
     /// Index of its tenant in the plan.
     pub(crate) tenant: usize,
     pub(crate) key: FamilyKey,
@@ -22,15 +22,15 @@ pub struct Held {
     pub(crate) spent: VecDeque<RefreshToken>,
 }
 
-impl Held {
+impl OwnedFamily {
     /// Stores a successor that the owner received.
-    pub(crate) fn renewed(&mut self, token: RefreshToken) {
+    pub(crate) fn store_successor(&mut self, token: RefreshToken) {
         if token.generation() == self.token.generation() {
             return;
         }
         let spent = std::mem::replace(&mut self.token, token);
         self.spent.push_back(spent);
-        if self.spent.len() > SPENT_MAX {
+        if self.spent.len() > SPENT_TOKENS_MAX {
             self.spent.pop_front();
         }
     }

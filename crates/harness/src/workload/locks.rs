@@ -15,25 +15,25 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::Workload;
-use super::plan::PATIENCE;
-use crate::history::{Call, Guarded, GuardedWrite, Hold, Tick};
+use super::plan::CALL_TIMEOUT;
+use crate::history::{Call, GuardedVersion, GuardedWrite, Hold, Tick};
 
 const CONTENDERS: usize = 6;
 const LOCKS: usize = 2;
 /// Longer than an election, so that most leases survive one.
-const TTL: Duration = Duration::from_secs(2);
+const LEASE_TTL: Duration = Duration::from_secs(2);
 /// How long a contender waits in the queue.
-const WAIT: Duration = Duration::from_secs(5);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest normal hold, in milliseconds.
 const HOLD_MS_MAX: u64 = 40;
 /// One hold in this many lasts longer than its lease, which is renewed meanwhile.
-const LONG_ONE_IN: u32 = 50;
+const LONG_HOLD_ONE_IN: u32 = 50;
 /// One hold in this many begins with a write that uses the fence of the previous hold.
-const STALE_ONE_IN: u32 = 4;
+const STALE_WRITE_ONE_IN: u32 = 4;
 /// The kind of the records that locks guard.
-const KIND: &str = "guarded";
+const RECORD_KIND: &str = "guarded";
 /// Time between checks whether the lock is still held.
-const LOOK: Duration = Duration::from_millis(5);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs until the workload stops.
 pub(crate) async fn run(workload: Arc<Workload>) {
@@ -46,20 +46,22 @@ async fn contend(workload: &Workload, number: usize) {
     let client = &workload.clients[number % workload.clients.len()];
     let Ok(tenant) = client.tenant(&workload.tenants[0]) else { return };
     let Ok(lock) = LockName::new(&format!("upstream-{}", number % LOCKS)) else { return };
-    let mut spent = None;
-    while !workload.stopped() {
-        sleep(LOOK).await;
-        let new = NewLease::new(&lock).ttl(TTL).wait(WAIT);
+    let mut previous_fence = None;
+    while !workload.is_stopped() {
+        sleep(LEASE_POLL_INTERVAL).await;
+        let new = NewLease::new(&lock).ttl(LEASE_TTL).wait(QUEUE_TIMEOUT);
         // The cluster is being killed, so this may fail. The next iteration tries again.
-        let Ok(Acquisition::Granted(lease)) = tenant.acquire(new, PATIENCE).await else { continue };
-        if let Some(spent) = spent.replace(lease.fence())
-            && rng.random_ratio(1, STALE_ONE_IN)
+        let Ok(Acquisition::Granted(lease)) = tenant.acquire(new, CALL_TIMEOUT).await else {
+            continue;
+        };
+        if let Some(previous_fence) = previous_fence.replace(lease.fence())
+            && rng.random_ratio(1, STALE_WRITE_ONE_IN)
         {
-            write(workload, &tenant, &lock, spent).await;
+            write(workload, &tenant, &lock, previous_fence).await;
         }
         write(workload, &tenant, &lock, lease.fence()).await;
-        let work = if rng.random_ratio(1, LONG_ONE_IN) {
-            TTL * 3 / 2
+        let work = if rng.random_ratio(1, LONG_HOLD_ONE_IN) {
+            LEASE_TTL * 3 / 2
         } else {
             Duration::from_millis(rng.random_range(1..HOLD_MS_MAX))
         };
@@ -68,27 +70,29 @@ async fn contend(workload: &Workload, number: usize) {
         // One in three is only dropped, not released.
         if !rng.random_ratio(1, 3) {
             // A failure is harmless, because the lease expires by itself.
-            drop(lease.release(PATIENCE).await);
+            drop(lease.release(CALL_TIMEOUT).await);
         }
     }
 }
 
 /// Writes the guarded record, on condition that the lock is held with this fence.
 async fn write(workload: &Workload, tenant: &Tenant, lock: &LockName, fence: Fence) {
-    let record = NewRecord::new(KIND, digest(lock.as_str())).value(fence.0.to_string());
-    let asked = tenant.transact().when(When::lock_held(lock, fence));
+    let record = NewRecord::new(RECORD_KIND, digest(lock.as_str())).value(fence.0.to_string());
+    let transaction = tenant.transact().when(When::lock_held(lock, fence));
     let invoked = Tick::now();
     // After an error, the outcome is unknown.
-    let Ok(done) = asked.then(Step::put_record(record)).send(PATIENCE).await else { return };
+    let Ok(result) = transaction.then(Step::put_record(record)).send(CALL_TIMEOUT).await else {
+        return;
+    };
     let call = Call::since(invoked);
-    let made = made(&done);
-    workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, call, made });
+    let written = written_version(&result);
+    workload.recorder.guarded(GuardedWrite { lock: lock.clone(), fence, call, written });
 }
 
-fn made(done: &Transacted) -> Option<Guarded> {
-    match done.outcome.as_deref() {
+fn written_version(result: &Transacted) -> Option<GuardedVersion> {
+    match result.outcome.as_deref() {
         Ok([Performed::RecordPut { version }]) => {
-            Some(Guarded { version: *version, position: done.position })
+            Some(GuardedVersion { version: *version, position: result.position })
         }
         _ => None,
     }
@@ -109,7 +113,7 @@ async fn hold(is_held: impl Fn() -> bool, work: Duration) -> Option<Call> {
         if Instant::now() >= end {
             return held;
         }
-        sleep(LOOK).await;
+        sleep(LEASE_POLL_INTERVAL).await;
     }
 }
 
@@ -122,8 +126,8 @@ mod tests {
     /// The first holder waits for its guarded write until its lease is lost, and the second holder
     /// has come and gone. Only then does the first begin its work.
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_was_lost_before_the_first_look_overlaps_nothing() {
-        let second = hold(|| true, LOOK * 3).await;
+    async fn lease_lost_before_work_begins_is_not_an_overlap() {
+        let second = hold(|| true, LEASE_POLL_INTERVAL * 3).await;
         assert!(second.is_some_and(|held| held.invoked < held.returned));
         let overlaps = |first| {
             let lock = LockName::new("upstream-0").unwrap();
@@ -131,7 +135,7 @@ mod tests {
             let holds = vec![hold(2, second), hold(1, first)];
             check_history(&History { holds, ..History::default() }, &[]).count(Rule::LockOverlap)
         };
-        assert_eq!(overlaps(hold(|| false, LOOK).await), 0);
+        assert_eq!(overlaps(hold(|| false, LEASE_POLL_INTERVAL).await), 0);
         let now = Tick::now();
         let without_length = Some(Call { invoked: now, returned: now });
         assert_eq!(overlaps(without_length), 1, "even a hold of no length is a claim");

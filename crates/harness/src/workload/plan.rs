@@ -10,7 +10,7 @@ pub struct Plan {
     /// Duration of the run.
     pub duration: Duration,
     /// Extra time to wait for events that have not happened yet.
-    pub patience: Duration,
+    pub coverage_timeout: Duration,
     /// Number of users, half of them in each tenant.
     pub users: usize,
     /// Number of families, spread over the users.
@@ -18,19 +18,19 @@ pub struct Plan {
     /// Number of concurrent callers. Each owns its share of the families.
     pub callers: usize,
     /// Delay between two scenarios of a caller.
-    pub pause: Duration,
+    pub think_time: Duration,
     /// Number of callers in a stampede on one token.
     pub stampede: usize,
     /// Time between two users being revoked.
-    pub revoke_every: Duration,
+    pub revoke_interval: Duration,
     /// Time between two codes being redeemed.
-    pub code_every: Duration,
+    pub code_interval: Duration,
     /// Time between kills of nodes. `None`: never.
-    pub kill_every: Option<Duration>,
+    pub kill_interval: Option<Duration>,
     /// Which nodes are killed.
     pub kill: Kill,
     /// How long a killed node stays down.
-    pub down: Duration,
+    pub downtime: Duration,
 }
 
 /// Which nodes get SIGKILL.
@@ -47,17 +47,17 @@ impl Default for Plan {
         Self {
             seed: 1,
             duration: Duration::from_secs(20),
-            patience: Duration::ZERO,
+            coverage_timeout: Duration::ZERO,
             users: 400,
             families: 3_000,
             callers: 64,
-            pause: Duration::from_millis(4),
+            think_time: Duration::from_millis(4),
             stampede: 100,
-            revoke_every: Duration::from_millis(200),
-            code_every: Duration::from_millis(100),
-            kill_every: Some(Duration::from_secs(8)),
+            revoke_interval: Duration::from_millis(200),
+            code_interval: Duration::from_millis(100),
+            kill_interval: Some(Duration::from_secs(8)),
             kill: Kill::Leader,
-            down: Duration::from_secs(2),
+            downtime: Duration::from_secs(2),
         }
     }
 }
@@ -68,9 +68,9 @@ pub const SHORT_GRACE: Duration = Duration::from_millis(250);
 pub const LONG_GRACE: Duration = Duration::from_secs(30);
 /// How long a family is unused before a thief presents one of its spent tokens. This is longer than
 /// its grace period plus any difference between the nodes' clocks.
-pub const REST: Duration = Duration::from_millis(2_500);
+pub const THEFT_DELAY: Duration = Duration::from_millis(2_500);
 /// Timeout for one call, including retries.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A tenant of the workload.
 #[derive(Debug, Clone, Copy)]
@@ -80,11 +80,11 @@ pub struct TenantPlan {
     /// Grace period of its families.
     pub grace: Duration,
     /// Whether its spent tokens are stolen. If not, it has stampedes instead.
-    pub thieves: bool,
+    pub has_thieves: bool,
 }
 
 /// The two tenants.
 pub const TENANTS: [TenantPlan; 2] = [
-    TenantPlan { name: "acme", grace: LONG_GRACE, thieves: false },
-    TenantPlan { name: "globex", grace: SHORT_GRACE, thieves: true },
+    TenantPlan { name: "acme", grace: LONG_GRACE, has_thieves: false },
+    TenantPlan { name: "globex", grace: SHORT_GRACE, has_thieves: true },
 ];

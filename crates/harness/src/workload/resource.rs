@@ -13,19 +13,19 @@ use super::{TENANTS, Workload};
 use crate::history::{Tick, ViewDelay};
 
 /// Interval between two checks of the view.
-const LOOK: Duration = Duration::from_millis(1);
+const VIEW_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Timeout for a revocation to reach the view, while nodes are killed. It is longer than the
 /// time that a cluster has to heal.
-const RECEIVED_WITHIN: Duration = Duration::from_secs(80);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(80);
 /// A user who is never revoked.
 const BYSTANDER: &str = "bystander";
 
 /// A resource server, with a view of each tenant.
-pub(crate) struct Resource {
+pub(crate) struct ResourceServer {
     views: Vec<RevocationView>,
 }
 
-impl Resource {
+impl ResourceServer {
     pub(crate) fn new(workload: &Workload) -> Result<Arc<Self>> {
         let views = (0..TENANTS.len()).map(|tenant| {
             let client = &workload.clients[tenant % workload.clients.len()];
@@ -50,20 +50,20 @@ impl Resource {
         let claims = |subject| Claims { subject, position: Some(before), ..Claims::default() };
         let revoked = claims(Some(subject.as_str()));
         let bystander = claims(Some(BYSTANDER));
-        let mut let_in = 0;
+        let mut wrongly_allowed = 0;
         let denied_after = loop {
             // Read in this order, because the view only becomes newer.
             let now = Instant::now();
             let newer = view.staleness().is_some_and(|age| now - age > acknowledged);
             match view.check(&revoked) {
                 Verdict::Denied(_) => break Some(acknowledged.elapsed()),
-                Verdict::Active => let_in += u64::from(newer),
+                Verdict::Active => wrongly_allowed += u64::from(newer),
                 Verdict::Stale(_) => {}
             }
-            if acknowledged.elapsed() > RECEIVED_WITHIN {
+            if acknowledged.elapsed() > PROPAGATION_TIMEOUT {
                 break None;
             }
-            sleep(LOOK).await;
+            sleep(VIEW_POLL_INTERVAL).await;
         };
         let wrongly_denied = matches!(view.check(&bystander), Verdict::Denied(_));
         let tenant = workload.tenants[tenant].clone();
@@ -73,7 +73,7 @@ impl Resource {
             position,
             acknowledged: tick,
             denied_after,
-            let_in,
+            wrongly_allowed,
             wrongly_denied,
         }
     }

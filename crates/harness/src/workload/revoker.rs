@@ -10,16 +10,16 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Workload;
-use super::plan::PATIENCE;
-use super::resource::Resource;
+use super::plan::CALL_TIMEOUT;
+use super::resource::ResourceServer;
 use crate::history::Target;
 
 /// Runs until the workload stops and all checks of the resource server have finished.
-pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<Resource>) {
-    let mut looks = JoinSet::new();
+pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<ResourceServer>) {
+    let mut view_checks = JoinSet::new();
     let mut rng = StdRng::seed_from_u64(workload.plan.seed ^ 0x7265_766f_6b65);
-    while !workload.stopped() {
-        sleep(workload.plan.revoke_every).await;
+    while !workload.is_stopped() {
+        sleep(workload.plan.revoke_interval).await;
         let user = workload.users[rng.random_range(0..workload.users.len())].clone();
         let device = if rng.random_bool(0.25) { DeviceId::new("phone").ok() } else { None };
         let tenant = &workload.tenants[user.tenant];
@@ -37,16 +37,17 @@ pub(crate) async fn run(workload: Arc<Workload>, resource: Arc<Resource>) {
         let Ok(tenant) = client.tenant(tenant) else { continue };
         let invoked = workload.recorder.invoke();
         // `None`: the outcome is unknown.
-        let at = tenant.revoke_where(cut, PATIENCE).await.ok();
-        workload.recorder.revocation(invoked, target, at);
-        if let (Some(at), None) = (at, device) {
+        let position = tenant.revoke_where(cut, CALL_TIMEOUT).await.ok();
+        workload.recorder.revocation(invoked, target, position);
+        if let (Some(position), None) = (position, device) {
             let workload = Arc::clone(&workload);
             let resource = Arc::clone(&resource);
-            looks.spawn(async move {
-                let delay = resource.await_denial(&workload, user.tenant, user.subject, at).await;
+            view_checks.spawn(async move {
+                let delay =
+                    resource.await_denial(&workload, user.tenant, user.subject, position).await;
                 workload.recorder.view_delay(delay);
             });
         }
     }
-    while looks.join_next().await.is_some() {}
+    while view_checks.join_next().await.is_some() {}
 }

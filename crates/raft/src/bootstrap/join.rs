@@ -8,7 +8,7 @@ use jeton_core::level::Level;
 
 use super::{OFFER_TIMEOUT, PROBE_TIMEOUT};
 use crate::peer::handler::Identity;
-use crate::peer::join_handler::{Offer, OfferAnswer, ProbeAnswer, Purpose};
+use crate::peer::join_handler::{Offer, OfferResponse, ProbeResponse, Purpose};
 use crate::peer::{Connector, JoinClient, PeerCallError};
 use crate::types::{Member, NodeId};
 
@@ -59,7 +59,7 @@ pub enum JoinError {
     TooOld { address: String, known: Level, in_force: Level },
     /// The node refused the offer.
     #[error("{address} refused: {reason}")]
-    Refused { address: String, why: String },
+    Refused { address: String, reason: String },
     /// No id could be committed.
     #[error("no node id could be assigned: {0}")]
     NoId(String),
@@ -74,60 +74,62 @@ pub enum JoinError {
 ///
 /// # Errors
 /// Returns a [`JoinError`] if the node can't be added. The call is safe to retry.
-pub async fn offer_place(
+pub async fn offer_membership(
     connector: Arc<dyn Connector>,
-    place: &Invitation,
+    invitation: &Invitation,
     address: &str,
-    fresh_id: impl AsyncFnOnce() -> Result<NodeId, String>,
+    allocate_id: impl AsyncFnOnce() -> Result<NodeId, String>,
 ) -> Result<(NodeId, Member), JoinError> {
-    let calls = JoinClient::new(connector);
-    let visit = calls.probe(address, PROBE_TIMEOUT).await?;
-    let node = match check_target(place, address, &visit)? {
+    let client = JoinClient::new(connector);
+    let response = client.probe(address, PROBE_TIMEOUT).await?;
+    let node = match check_target(invitation, address, &response)? {
         Some(node) => node,
-        None => fresh_id().await.map_err(JoinError::NoId)?,
+        None => allocate_id().await.map_err(JoinError::NoId)?,
     };
     let offer = Offer {
-        purpose: Purpose::Join { voter: place.voter },
-        identity: Identity { cluster: place.cluster, node },
-        caller: place.leader_address.clone(),
+        purpose: Purpose::Join { voter: invitation.voter },
+        identity: Identity { cluster: invitation.cluster, node },
+        caller: invitation.leader_address.clone(),
         address: address.to_owned(),
-        boot_id: visit.boot_id,
+        boot_id: response.boot_id,
     };
-    match calls.offer(&offer, OFFER_TIMEOUT).await? {
-        OfferAnswer::Accepted => Ok((node, visit.own)),
-        OfferAnswer::Refused(why) | OfferAnswer::Later(why) => {
-            Err(JoinError::Refused { address: address.to_owned(), why })
+    match client.offer(&offer, OFFER_TIMEOUT).await? {
+        OfferResponse::Accepted => Ok((node, response.member)),
+        OfferResponse::Refused(reason) | OfferResponse::RetryLater(reason) => {
+            Err(JoinError::Refused { address: address.to_owned(), reason })
         }
     }
 }
 
 /// Checks whether the node may be added. Returns its id if an earlier attempt assigned one.
 fn check_target(
-    place: &Invitation,
+    invitation: &Invitation,
     address: &str,
-    visit: &ProbeAnswer,
+    response: &ProbeResponse,
 ) -> Result<Option<NodeId>, JoinError> {
     let address = address.to_owned();
-    if visit.own.peer_addr != address {
-        let advertised = visit.own.peer_addr.clone();
+    if response.member.peer_addr != address {
+        let advertised = response.member.peer_addr.clone();
         return Err(JoinError::OtherAddress { address, advertised });
     }
-    if visit.level < place.level {
-        let known = visit.level;
-        let in_force = place.level;
+    if response.level < invitation.level {
+        let known = response.level;
+        let in_force = invitation.level;
         return Err(JoinError::TooOld { address, known, in_force });
     }
-    let member = place.members.iter().find(|(_, member)| member.peer_addr == address);
-    match (visit.identity, member) {
+    let member = invitation.members.iter().find(|(_, member)| member.peer_addr == address);
+    match (response.identity, member) {
         (None, None) => Ok(None),
         (None, Some((node, _))) => Err(JoinError::LostDisk { address, node: *node }),
-        (Some(found), _) if found.cluster != place.cluster => {
+        (Some(found), _) if found.cluster != invitation.cluster => {
             Err(JoinError::OtherCluster { address, cluster: found.cluster })
         }
         (Some(found), Some((node, _))) if found.node == *node => {
             Err(JoinError::AlreadyMember { address, node: *node })
         }
-        (Some(found), _) if visit.formed => Err(JoinError::WasMember { address, node: found.node }),
+        (Some(found), _) if response.formed => {
+            Err(JoinError::WasMember { address, node: found.node })
+        }
         (Some(found), _) => Ok(Some(found.node)),
     }
 }

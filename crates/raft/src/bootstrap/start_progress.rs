@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Flags, list_of};
+use super::{Flags, sorted_addresses};
 use crate::peer::handler::Identity;
 
 /// The startup phase of a node.
@@ -70,31 +70,31 @@ pub enum InitError {
 /// The progress of a starting node, and its pending init request.
 #[derive(Debug)]
 pub struct StartProgress {
-    own: String,
+    own_address: String,
     pub(super) flags: Flags,
-    order: Mutex<Order>,
-    ordered: Notify,
+    request: Mutex<InitRequest>,
+    request_submitted: Notify,
     state: watch::Sender<StartState>,
 }
 
 /// A pending `cluster init` request.
 #[derive(Debug, Default)]
-struct Order {
+struct InitRequest {
     members: Option<Vec<String>>,
     /// Number of calls that wait for the result. If the last call gives up before the node is
     /// stamped, the request is dropped.
-    waiting: usize,
+    waiters: usize,
     /// The members that were probed last, and those of them that didn't respond. This outlives the
     /// request, because a retried call may time out before the next probe.
     absent: (Vec<String>, Vec<String>),
     /// Whether stamping has begun, after which the request can't be cancelled.
-    settled: bool,
+    is_irrevocable: bool,
 }
 
-impl Order {
+impl InitRequest {
     /// Drops the request if no call waits for it and it can still be cancelled.
-    fn drop_unwanted(&mut self) {
-        if self.waiting == 0 && !self.settled {
+    fn drop_if_unwanted(&mut self) {
+        if self.waiters == 0 && !self.is_irrevocable {
             self.members = None;
         }
     }
@@ -103,9 +103,15 @@ impl Order {
 impl StartProgress {
     /// Creates the progress tracker for the node whose peer address is `own_address`.
     #[must_use]
-    pub fn new(own: String, flags: Flags) -> Arc<Self> {
+    pub fn new(own_address: String, flags: Flags) -> Arc<Self> {
         let state = watch::Sender::new(StartState::default());
-        Arc::new(Self { own, flags, order: Mutex::default(), ordered: Notify::new(), state })
+        Arc::new(Self {
+            own_address,
+            flags,
+            request: Mutex::default(),
+            request_submitted: Notify::new(),
+            state,
+        })
     }
 
     /// Returns a snapshot of the startup state.
@@ -116,16 +122,16 @@ impl StartProgress {
 
     /// Returns a message that explains why the node doesn't serve yet, and what to do.
     #[must_use]
-    pub fn why(&self) -> String {
+    pub fn not_ready_reason(&self) -> String {
         let state = self.state();
-        let own = &self.own;
+        let own_address = &self.own_address;
         match (state.phase, &state.identity) {
             (Phase::Opening, _) => "it opens its data directory".to_owned(),
             (Phase::Recovering | Phase::Started(_), _) => {
                 "it applies what was committed before it stopped".to_owned()
             }
-            (Phase::Waiting, place) => {
-                let waits = match place {
+            (Phase::Waiting, identity) => {
+                let summary = match identity {
                     Some(Identity { cluster, node }) => {
                         format!("it waits, as node {node}, for cluster {cluster} to be formed")
                     }
@@ -141,17 +147,17 @@ impl StartProgress {
                 };
                 let missing = (!state.missing.is_empty())
                     .then(|| format!("no answer from {}", state.missing.join(", ")));
-                let foreign = state.foreign.map(|(cluster, at)| {
+                let foreign = state.foreign.map(|(cluster, address)| {
                     format!(
-                        "cluster {cluster} at {at} does not know it: jeton cluster add {own} \
-                         --voter"
+                        "cluster {cluster} at {address} does not know it: jeton cluster add \
+                         {own_address} --voter"
                     )
                 });
                 let unresolved = (!state.unresolved.is_empty()).then(|| {
                     let names = state.unresolved.join(", ");
                     format!("it can't resolve {names}: check --join and the name servers")
                 });
-                let all = [Some(waits), unresolved, missing, foreign, state.refusal];
+                let all = [Some(summary), unresolved, missing, foreign, state.refusal];
                 all.into_iter().flatten().collect::<Vec<_>>().join("; ")
             }
         }
@@ -172,84 +178,84 @@ impl StartProgress {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ClusterId, InitError>> {
         Box::pin(async move {
-            let members = self.named(members)?;
+            let members = self.validate_members(members)?;
             let mut states = self.state.subscribe();
-            let known = states.wait_for(|state| state.phase != Phase::Opening);
-            if timeout_at(deadline, known).await.is_err() {
-                return Err(InitError::DeadlineExceeded(self.why()));
+            let opened = states.wait_for(|state| state.phase != Phase::Opening);
+            if timeout_at(deadline, opened).await.is_err() {
+                return Err(InitError::DeadlineExceeded(self.not_ready_reason()));
             }
             // Read the counter first, because any later refusal may belong to this request.
             let before = states.borrow_and_update().refusals;
-            let _waiting = self.order(&members)?;
+            let _waiting = self.submit_request(&members)?;
             loop {
-                let now = states.borrow_and_update().clone();
-                if let (Phase::Started(cluster), Some(forming)) = (now.phase, &now.forming)
+                let current = states.borrow_and_update().clone();
+                if let (Phase::Started(cluster), Some(forming)) = (current.phase, &current.forming)
                     && *forming == members
                 {
                     return Ok(cluster);
                 }
-                if let Phase::Started(_) = now.phase {
+                if let Phase::Started(_) = current.phase {
                     return Err(InitError::Started);
                 }
-                if let Some(words) = now.refusal.filter(|_| now.refusals > before) {
-                    return Err(InitError::Refused(words));
+                if let Some(message) = current.refusal.filter(|_| current.refusals > before) {
+                    return Err(InitError::Refused(message));
                 }
                 if timeout_at(deadline, states.changed()).await.is_err() {
-                    return Err(InitError::DeadlineExceeded(self.why_not_formed(&members)));
+                    return Err(InitError::DeadlineExceeded(self.not_formed_reason(&members)));
                 }
             }
         })
     }
 
-    fn why_not_formed(&self, members: &[String]) -> String {
-        let words = self.why();
-        let order = self.order.lock();
-        let (asked, absent) = &order.absent;
-        if asked != members || absent.is_empty() || !self.state.borrow().missing.is_empty() {
-            return words;
+    fn not_formed_reason(&self, members: &[String]) -> String {
+        let message = self.not_ready_reason();
+        let request = self.request.lock();
+        let (probed, absent) = &request.absent;
+        if probed != members || absent.is_empty() || !self.state.borrow().missing.is_empty() {
+            return message;
         }
-        format!("{words}; no answer from {}", absent.join(", "))
+        format!("{message}; no answer from {}", absent.join(", "))
     }
 
     /// Records which of the probed members didn't respond.
-    pub(super) fn asked(&self, members: &[String], absent: Vec<String>) {
-        self.order.lock().absent = (members.to_vec(), absent);
+    pub(super) fn record_absent(&self, members: &[String], absent: Vec<String>) {
+        self.request.lock().absent = (members.to_vec(), absent);
     }
 
     /// Validates and sorts the member list; see [`StartProgress::init`].
-    fn named(&self, members: &[String]) -> Result<Vec<String>, InitError> {
+    fn validate_members(&self, members: &[String]) -> Result<Vec<String>, InitError> {
         let named = if members.is_empty() { &self.flags.join } else { members };
-        let named = if named.is_empty() { std::slice::from_ref(&self.own) } else { named };
+        let named = if named.is_empty() { std::slice::from_ref(&self.own_address) } else { named };
         let flags = Flags { expect: 0, join: named.to_vec() };
-        let list = list_of(&flags, &self.own);
-        let wrong = |words: String| Err(InitError::Members(words));
+        let list = sorted_addresses(&flags, &self.own_address);
+        let invalid = |message: String| Err(InitError::Members(message));
         if list.len() as u64 > super::FIRST_MEMBERS_MAX {
-            return wrong(format!(
+            return invalid(format!(
                 "a cluster starts with at most {} nodes",
                 super::FIRST_MEMBERS_MAX
             ));
         }
         if list.iter().any(|address| !address.contains(':') || address.contains(char::is_control)) {
-            return wrong("a member is not host:port: name the peer addresses".to_owned());
+            return invalid("a member is not host:port: name the peer addresses".to_owned());
         }
-        if let Some(meant) = list.iter().find_map(|address| with_brackets(address)) {
-            return wrong(format!("an IPv6 address needs brackets: write {meant}"));
+        if let Some(corrected) = list.iter().find_map(|address| with_brackets(address)) {
+            return invalid(format!("an IPv6 address needs brackets: write {corrected}"));
         }
-        if !list.contains(&self.own) {
-            let own = &self.own;
+        if !list.contains(&self.own_address) {
+            let own_address = &self.own_address;
             let list = list.join(", ");
-            return wrong(format!(
-                "this node, {own}, is not among the members {list}: name it too"
+            return invalid(format!(
+                "this node, {own_address}, is not among the members {list}: name it too"
             ));
         }
         Ok(list)
     }
 
-    fn order(&self, members: &[String]) -> Result<OrderGuard<'_>, InitError> {
-        let refused = |words: String| Err(InitError::Refused(words));
-        let mut order = self.order.lock();
+    fn submit_request(&self, members: &[String]) -> Result<InitWaiterGuard<'_>, InitError> {
+        let refused = |message: String| Err(InitError::Refused(message));
+        let mut request = self.request.lock();
         let state = self.state();
-        let forming = state.forming.as_deref().or(order.members.as_deref());
+        let forming = state.forming.as_deref().or(request.members.as_deref());
         match (forming, state.identity) {
             _ if matches!(state.phase, Phase::Started(_) | Phase::Recovering) => {}
             (Some(forming), _) if forming != members => {
@@ -266,58 +272,60 @@ impl StartProgress {
                     self.flags.expect
                 ));
             }
-            (None, Some(Identity { cluster, node })) => return refused(taken(cluster, node)),
+            (None, Some(Identity { cluster, node })) => {
+                return refused(already_stamped_message(cluster, node));
+            }
             _ => {}
         }
-        if order.members.is_none() {
-            order.members = Some(members.to_vec());
+        if request.members.is_none() {
+            request.members = Some(members.to_vec());
             // An earlier request's refusal doesn't apply to this request.
             self.change(|state| state.refusal = None);
         }
-        order.waiting += 1;
-        drop(order);
-        self.ordered.notify_one();
-        Ok(OrderGuard(self))
+        request.waiters += 1;
+        drop(request);
+        self.request_submitted.notify_one();
+        Ok(InitWaiterGuard(self))
     }
 
     /// Returns the members of the pending init request, if any.
-    pub(super) fn ordered(&self) -> Option<Vec<String>> {
-        self.order.lock().members.clone()
+    pub(super) fn requested_members(&self) -> Option<Vec<String>> {
+        self.request.lock().members.clone()
     }
 
     /// Waits for an init request.
-    pub(super) async fn next_order(&self) {
-        self.ordered.notified().await;
+    pub(super) async fn wait_for_request(&self) {
+        self.request_submitted.notified().await;
     }
 
     /// Makes the request for `members` irrevocable. Returns false if it is no longer pending.
-    pub(super) fn settle(&self, members: &[String]) -> bool {
-        let mut order = self.order.lock();
-        let stands = order.members.as_deref() == Some(members);
-        order.settled = stands;
-        stands
+    pub(super) fn commit_request(&self, members: &[String]) -> bool {
+        let mut request = self.request.lock();
+        let is_pending = request.members.as_deref() == Some(members);
+        request.is_irrevocable = is_pending;
+        is_pending
     }
 
     /// Records why the cluster can't be formed, and drops the request unless it is irrevocable.
-    pub(super) fn refuse(&self, words: String) {
-        let mut order = self.order.lock();
-        if !order.settled {
-            order.members = None;
+    pub(super) fn refuse(&self, message: String) {
+        let mut request = self.request.lock();
+        if !request.is_irrevocable {
+            request.members = None;
         }
-        drop(order);
-        if self.state.borrow().refusal.as_ref() != Some(&words) {
-            tracing::warn!(why = words, "the cluster can't be formed yet");
+        drop(request);
+        if self.state.borrow().refusal.as_ref() != Some(&message) {
+            tracing::warn!(why = message, "the cluster can't be formed yet");
         }
         self.change(|state| {
-            state.refusal = Some(words);
+            state.refusal = Some(message);
             state.refusals += 1;
         });
     }
 
     /// Refuses any pending request, because the node has accepted another node's offer.
-    pub(super) fn overtaken(&self, place: Identity) {
-        if self.order.lock().members.is_some() {
-            self.refuse(taken(place.cluster, place.node));
+    pub(super) fn refuse_as_superseded(&self, identity: Identity) {
+        if self.request.lock().members.is_some() {
+            self.refuse(already_stamped_message(identity.cluster, identity.node));
         }
     }
 
@@ -332,19 +340,19 @@ impl StartProgress {
 
     /// Submits an init request on the node's own behalf. Called when DNS discovery finds exactly
     /// `members`, and this node sorts first.
-    pub(super) fn order_itself(&self, members: Vec<String>) {
-        self.order.lock().members = Some(members);
+    pub(super) fn request_discovered(&self, members: Vec<String>) {
+        self.request.lock().members = Some(members);
         self.change(|state| state.refusal = None);
-        self.ordered.notify_one();
+        self.request_submitted.notify_one();
     }
 
     /// Drops the pending request after a failed attempt, unless a call still waits for it.
-    pub(super) fn drop_own_order(&self) {
-        self.order.lock().drop_unwanted();
+    pub(super) fn drop_unwanted_request(&self) {
+        self.request.lock().drop_if_unwanted();
     }
 }
 
-fn taken(cluster: ClusterId, node: u64) -> String {
+fn already_stamped_message(cluster: ClusterId, node: u64) -> String {
     format!(
         "another node has made this one node {node} of the new cluster {cluster}: continue at that \
          node. If that cluster was never formed, empty this node's data directory and start it \
@@ -353,12 +361,12 @@ fn taken(cluster: ClusterId, node: u64) -> String {
 }
 
 /// Counts a call as a waiter of the init request until it is dropped.
-struct OrderGuard<'a>(&'a StartProgress);
+struct InitWaiterGuard<'a>(&'a StartProgress);
 
-impl Drop for OrderGuard<'_> {
+impl Drop for InitWaiterGuard<'_> {
     fn drop(&mut self) {
-        let mut order = self.0.order.lock();
-        order.waiting -= 1;
-        order.drop_unwanted();
+        let mut request = self.0.request.lock();
+        request.waiters -= 1;
+        request.drop_if_unwanted();
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use jeton_core::ids::{ClusterId, Position};
-use jeton_storage::data_dir::{DataDir, Expect};
+use jeton_storage::data_dir::{DataDir, ExpectedOwner};
 use jeton_storage::disk::{Disk, MemDisk};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -24,10 +24,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::TcpListenerStream;
 
-use super::{BootstrapError, Flags, Formed, StartProgress, form};
+use super::{BootstrapError, BootstrapOutcome, Flags, StartProgress, form};
 use crate::peer::handler::{
-    ClusterView, Forwarded, HealthReport, Identity, Introduction, IntroductionAnswer,
-    IntroductionResult, PeerHandler, ReadIndexError, ReportAnswer,
+    ClusterView, Forwarded, HealthReport, Identity, Introduction, IntroductionResponse,
+    IntroductionResult, PeerHandler, ReadIndexError, ReportResponse,
 };
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::Resolver;
@@ -38,23 +38,23 @@ use crate::types::reply_sink::ReplySink;
 use crate::types::{Member, NodeId, Vote};
 
 /// Timeout of every wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stub for the running node, since only the join handler is tested.
-struct Nobody;
+struct StubHandler;
 
 #[tonic::async_trait]
-impl PeerHandler for Nobody {
+impl PeerHandler for StubHandler {
     fn identity(&self) -> (ClusterId, NodeId) {
         panic!("only the join handler is under test")
     }
     fn raft(&self) -> &Raft {
         panic!("only the join handler is under test")
     }
-    fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
+    fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
         Ok(None)
     }
-    fn forwarded(&self, _: NodeId, _: Vec<Forwarded>, _: Arc<dyn ReplySink>) {}
+    fn handle_forwarded(&self, _: NodeId, _: Vec<Forwarded>, _: Arc<dyn ReplySink>) {}
     fn promises(&self, _: NodeId) -> futures::stream::BoxStream<'static, crate::types::LogId> {
         Box::pin(futures::stream::empty())
     }
@@ -66,16 +66,16 @@ impl PeerHandler for Nobody {
     ) -> Result<ConfirmedIndex, ReadIndexError> {
         Err(ReadIndexError::Stopping)
     }
-    async fn read_for_another(&self, _: Bytes, _: Instant) -> Option<Bytes> {
+    async fn serve_relayed_read(&self, _: Bytes, _: Instant) -> Option<Bytes> {
         None
     }
-    async fn applied(&self, _: Position, _: Instant) -> bool {
+    async fn wait_applied(&self, _: Position, _: Instant) -> bool {
         false
     }
-    fn health_report(&self, _: HealthReport) -> Result<ReportAnswer, NotLeader> {
+    fn health_report(&self, _: HealthReport) -> Result<ReportResponse, NotLeader> {
         Err(NotLeader { leader: None })
     }
-    fn has_room(&self, _bytes: usize) -> bool {
+    fn has_log_space(&self, _bytes: usize) -> bool {
         true
     }
 
@@ -88,16 +88,16 @@ impl PeerHandler for Nobody {
     async fn verify_snapshot(&self, _: &Snapshot) -> Result<(), String> {
         Ok(())
     }
-    async fn synced(&self, _: u64) -> Result<(), String> {
+    async fn wait_synced(&self, _: u64) -> Result<(), String> {
         Ok(())
     }
-    fn known(&self) -> ClusterView {
+    fn cluster_view(&self) -> ClusterView {
         ClusterView::default()
     }
 
-    async fn introduced(&self, _: Introduction) -> IntroductionAnswer {
-        IntroductionAnswer {
-            answer: IntroductionResult::Later("it knows nobody".to_owned()),
+    async fn handle_introduction(&self, _: Introduction) -> IntroductionResponse {
+        IntroductionResponse {
+            result: IntroductionResult::RetryLater("it knows nobody".to_owned()),
             members: Vec::new(),
         }
     }
@@ -125,17 +125,17 @@ fn flags(addresses: &[String]) -> Flags {
 }
 
 fn open(disk: &MemDisk) -> DataDir {
-    DataDir::open(Arc::new(disk.clone()), Path::new("/data"), Expect::default()).unwrap()
+    DataDir::open(Arc::new(disk.clone()), Path::new("/data"), ExpectedOwner::default()).unwrap()
 }
 
 /// Returns a disk in the state that a crash right after stamping leaves.
-fn stamped(identity: Identity) -> MemDisk {
+fn stamped_disk(identity: Identity) -> MemDisk {
     let disk = MemDisk::new();
     open(&disk).stamp(identity.cluster, identity.node).unwrap();
     disk
 }
 
-fn stamp_of(disk: &MemDisk) -> Option<Identity> {
+fn read_stamp(disk: &MemDisk) -> Option<Identity> {
     open(disk).stamped().map(|s| Identity { cluster: s.cluster, node: s.node })
 }
 
@@ -144,20 +144,20 @@ struct Node {
     join_handler: Arc<JoinHandler>,
     server: JoinHandle<()>,
     stop: Option<oneshot::Sender<()>>,
-    names: Arc<Names>,
+    names: Arc<FakeResolver>,
 }
 
 /// A fake DNS resolver with one host name and one SRV name, which resolve to these addresses.
 #[derive(Default)]
-struct Names(parking_lot::Mutex<Vec<String>>);
+struct FakeResolver(parking_lot::Mutex<Vec<String>>);
 
-impl Resolver for Names {
+impl Resolver for FakeResolver {
     fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         assert_eq!(host, "jeton");
         let known = self.0.lock().iter().map(|address| address.parse().unwrap()).collect();
         let found: Vec<SocketAddr> = known;
         Box::pin(async move {
-            Ok(found.into_iter().filter(|at| port == 0 || at.port() == port).collect())
+            Ok(found.into_iter().filter(|address| port == 0 || address.port() == port).collect())
         })
     }
 
@@ -167,7 +167,7 @@ impl Resolver for Names {
             .0
             .lock()
             .iter()
-            .map(|at| at.parse::<SocketAddr>().unwrap().port())
+            .map(|address| address.parse::<SocketAddr>().unwrap().port())
             .collect::<Vec<_>>();
         Box::pin(
             async move { Ok(ports.into_iter().map(|port| ("jeton".to_owned(), port)).collect()) },
@@ -183,7 +183,7 @@ impl Node {
         let listener = TcpListener::bind(address).await.unwrap();
         let join_handler = JoinHandler::new(Arc::new(open(disk)), member(address), formed, boot_id);
         let join_handler = Arc::new(join_handler);
-        let server = PeerServer::<Nobody>::new(join_handler.clone());
+        let server = PeerServer::<StubHandler>::new(join_handler.clone());
         let (stop, stopped) = oneshot::channel::<()>();
         let server = tokio::spawn(async move {
             let stopped = async { drop(stopped.await) };
@@ -193,7 +193,7 @@ impl Node {
     }
 
     /// Runs the bootstrap in the background.
-    fn form(&self, flags: Flags) -> JoinHandle<Result<Formed, BootstrapError>> {
+    fn form(&self, flags: Flags) -> JoinHandle<Result<BootstrapOutcome, BootstrapError>> {
         self.form_with_progress(flags).1
     }
 
@@ -202,9 +202,9 @@ impl Node {
     fn form_with_progress(
         &self,
         flags: Flags,
-    ) -> (Arc<StartProgress>, JoinHandle<Result<Formed, BootstrapError>>) {
+    ) -> (Arc<StartProgress>, JoinHandle<Result<BootstrapOutcome, BootstrapError>>) {
         let join_handler = self.join_handler.clone();
-        let progress = StartProgress::new(join_handler.own().peer_addr.clone(), flags);
+        let progress = StartProgress::new(join_handler.member().peer_addr.clone(), flags);
         let shared = progress.clone();
         let connector = Arc::new(TcpConnector);
         let resolver = self.names.clone();
@@ -221,19 +221,22 @@ impl Node {
         let members = members.iter().map(|(id, address)| (*id, member(address))).collect();
         let known = ClusterView { members, leader: Some(1), ..ClusterView::default() };
         self.join_handler.set_formed();
-        self.join_handler.opened(Arc::new(move || known.clone()));
+        self.join_handler.set_view_source(Arc::new(move || known.clone()));
     }
 
     /// Ends the process. The disk stays as after a kill.
-    async fn crash(mut self, forming: Option<JoinHandle<Result<Formed, BootstrapError>>>) {
+    async fn crash(
+        mut self,
+        forming: Option<JoinHandle<Result<BootstrapOutcome, BootstrapError>>>,
+    ) {
         if let Some(forming) = forming {
             forming.abort();
             let _ = forming.await;
         }
         self.stop.take().unwrap().send(()).unwrap();
-        timeout(PATIENCE, self.server).await.unwrap().unwrap();
+        timeout(TEST_TIMEOUT, self.server).await.unwrap().unwrap();
         // An offer that is still being decided keeps the directory locked for a moment.
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while Arc::strong_count(&self.join_handler) > 1 {
             assert!(Instant::now() < deadline, "the join handler is still in use");
             tokio::task::yield_now().await;
@@ -241,19 +244,23 @@ impl Node {
     }
 }
 
-async fn formed(forming: JoinHandle<Result<Formed, BootstrapError>>) -> Formed {
-    timeout(PATIENCE, forming).await.unwrap().unwrap().unwrap()
+async fn expect_formed(
+    forming: JoinHandle<Result<BootstrapOutcome, BootstrapError>>,
+) -> BootstrapOutcome {
+    timeout(TEST_TIMEOUT, forming).await.unwrap().unwrap().unwrap()
 }
 
-async fn failed(forming: JoinHandle<Result<Formed, BootstrapError>>) -> BootstrapError {
-    timeout(PATIENCE, forming).await.unwrap().unwrap().unwrap_err()
+async fn expect_failure(
+    forming: JoinHandle<Result<BootstrapOutcome, BootstrapError>>,
+) -> BootstrapError {
+    timeout(TEST_TIMEOUT, forming).await.unwrap().unwrap().unwrap_err()
 }
 
 /// Waits until a condition holds.
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {description}");
         tokio::task::yield_now().await;
     }
 }

@@ -15,10 +15,10 @@ use super::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the leader measures the backlog.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A backlog is reported once its age has exceeded this limit continuously for the same duration.
 /// The delay ignores the old but short-lived backlog after a long cluster shutdown.
-const BACKLOG_MAX: Duration = Duration::from_secs(300);
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(300);
 /// Maximum number of tenants whose predicates are scanned.
 const TENANTS_MAX: usize = 32;
 
@@ -32,7 +32,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    fn of(rows: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
+    fn measure(rows: &dyn ReadTables, now: UnixMs) -> Result<Self, TablesError> {
         let age = |since: Option<UnixMs>| Duration::from_millis(now.since(since.unwrap_or(now)).0);
         let mut revocations = Duration::ZERO;
         let mut last = None;
@@ -56,16 +56,18 @@ impl BacklogWatch {
         self.0.lock().0
     }
 
-    fn note(&self, backlog: Option<Backlog>) {
-        let is_long = backlog.is_some_and(|it| it.expiry.max(it.revocations) > BACKLOG_MAX);
-        let mut seen = self.0.lock();
-        *seen = (backlog, is_long.then(|| seen.1.unwrap_or_else(Instant::now)));
+    fn record(&self, backlog: Option<Backlog>) {
+        let is_long = backlog
+            .is_some_and(|backlog| backlog.expiry.max(backlog.revocations) > BACKLOG_AGE_MAX);
+        let mut state = self.0.lock();
+        *state = (backlog, is_long.then(|| state.1.unwrap_or_else(Instant::now)));
     }
 
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let (backlog, since) = *self.0.lock();
-        let backlog = backlog.filter(|_| since.is_some_and(|at| at.elapsed() > BACKLOG_MAX))?;
-        let what = if backlog.revocations > BACKLOG_MAX {
+        let backlog =
+            backlog.filter(|_| since.is_some_and(|since| since.elapsed() > BACKLOG_AGE_MAX))?;
+        let message = if backlog.revocations > BACKLOG_AGE_MAX {
             format!(
                 "a revocation by criteria has not been swept for {} minutes, so local views still \
                  accept some of its tokens",
@@ -78,7 +80,7 @@ impl BacklogWatch {
             )
         };
         let advice = "check the load and the disks of the leader, or send fewer writes";
-        Some(Trouble::new(TroubleKind::SweepBacklog, what, advice))
+        Some(Trouble::new(TroubleKind::SweepBacklog, message, advice))
     }
 }
 
@@ -87,11 +89,12 @@ impl HealthMonitor {
     pub(crate) async fn run_backlog(&self) {
         loop {
             // Ignore read errors, which other components report.
-            let look = || self.replica.with_view(|rows, meta| Backlog::of(rows, meta.clock));
+            let measure =
+                || self.replica.with_view(|rows, meta| Backlog::measure(rows, meta.clock));
             // After a jump of the clock, nothing is swept for a while on purpose.
-            let sweeps = self.replica.leads() && self.replica.clock_jump().is_none();
-            self.backlog.note(sweeps.then(look).and_then(|it| it.flatten().ok()));
-            sleep(LOOK_EVERY).await;
+            let is_sweeping = self.replica.leads() && self.replica.clock_jump().is_none();
+            self.backlog.record(is_sweeping.then(measure).and_then(|result| result.flatten().ok()));
+            sleep(BACKLOG_POLL_INTERVAL).await;
         }
     }
 }
@@ -101,15 +104,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_backlog_is_a_problem_only_while_it_lasts() {
+    async fn only_a_persistent_backlog_is_reported() {
         let watch = BacklogWatch::default();
-        let long = Some(Backlog { expiry: BACKLOG_MAX * 4, ..Backlog::default() });
-        watch.note(long);
+        let long = Some(Backlog { expiry: BACKLOG_AGE_MAX * 4, ..Backlog::default() });
+        watch.record(long);
         assert_eq!(watch.trouble(), None);
-        sleep(BACKLOG_MAX * 2).await;
-        watch.note(long);
-        assert!(watch.trouble().unwrap().what.contains("expired 20 minutes ago"));
-        watch.note(Some(Backlog::default()));
+        sleep(BACKLOG_AGE_MAX * 2).await;
+        watch.record(long);
+        assert!(watch.trouble().unwrap().description.contains("expired 20 minutes ago"));
+        watch.record(Some(Backlog::default()));
         assert_eq!(watch.trouble(), None);
     }
 }

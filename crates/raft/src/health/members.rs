@@ -12,13 +12,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::HealthMonitor;
 use super::status::MemberStatus;
-use crate::peer::handler::{CallError, Candidacy, ClusterHealth, MemberHealth, ReportAnswer};
+use crate::peer::handler::{CallError, Candidacy, ClusterHealth, MemberHealth, ReportResponse};
 use crate::types::leadership::{Leadership, NotLeader};
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 
 /// How often a node without contact to a leader polls the other members.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const MEMBER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
     /// Returns the cluster health that the leader sends to the other members.
@@ -26,7 +26,7 @@ impl HealthMonitor {
         let now = Instant::now();
         let members = leadership.members.iter();
         ClusterHealth {
-            writes_refused: self.space.short_of_space(),
+            writes_refused: self.space.full_disk_node(),
             members: members.map(|(node, _)| self.member_health(*node, now)).collect(),
             troubles: self.replica.liveness().troubles(),
         }
@@ -40,16 +40,17 @@ impl HealthMonitor {
                 node_id: node,
                 lag_entries: Some(0),
                 silent_ms: None,
-                clock_skew_ms: self.replica.stamps().own_skew(),
+                clock_skew_ms: self.replica.stamps().local_skew(),
                 level: Some(self.replica.progress().levels.known.0),
-                disk_full: Some(self.space.short_of_own_space()),
+                disk_full: Some(self.space.is_out_of_space()),
                 release: release::name().to_owned(),
-                report: liveness.last_report(node, |it| it.report.clone()).unwrap_or_default(),
+                report: liveness.last_report(node, |last| last.report.clone()).unwrap_or_default(),
                 candidacy: Some(self.candidacy(true)),
             };
         }
-        let said = liveness.last_report(node, |it| (it.release.clone(), it.report.clone()));
-        let (release, report) = said.unwrap_or_default();
+        let reported =
+            liveness.last_report(node, |last| (last.release.clone(), last.report.clone()));
+        let (release, report) = reported.unwrap_or_default();
         MemberHealth {
             node_id: node,
             lag_entries: self.replica.lag(node),
@@ -59,7 +60,7 @@ impl HealthMonitor {
             disk_full: liveness.disk_full(node),
             release,
             report,
-            candidacy: liveness.last_report(node, |it| it.candidacy.clone()).flatten(),
+            candidacy: liveness.last_report(node, |last| last.candidacy.clone()).flatten(),
         }
     }
 
@@ -72,8 +73,8 @@ impl HealthMonitor {
     /// The node whose full disk makes the leader refuse writes, if this node knows of one.
     pub(super) fn writes_refused(&self, leadership: &Leadership) -> Option<NodeId> {
         let liveness = self.replica.liveness();
-        if leadership.leads() {
-            self.space.short_of_space()
+        if leadership.is_leader() {
+            self.space.full_disk_node()
         } else {
             liveness.leader_report().and_then(|(_, cluster)| cluster.writes_refused)
         }
@@ -84,17 +85,17 @@ impl HealthMonitor {
         let now = Instant::now();
         let report = self.replica.liveness().leader_report();
         let member_health = |node: NodeId| {
-            if leadership.leads() || node == self.replica.id() {
+            if leadership.is_leader() || node == self.replica.id() {
                 return Some(self.member_health(node, now));
             }
-            let (ago, cluster) = report.as_ref()?;
-            let seen = cluster.members.iter().find(|seen| seen.node_id == node)?;
-            let silent_ms = seen.silent_ms.map(|silent| silent.saturating_add(millis(*ago)));
-            Some(MemberHealth { silent_ms, ..seen.clone() })
+            let (age, cluster) = report.as_ref()?;
+            let health = cluster.members.iter().find(|health| health.node_id == node)?;
+            let silent_ms = health.silent_ms.map(|silent| silent.saturating_add(millis(*age)));
+            Some(MemberHealth { silent_ms, ..health.clone() })
         };
         let members = leadership.members.iter().map(|(id, member)| {
             let (reachable, health) = match member_health(*id) {
-                Some(seen) => (Some(seen.silent_ms.is_none()), seen),
+                Some(health) => (Some(health.silent_ms.is_none()), health),
                 None => {
                     let (reachable, silent) = self.replica.liveness().reachability(*id, now);
                     let silent_ms = silent.map(millis);
@@ -102,7 +103,7 @@ impl HealthMonitor {
                 }
             };
             let member = member.clone();
-            let name = self.names.of(*id);
+            let name = self.names.get(*id);
             let voter = leadership.is_voter(*id);
             MemberStatus { id: *id, member, name, voter, reachable, health }
         });
@@ -112,7 +113,7 @@ impl HealthMonitor {
     /// Returns the known problems that members have reported, this node's first.
     pub(super) fn troubles(&self, leadership: &Leadership) -> Vec<(NodeId, Trouble)> {
         let liveness = self.replica.liveness();
-        let others = if leadership.leads() {
+        let others = if leadership.is_leader() {
             liveness.troubles()
         } else {
             liveness.leader_report().map_or_else(Vec::new, |(_, cluster)| cluster.troubles)
@@ -124,42 +125,47 @@ impl HealthMonitor {
     /// Maintains the list of members, and polls them directly while no leader sends information.
     pub(crate) async fn run_liveness(&self) {
         let liveness = self.replica.liveness();
-        let mut ticks = interval(ASK_EVERY);
+        let mut ticks = interval(MEMBER_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let leadership = self.replica.leadership();
-            liveness.enrol(&leadership.members, Instant::now());
-            let answered = liveness.answered_ago().is_some_and(|ago| ago < ASK_EVERY * 2);
-            if !leadership.leads() && !answered && liveness.up() > ASK_EVERY {
-                self.ask_members(&leadership).await;
+            liveness.set_members(&leadership.members, Instant::now());
+            let has_leader_contact =
+                liveness.leader_response_age().is_some_and(|age| age < MEMBER_POLL_INTERVAL * 2);
+            if !leadership.is_leader()
+                && !has_leader_contact
+                && liveness.uptime() > MEMBER_POLL_INTERVAL
+            {
+                self.poll_members(&leadership).await;
             }
         }
     }
 
-    async fn ask_members(&self, leadership: &Leadership) {
+    async fn poll_members(&self, leadership: &Leadership) {
         let others = leadership.members.iter().filter(|(node, _)| *node != self.replica.id());
-        let named = join_all(others.map(|(node, member)| self.ask_who_leads(*node, member))).await;
+        let leader_hints =
+            join_all(others.map(|(node, member)| self.query_leader(*node, member))).await;
         // The leader may be a member that was added while this node had no contact.
-        let mut named = named.into_iter().flatten();
-        let unknown =
-            named.find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));
+        let mut leader_hints = leader_hints.into_iter().flatten();
+        let unknown = leader_hints
+            .find(|(node, _)| *node != self.replica.id() && !leadership.has_member(*node));
         if let Some((leader, member)) = unknown {
-            self.ask_who_leads(leader, &member).await;
+            self.query_leader(leader, &member).await;
         }
     }
 
     /// Sends a report to `node`. If that node is not the leader, returns the leader that it names.
-    async fn ask_who_leads(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
-        let answer = self.replica.peers().report(node, member, self.own_report()).await;
+    async fn query_leader(&self, node: NodeId, member: &Member) -> Option<(NodeId, Member)> {
+        let response = self.replica.peers().report(node, member, self.own_report()).await;
         let now = Instant::now();
-        match answer {
-            Ok(ReportAnswer { cluster, .. }) => {
-                self.replica.liveness().note_leader(node, cluster, now);
+        match response {
+            Ok(ReportResponse { cluster, .. }) => {
+                self.replica.liveness().record_leader_response(node, cluster, now);
                 None
             }
             Err(CallError::NotLeader(NotLeader { leader })) => {
-                self.replica.liveness().note_contact(node, now);
+                self.replica.liveness().record_contact(node, now);
                 leader
             }
             Err(_) => None,

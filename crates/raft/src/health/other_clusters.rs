@@ -26,96 +26,102 @@ use tokio::time::{Instant, sleep};
 use super::HealthMonitor;
 use crate::peer::JoinClient;
 use crate::peer::handler::ClusterView;
-use crate::peer::join_handler::ProbeAnswer;
+use crate::peer::join_handler::ProbeResponse;
 use crate::types::cluster_age::ClusterAge;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the addresses are probed.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the reports of other members are checked.
-const LISTEN_EVERY: Duration = Duration::from_millis(200);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// An older cluster is forgotten after this many missed probes, since a single probe may be lost.
-const MISSED_MAX: u32 = 3;
+const MISSED_PROBES_MAX: u32 = 3;
 /// Logins stay refused for this long after the last report: a member that restarts, and a new
 /// leader, report nothing at first.
-const REFUSAL_LASTS: Duration = Duration::from_secs(5);
+const LOGIN_REFUSAL_DURATION: Duration = Duration::from_secs(5);
 /// Timeout of a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl HealthMonitor {
     /// Searches for other clusters as long as the node runs.
     pub(crate) async fn run_cluster_search(&self) {
-        let calls = self.introductions.new_client();
-        join(self.search(&calls), self.listen(&calls)).await;
+        let client = self.introductions.new_client();
+        join(self.search(&client), self.watch_member_reports(&client)).await;
     }
 
-    async fn search(&self, calls: &JoinClient) {
-        let older = |all: &[Trouble]| all.iter().any(|it| it.kind == TroubleKind::OlderCluster);
+    async fn search(&self, client: &JoinClient) {
+        let has_older_cluster =
+            |all: &[Trouble]| all.iter().any(|trouble| trouble.kind == TroubleKind::OlderCluster);
         let mut missed = 0;
         loop {
-            let met = self.probe_join_addresses(calls).await;
-            missed = if older(&met) { 0 } else { missed + 1 };
+            let found = self.probe_join_addresses(client).await;
+            missed = if has_older_cluster(&found) { 0 } else { missed + 1 };
             {
                 let mut known = self.other_clusters.lock();
-                if missed == 0 || missed >= MISSED_MAX || !older(&known) {
-                    *known = met;
+                if missed == 0 || missed >= MISSED_PROBES_MAX || !has_older_cluster(&known) {
+                    *known = found;
                 }
             }
-            self.refuse_for(&self.older_clusters(), calls).await;
-            sleep(CHECK_EVERY).await;
+            self.refuse_logins_if_any(&self.older_clusters(), client).await;
+            sleep(PROBE_INTERVAL).await;
         }
     }
 
     /// Acts on what another member has found, without waiting for this node's next search.
-    async fn listen(&self, calls: &JoinClient) {
-        let mut heard = Vec::new();
-        let mut heard_at = Instant::now();
+    async fn watch_member_reports(&self, client: &JoinClient) {
+        let mut last_found = Vec::new();
+        let mut last_found_at = Instant::now();
         loop {
-            sleep(LISTEN_EVERY).await;
+            sleep(REPORT_POLL_INTERVAL).await;
             let found = self.older_clusters();
             if !found.is_empty() {
-                heard_at = Instant::now();
-            } else if heard_at.elapsed() > REFUSAL_LASTS && self.writes.accept_logins() {
+                last_found_at = Instant::now();
+            } else if last_found_at.elapsed() > LOGIN_REFUSAL_DURATION
+                && self.writes.accept_logins()
+            {
                 tracing::warn!(
                     "the other cluster no longer answers, so this one accepts logins and confirms \
                      logouts again: make sure that the other one never starts again"
                 );
             }
-            if found != heard {
-                self.refuse_for(&found, calls).await;
-                heard = found;
+            if found != last_found {
+                self.refuse_logins_if_any(&found, client).await;
+                last_found = found;
             }
         }
     }
 
     /// Returns the older clusters that this node or other members have reported.
     fn older_clusters(&self) -> Vec<Trouble> {
-        let all = self.troubles(&self.replica.leadership()).into_iter().map(|(_, it)| it);
-        all.filter(|it| it.kind == TroubleKind::OlderCluster).collect()
+        let all = self.troubles(&self.replica.leadership()).into_iter().map(|(_, trouble)| trouble);
+        all.filter(|trouble| trouble.kind == TroubleKind::OlderCluster).collect()
     }
 
-    async fn refuse_for(&self, found: &[Trouble], calls: &JoinClient) {
+    async fn refuse_logins_if_any(&self, found: &[Trouble], client: &JoinClient) {
         if let Some(first) = found.first() {
-            self.writes.refuse_logins(first.what.as_str().into());
-            if self.replica.yielded().to().is_none() {
-                self.yield_with_members(calls).await;
+            self.writes.refuse_logins(first.description.as_str().into());
+            if self.replica.yielded().older_cluster().is_none() {
+                self.yield_with_members(client).await;
             }
         }
         self.replica.yielded().store().await;
     }
 
     /// Yields if another member has yielded, so that the decision survives the loss of that member.
-    async fn yield_with_members(&self, calls: &JoinClient) {
+    async fn yield_with_members(&self, client: &JoinClient) {
         let members = self.replica.peers().addresses().all();
-        let visits = join_all(members.iter().map(|it| calls.probe(it, PROBE_TIMEOUT))).await;
-        let older = visits
+        let responses =
+            join_all(members.iter().map(|address| client.probe(address, PROBE_TIMEOUT))).await;
+        let older = responses
             .into_iter()
             .flatten()
-            .filter(|visit| visit.identity.is_some_and(|it| it.cluster == self.replica.cluster()))
-            .filter_map(|visit| visit.known.yielded_to)
+            .filter(|response| {
+                response.identity.is_some_and(|identity| identity.cluster == self.replica.cluster())
+            })
+            .filter_map(|response| response.view.yielded_to)
             .find(|older| !self.replica.config().other_clusters.contains(older));
         if let Some(older) = older {
-            self.replica.yielded().begin(older);
+            self.replica.yielded().yield_to(older);
         }
     }
 
@@ -130,55 +136,56 @@ impl HealthMonitor {
             && matches!(self.replica.with_view(|rows, _| read::has_logins(rows)), Ok(Ok(false)))
     }
 
-    async fn probe_join_addresses(&self, calls: &JoinClient) -> Vec<Trouble> {
-        let named = self.introductions.join_addresses().await;
+    async fn probe_join_addresses(&self, client: &JoinClient) -> Vec<Trouble> {
+        let addresses = self.introductions.join_addresses().await;
         let members = self.replica.peers().addresses().all();
-        let visits = named.iter().map(async |address| {
-            let mut visit = calls.probe(address, PROBE_TIMEOUT).await.ok()?;
+        let responses = addresses.iter().map(async |address| {
+            let mut response = client.probe(address, PROBE_TIMEOUT).await.ok()?;
             if members.contains(address) {
                 // This address now belongs to another cluster. That is reported, but stops no
                 // logins.
-                visit.known.begins_at = None;
+                response.view.begins_at = None;
             }
-            self.meet(address, &visit)
+            self.evaluate_probe(address, &response)
         });
-        join_all(visits).await.into_iter().flatten().collect()
+        join_all(responses).await.into_iter().flatten().collect()
     }
 
     fn yields_to(&self, cluster: ClusterId, other: &ClusterView) -> bool {
         // An older release doesn't report its age.
         let Some(begins_at) = other.begins_at else { return false };
         let base = self.replica.progress().base.load(Ordering::Acquire);
-        let own = ClusterAge::of(self.replica.cluster(), base);
+        let own_age = ClusterAge::new(self.replica.cluster(), base);
         let has_served = self.has_served();
         let tenants = self.replica.with_view(|rows, _| read::tenants(rows, None, 1));
         let is_empty = has_served && matches!(tenants, Ok(Ok(found)) if found.is_empty());
-        own.is_younger_than(ClusterAge::of(cluster, begins_at))
+        own_age.is_younger_than(ClusterAge::new(cluster, begins_at))
             && (other.serves || (is_empty && other.leader.is_some()))
     }
 
     /// Handles a probe response, and yields if this cluster is a duplicate of the probed cluster.
     /// Returns the problem to report, if any.
-    fn meet(&self, address: &str, visit: &ProbeAnswer) -> Option<Trouble> {
-        let cluster = visit.identity.filter(|_| visit.formed)?.cluster;
+    fn evaluate_probe(&self, address: &str, response: &ProbeResponse) -> Option<Trouble> {
+        let cluster = response.identity.filter(|_| response.formed)?.cluster;
         if cluster == self.replica.cluster()
             || self.replica.config().other_clusters.contains(&cluster)
         {
             return None;
         }
-        let is_younger = self.yields_to(cluster, &visit.known);
-        let is_double = is_younger
+        let is_younger = self.yields_to(cluster, &response.view);
+        let is_duplicate = is_younger
             && self.replica.progress().base.load(Ordering::Acquire) == 0
-            && (visit.known.has_logins || self.has_no_logins());
-        if is_double {
-            self.replica.yielded().begin(cluster);
+            && (response.view.has_logins || self.has_no_logins());
+        if is_duplicate {
+            self.replica.yielded().yield_to(cluster);
         }
-        if is_double || !is_younger {
-            let what = format!("{address}, listed in join, belongs to another cluster, {cluster}");
+        if is_duplicate || !is_younger {
+            let message =
+                format!("{address}, listed in join, belongs to another cluster, {cluster}");
             let advice = "stop the unwanted cluster, or correct join";
-            return Some(Trouble::new(TroubleKind::OtherCluster, what, advice));
+            return Some(Trouble::new(TroubleKind::OtherCluster, message, advice));
         }
-        let what = format!(
+        let message = format!(
             "logins are refused: {address}, which join names, belongs to an older cluster, \
              {cluster}"
         );
@@ -186,6 +193,6 @@ impl HealthMonitor {
             "stop the cluster that lacks your newest logins and logouts, which is the older one if \
              this one replaces it; to keep both, set other_clusters to {cluster}"
         );
-        Some(Trouble::new(TroubleKind::OlderCluster, what, &advice))
+        Some(Trouble::new(TroubleKind::OlderCluster, message, &advice))
     }
 }

@@ -18,9 +18,9 @@ use crate::types::severity::Severity;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// A member that lags by more entries than this is reported as behind.
-const LAG_MAX: u64 = 10_000;
+const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Offset between the hosts' clocks and the cluster's clock at which a problem is reported.
-const CLOCKS_APART_MS: u64 = 10_000;
+const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
 
 /// A cluster of fewer voters stops if one of them fails.
 const VOTERS_MIN: usize = 3;
@@ -89,7 +89,7 @@ pub enum Problem {
     ConnectionsExhausted { connections_max: usize },
     /// A problem that a node has reported about itself. `node` is `None` for this node.
     #[error("{}{trouble}", node.map(|node| format!("node {node}: ")).unwrap_or_default())]
-    Own { node: Option<NodeId>, trouble: Trouble },
+    SelfReported { node: Option<NodeId>, trouble: Trouble },
     /// All hosts' clocks have jumped. The cluster's clock is ahead of them by this much.
     #[error(
         "the hosts' clocks are {} s {} the cluster's, which does not follow their jumps",
@@ -132,10 +132,10 @@ impl Problem {
             Self::MemberClock { .. } => ("member_clock", READY),
             Self::FewVoters { .. } => ("few_voters", READY),
             Self::ConnectionsExhausted { .. } => ("connections_exhausted", READY),
-            Self::Own { trouble, .. } if trouble.kind == TroubleKind::OlderCluster => {
+            Self::SelfReported { trouble, .. } if trouble.kind == TroubleKind::OlderCluster => {
                 (trouble.kind.name(), UNREADY)
             }
-            Self::Own { trouble, .. } => (trouble.kind.name(), READY),
+            Self::SelfReported { trouble, .. } => (trouble.kind.name(), READY),
             Self::ClocksApart { .. } => ("clocks_apart", READY),
             Self::ClockJumped(_) => ("clock_jumped", READY),
         }
@@ -156,7 +156,7 @@ impl Problem {
     /// How severe the problem is.
     #[must_use]
     pub fn severity(&self) -> Severity {
-        if let Self::Own { trouble, .. } = self {
+        if let Self::SelfReported { trouble, .. } = self {
             return trouble.kind.severity();
         }
         if self.makes_unready() || matches!(self, Self::WritesRefused(_)) {
@@ -177,7 +177,7 @@ impl Problem {
             | Self::MemberSilent { node, .. }
             | Self::MemberBehind { node, .. }
             | Self::MemberClock { node, .. } => Some(*node),
-            Self::Own { node, .. } => *node,
+            Self::SelfReported { node, .. } => *node,
             _ => None,
         }
     }
@@ -185,7 +185,7 @@ impl Problem {
     /// Returns advice for the operator.
     #[must_use]
     pub fn advice(&self) -> String {
-        let words = match self {
+        let advice = match self {
             Self::Stopping => "use another node",
             Self::Failed(_) => "check its disk and its log, then restart or replace it",
             Self::Fenced(_) => "replace it: remove it, empty its data directory, and add it again",
@@ -219,28 +219,28 @@ impl Problem {
             Self::ConnectionsExhausted { .. } => {
                 "raise connections_max, or let clients close idle connections"
             }
-            Self::Own { trouble, .. } => return trouble.advice.clone(),
+            Self::SelfReported { trouble, .. } => return trouble.advice.clone(),
             Self::ClocksApart { .. } => "check their time service",
             Self::ClockJumped(_) => {
                 "if the hosts' clocks were wrong, correct them within ten minutes, or run jeton \
                  cluster set-clock-back"
             }
         };
-        words.to_owned()
+        advice.to_owned()
     }
 }
 
 /// Returns all problems, the most severe first.
 pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem> {
-    let unready = why_not_ready(status, config.timers.patience());
-    if let Some(own @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
+    let unready = readiness_problem(status, config.timers.readiness_timeout());
+    if let Some(fatal @ (Problem::Removed | Problem::Failed(_) | Problem::Fenced(_))) = unready {
         // This node's view of the cluster is useless then.
-        return vec![own];
+        return vec![fatal];
     }
     let refused = status.writes_refused.map(Problem::WritesRefused);
     let voters = || status.members.iter().filter(|member| member.voter);
-    let heard = voters().filter(|member| member.health.silent_ms.is_none());
-    let has_majority = heard.count() * 2 > voters().count();
+    let reachable = voters().filter(|member| member.health.silent_ms.is_none());
+    let has_majority = reachable.count() * 2 > voters().count();
     let members = status.members.iter().filter(|member| member.id != status.node);
     let members = members.filter_map(|member| {
         let node = member.id;
@@ -250,7 +250,7 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
             let silent = Duration::from_millis(silent_ms);
             return Some(Problem::MemberSilent { node, addr, silent, has_majority });
         }
-        let behind = member.health.lag_entries.filter(|lag| *lag > LAG_MAX);
+        let behind = member.health.lag_entries.filter(|lag| *lag > LAG_ENTRIES_MAX);
         let behind = behind.map(|lag| Problem::MemberBehind { node, lag });
         let clock = member.health.clock_skew_ms.filter(skewed);
         behind.or_else(|| clock.map(|skew_ms| Problem::MemberClock { node, skew_ms }))
@@ -259,13 +259,14 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
     let full = full.filter(|member| status.writes_refused != Some(member.id));
     let voters = status.members.iter().filter(|member| member.voter).count();
     let members_count = status.members.len();
-    let few = Problem::FewVoters { voters, members: members_count };
-    let few = (members_count >= VOTERS_MIN && voters < VOTERS_MIN).then_some(few);
-    let own = status.troubles.iter().map(|(node, trouble)| Problem::Own {
+    let few_voters = Problem::FewVoters { voters, members: members_count };
+    let few_voters = (members_count >= VOTERS_MIN && voters < VOTERS_MIN).then_some(few_voters);
+    let self_reported = status.troubles.iter().map(|(node, trouble)| Problem::SelfReported {
         node: (*node != status.node).then_some(*node),
         trouble: trouble.clone(),
     });
-    let apart = status.cluster_clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCKS_APART_MS);
+    let apart =
+        status.cluster_clock_ahead_ms.filter(|ms| ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS);
     let apart = apart.map(|ahead_ms| Problem::ClocksApart { ahead_ms });
     let jumped = status.clock_jump > PLANNED_STOP_MAX;
     let jumped = jumped.then_some(Problem::ClockJumped(status.clock_jump));
@@ -274,8 +275,8 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
         .chain(refused)
         .chain(members)
         .chain(full.map(|member| Problem::DiskFull(member.id)))
-        .chain(few)
-        .chain(own)
+        .chain(few_voters)
+        .chain(self_reported)
         .chain(apart)
         .chain(jumped)
         .collect();
@@ -284,27 +285,31 @@ pub(crate) fn find_problems(status: &Status, config: &NodeConfig) -> Vec<Problem
 }
 
 /// Returns why the node is not ready, if it isn't. `timeout` must be longer than a normal election.
-fn why_not_ready(status: &Status, patience: Duration) -> Option<Problem> {
+fn readiness_problem(status: &Status, timeout: Duration) -> Option<Problem> {
     match &status.health {
         Health::Serving => {}
         Health::ClockSkewed { skew_ms } => return Some(Problem::ClockSkewed { skew_ms: *skew_ms }),
-        Health::Fenced(why) => return Some(Problem::Fenced(Arc::clone(why))),
-        Health::Failed(why) => return Some(Problem::Failed(Arc::clone(why))),
+        Health::Fenced(reason) => return Some(Problem::Fenced(Arc::clone(reason))),
+        Health::Failed(reason) => return Some(Problem::Failed(Arc::clone(reason))),
         Health::Stopping => return Some(Problem::Stopping),
         Health::Removed(_) => return Some(Problem::Removed),
     }
-    let lately = |age: Option<Duration>| age.is_some_and(|age| age < patience);
-    if lately(status.proven) {
+    let is_recent = |age: Option<Duration>| age.is_some_and(|age| age < timeout);
+    if is_recent(status.read_proof_age) {
         return None;
     }
-    let started = status.proven.is_none() && status.up < patience;
+    let just_started = status.read_proof_age.is_none() && status.uptime < timeout;
     Some(match status.leader {
         None => Problem::NoLeader,
-        Some(_) if started => Problem::CatchingUp,
-        Some(_) if lately(status.confirmed) && status.proven.is_none() => Problem::CatchingUp,
-        Some(_) if lately(status.confirmed) => Problem::Behind { disk_full: !status.log_has_room },
+        Some(_) if just_started => Problem::CatchingUp,
+        Some(_) if is_recent(status.leader_confirmation_age) && status.read_proof_age.is_none() => {
+            Problem::CatchingUp
+        }
+        Some(_) if is_recent(status.leader_confirmation_age) => {
+            Problem::Behind { disk_full: !status.log_has_capacity }
+        }
         Some(leader) if leader == status.node => Problem::NoMajority,
-        Some(leader) if lately(status.answered) => Problem::LeaderAlone(leader),
+        Some(leader) if is_recent(status.leader_response_age) => Problem::LeaderAlone(leader),
         Some(leader) => Problem::LeaderSilent(leader),
     })
 }
@@ -335,19 +340,19 @@ mod tests {
             | Problem::MemberClock { .. }
             | Problem::FewVoters { .. }
             | Problem::ConnectionsExhausted { .. }
-            | Problem::Own { .. }
+            | Problem::SelfReported { .. }
             | Problem::ClocksApart { .. }
             | Problem::ClockJumped(_) => {}
         };
-        let own = TroubleKind::ALL.map(|kind| Problem::Own {
+        let self_reported = TroubleKind::ALL.map(|kind| Problem::SelfReported {
             node: None,
             trouble: Trouble::new(kind, String::new(), ""),
         });
-        let why: Arc<str> = "why".into();
+        let reason: Arc<str> = "why".into();
         let mut all = vec![
             Problem::Stopping,
-            Problem::Failed(Arc::clone(&why)),
-            Problem::Fenced(why),
+            Problem::Failed(Arc::clone(&reason)),
+            Problem::Fenced(reason),
             Problem::Removed,
             Problem::NoLeader,
             Problem::NoMajority,
@@ -369,19 +374,19 @@ mod tests {
             Problem::FewVoters { voters: 1, members: 3 },
             Problem::ConnectionsExhausted { connections_max: 1 },
         ];
-        all.extend(own);
+        all.extend(self_reported);
         all.extend([Problem::ClocksApart { ahead_ms: 1 }, Problem::ClockJumped(DurationMs(1))]);
         all
     }
 
     #[test]
-    fn the_documented_problems_are_those_that_there_are() {
+    fn documented_problems_match_the_code() {
         let page = include_str!("../../../../docs/reference/health.md");
         let rows = page.lines().filter(|line| line.contains("| critical |"));
         let rows = rows.chain(page.lines().filter(|line| line.contains("| warning |")));
         let documented: Vec<String> =
             rows.map(|line| line.split(" | ").take(3).collect::<Vec<_>>().join(" | ")).collect();
-        let mut judged: Vec<String> = one_of_each()
+        let mut actual: Vec<String> = one_of_each()
             .iter()
             .map(|problem| {
                 let severity = match problem.severity() {
@@ -392,7 +397,7 @@ mod tests {
                 format!("| `{}` | {severity} | {ready}", problem.kind())
             })
             .collect();
-        judged.sort_by_key(|row| row.contains("| warning |"));
-        assert_eq!(documented, judged);
+        actual.sort_by_key(|row| row.contains("| warning |"));
+        assert_eq!(documented, actual);
     }
 }

@@ -11,20 +11,20 @@ use tokio::time::Instant;
 
 use super::HealthMonitor;
 use super::round_trips::RoundTrips;
-use crate::peer::handler::{HealthReport, ReportAnswer};
-use crate::replica::digests::differs;
+use crate::peer::handler::{HealthReport, ReportResponse};
+use crate::replica::digests::first_mismatch;
 use crate::types::NodeId;
 use crate::types::leadership::Role;
 
 /// Interval of a member's reports to the leader.
-pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before retrying a failed report. It is short, because a new leader needs reports to
 /// establish the time.
-const REPORT_RETRY: Duration = Duration::from_millis(50);
+const REPORT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A member that has not reported for this long is logged as gone.
-const ABSENT_AFTER: Duration = Duration::from_secs(3);
+const MEMBER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of digests in one report.
-const DIGESTS_SENT: usize = 16;
+const DIGESTS_PER_REPORT: usize = 16;
 
 /// Members that don't report to the leader.
 #[derive(Default)]
@@ -49,51 +49,55 @@ impl HealthMonitor {
             }
             let reported = match role {
                 Role::Leader => {
-                    let answer = self.evaluate_report(self.own_report());
-                    self.compaction.turn.note_answer(answer.base_turn_taken);
+                    let response = self.evaluate_report(self.own_report());
+                    self.compaction.permit.record_response(response.base_turn_taken);
                     self.log_absent_members(&mut absent);
                     true
                 }
                 Role::Follower { leader, member } => {
                     let sent = Instant::now();
                     let report = self.replica.peers().report(leader, &member, self.own_report());
-                    let answer = tokio::select! {
+                    let response = tokio::select! {
                         biased;
                         // A new leader doesn't know the time before a majority has reported, and
                         // the old one may never respond.
                         changed = leadership.changed() => {
                             if changed.is_ok() { continue } else { return }
                         }
-                        answer = report => answer,
+                        response = report => response,
                     };
-                    match &answer {
-                        Ok(answer) => {
-                            if let Some(median) = answer.median {
-                                self.replica.stamps().learn(median, answer.clock);
+                    match &response {
+                        Ok(response) => {
+                            if let Some(median) = response.median {
+                                self.replica.stamps().update_from_leader(median, response.clock);
                             }
-                            round_trips.note(sent, &self.replica.config().timers);
-                            let cluster = answer.cluster.clone();
-                            self.replica.liveness().note_leader(leader, cluster, Instant::now());
-                            self.compare_with_majority(answer);
-                            self.compaction.turn.note_answer(answer.base_turn_taken);
+                            round_trips.record(sent, &self.replica.config().timers);
+                            let cluster = response.cluster.clone();
+                            self.replica.liveness().record_leader_response(
+                                leader,
+                                cluster,
+                                Instant::now(),
+                            );
+                            self.compare_with_majority(response);
+                            self.compaction.permit.record_response(response.base_turn_taken);
                         }
                         Err(error) => {
                             tracing::debug!(%error, "the leader did not accept this node's report")
                         }
                     }
-                    self.introductions.note_report(&answer);
-                    answer.is_ok()
+                    self.introductions.record_report_response(&response);
+                    response.is_ok()
                 }
                 Role::Nobody => true,
             };
-            let pause = if reported { REPORT_EVERY } else { REPORT_RETRY };
+            let delay = if reported { REPORT_INTERVAL } else { REPORT_RETRY_DELAY };
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
                 // The leader has to stop commands that add data before the rest of the log is used
                 // up.
                 changed = log_full.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
@@ -105,10 +109,13 @@ impl HealthMonitor {
         let members = self.replica.leadership().members;
         absent.nodes.retain(|node| members.iter().any(|(id, _)| id == node));
         for (node, member) in members.iter().filter(|(node, _)| *node != self.replica.id()) {
-            let reported =
-                self.replica.stamps().reported_at(*node).map_or(since, |at| at.max(since));
+            let reported = self
+                .replica
+                .stamps()
+                .reported_at(*node)
+                .map_or(since, |reported_at| reported_at.max(since));
             let peer = member.peer_addr.as_str();
-            if now.saturating_duration_since(reported) >= ABSENT_AFTER {
+            if now.saturating_duration_since(reported) >= MEMBER_ABSENCE_TIMEOUT {
                 if absent.nodes.insert(*node) {
                     tracing::warn!(node, peer, "a member does not answer: it is down or cut off");
                 }
@@ -124,22 +131,23 @@ impl HealthMonitor {
         // one of these locks while it waits for the other.
         let status = self.status();
         let candidacy = Some(self.candidacy(status.ready()));
-        let chosen = self.replica.chosen().term(self.replica.id(), &self.replica.leadership());
-        let own = status.members.into_iter().find(|member| member.id == self.replica.id());
-        let report = own.map(|own| own.health.report).unwrap_or_default();
+        let chosen =
+            self.replica.chosen_leader().term(self.replica.id(), &self.replica.leadership());
+        let own_status = status.members.into_iter().find(|member| member.id == self.replica.id());
+        let report = own_status.map(|own_status| own_status.health.report).unwrap_or_default();
         let wall = self.replica.wall_clock();
         let troubles = self.own_troubles();
-        let applied = self.replica.applied_now();
+        let applied = self.replica.applied_index();
         let digests = self.replica.progress().digests.lock();
-        let skipped = digests.len().saturating_sub(DIGESTS_SENT);
+        let skipped = digests.len().saturating_sub(DIGESTS_PER_REPORT);
         HealthReport {
             node: self.replica.id(),
             wall,
-            clock: self.replica.stamps().to_send(),
+            clock: self.replica.stamps().certain_cluster_time(),
             applied,
             digests: digests.iter().skip(skipped).copied().collect(),
             level: self.replica.progress().levels.known,
-            disk_full: self.space.short_of_own_space(),
+            disk_full: self.space.is_out_of_space(),
             wants_vote: self.membership.wants_vote(),
             incarnation: Some(self.introductions.incarnation()),
             certificate: None,
@@ -148,55 +156,60 @@ impl HealthMonitor {
             report,
             candidacy,
             chosen_term: chosen.unwrap_or(0),
-            wants_base_turn: self.compaction.turn.is_wanted(),
+            wants_base_turn: self.compaction.permit.is_wanted(),
         }
     }
 
     /// Processes a member's report on the leader, and returns the response.
-    pub(crate) fn evaluate_report(&self, report: HealthReport) -> ReportAnswer {
+    pub(crate) fn evaluate_report(&self, report: HealthReport) -> ReportResponse {
         let now = Instant::now();
         let node = report.node;
         let leadership = self.replica.leadership();
         let configs = Arc::clone(&leadership.configs);
-        self.replica.stamps().report_all(node, report.wall, report.clock, now);
+        self.replica.stamps().report_clocks(node, report.wall, report.clock, now);
         if let (Some(incarnation), Some(names)) = (report.incarnation, &report.certificate)
-            && self.introductions.believes(node, incarnation)
+            && self.introductions.accepts_incarnation(node, incarnation)
         {
-            self.names.note(node, names.clone());
+            self.names.record_presented(node, names.clone());
         }
-        let (agreed, dispute) = self.replica.note_digests(&report, &configs);
-        self.replica.chosen().note_report(self.replica.id(), &leadership, report.chosen_term);
-        let base_turn_taken = self.compaction.turn.note_report(node, report.wants_base_turn);
-        self.replica.liveness().note(report, now);
+        let (agreed, dispute) = self.replica.record_digests(&report, &configs);
+        self.replica.chosen_leader().record_report(
+            self.replica.id(),
+            &leadership,
+            report.chosen_term,
+        );
+        let base_turn_taken = self.compaction.permit.record_report(node, report.wants_base_turn);
+        self.replica.liveness().record_report(report, now);
         let full = self.replica.liveness().recent_reports(now, |report| report.disk_full);
-        self.space.note_reports(&full, &configs);
+        self.space.record_reports(&full, &configs);
         self.replica.progress().levels.reported.notify_one();
         // The cluster's clock has to advance also while there are no writes and reads.
         self.replica.stamp(now);
         let median = self.replica.stamps().median(&configs);
         let known_address =
-            self.replica.peers().addresses().of(node).map(|member| member.peer_addr);
+            self.replica.peers().addresses().get(node).map(|member| member.peer_addr);
         let cluster = (node != self.replica.id()).then(|| self.cluster_health(&leadership));
-        let clock = self.replica.stamps().to_send();
-        let answer =
-            ReportAnswer { median, clock, agreed, known_address, cluster, base_turn_taken };
+        let clock = self.replica.stamps().certain_cluster_time();
+        let response =
+            ReportResponse { median, clock, agreed, known_address, cluster, base_turn_taken };
         if let Some(position) = dispute {
             self.replica.fence(format!("no majority agrees on the state at position {position}"));
         }
-        self.compare_with_majority(&answer);
+        self.compare_with_majority(&response);
         self.writes.wake_batcher();
-        answer
+        response
     }
 
     /// Compares this node's clock and digests with those of the majority.
-    fn compare_with_majority(&self, answer: &ReportAnswer) {
-        if answer.median.is_some()
-            && let Some(skew_ms) = self.replica.stamps().own_skew()
+    fn compare_with_majority(&self, response: &ReportResponse) {
+        if response.median.is_some()
+            && let Some(skew_ms) = self.replica.stamps().local_skew()
         {
-            self.replica.note_clock_skew(skew_ms);
+            self.replica.record_clock_skew(skew_ms);
         }
-        let ours: Vec<_> = self.replica.progress().digests.lock().iter().copied().collect();
-        if let Some(position) = differs(ours, &answer.agreed) {
+        let local_digests: Vec<_> =
+            self.replica.progress().digests.lock().iter().copied().collect();
+        if let Some(position) = first_mismatch(local_digests, &response.agreed) {
             self.replica
                 .fence(format!("its state at position {position} differs from a majority's"));
         }

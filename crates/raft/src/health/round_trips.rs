@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::config::Timers;
 
 /// Number of consecutive slow round trips that trigger the advice, so that load spikes are ignored.
-const ROUND_TRIPS_COUNTED: usize = 5;
+const SAMPLE_WINDOW: usize = 5;
 
 /// The latest round trips to the leader.
 #[derive(Default)]
@@ -21,24 +21,24 @@ pub(crate) struct RoundTrips {
 
 impl RoundTrips {
     /// Records a round trip that began at `sent`. Logs which timers to set if they are too short.
-    pub(crate) fn note(&mut self, sent: Instant, timers: &Timers) {
+    pub(crate) fn record(&mut self, sent: Instant, timers: &Timers) {
         if let Some(advice) = self.advise(sent.elapsed(), timers) {
             tracing::warn!("{advice}");
         }
     }
 
-    fn advise(&mut self, took: Duration, timers: &Timers) -> Option<String> {
-        self.latest.push_back(took);
-        if self.latest.len() > ROUND_TRIPS_COUNTED {
+    fn advise(&mut self, round_trip: Duration, timers: &Timers) -> Option<String> {
+        self.latest.push_back(round_trip);
+        if self.latest.len() > SAMPLE_WINDOW {
             self.latest.pop_front();
         }
         let quickest = *self.latest.iter().min()?;
-        let known = self.latest.len() == ROUND_TRIPS_COUNTED;
-        if self.advised || !known || quickest <= timers.round_trip_max() {
+        let is_window_full = self.latest.len() == SAMPLE_WINDOW;
+        if self.advised || !is_window_full || quickest <= timers.round_trip_max() {
             return None;
         }
         self.advised = true;
-        let what_to_do = if quickest <= Timers::REGIONS.round_trip_max() {
+        let advice = if quickest <= Timers::REGIONS.round_trip_max() {
             "set timing = \"regions\" on all nodes, and no heartbeat_ms".to_owned()
         } else {
             let heartbeat = quickest.as_millis() * 2 + 50;
@@ -50,7 +50,7 @@ impl RoundTrips {
             )
         };
         Some(format!(
-            "round trips to the leader take {} ms, but the timers allow {} ms: {what_to_do}",
+            "round trips to the leader take {} ms, but the timers allow {} ms: {advice}",
             quickest.as_millis(),
             timers.round_trip_max().as_millis()
         ))
@@ -69,17 +69,20 @@ mod tests {
     }
 
     #[test]
-    fn timers_that_are_too_short_are_logged_once_and_by_name() {
-        let said = advice(&Timers::LOCAL, &[75; 100]);
-        assert_eq!(said.len(), 1, "{said:?}");
-        assert!(said[0].contains("take 75 ms") && said[0].contains("allow 40 ms"), "{said:?}");
-        assert!(said[0].contains("timing = \"regions\""), "{said:?}");
-        let said = advice(&Timers::REGIONS, &[300; 100]);
-        assert!(said[0].contains("heartbeat_ms to 650"), "{said:?}");
+    fn too_short_timers_are_logged_once_with_the_settings_to_change() {
+        let logged = advice(&Timers::LOCAL, &[75; 100]);
+        assert_eq!(logged.len(), 1, "{logged:?}");
+        assert!(
+            logged[0].contains("take 75 ms") && logged[0].contains("allow 40 ms"),
+            "{logged:?}"
+        );
+        assert!(logged[0].contains("timing = \"regions\""), "{logged:?}");
+        let logged = advice(&Timers::REGIONS, &[300; 100]);
+        assert!(logged[0].contains("heartbeat_ms to 650"), "{logged:?}");
     }
 
     #[test]
-    fn a_busy_moment_is_not_distance() {
+    fn latency_spikes_do_not_trigger_advice() {
         assert!(advice(&Timers::LOCAL, &[900, 800, 900, 700, 1, 900, 900, 900, 900, 2]).is_empty());
         assert!(advice(&Timers::REGIONS, &[200; 100]).is_empty());
     }

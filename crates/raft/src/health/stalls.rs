@@ -10,11 +10,11 @@ use super::HealthMonitor;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How often the node samples its scheduling delay.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const STALL_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Time constant of the moving average of stalled time.
-const LATELY: Duration = Duration::from_secs(20);
+const STALL_AVERAGING_WINDOW: Duration = Duration::from_secs(20);
 /// Beyond this share of lost time, the host is reported as a problem.
-const PERCENT_MAX: u32 = 40;
+const STALL_PERCENT_MAX: u32 = 40;
 
 /// How much of the time the node did not run, in percent.
 #[derive(Default)]
@@ -23,20 +23,21 @@ pub(crate) struct Stalls(AtomicU32);
 impl Stalls {
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         let percent = self.0.load(Ordering::Relaxed);
-        (percent > PERCENT_MAX).then(|| {
-            let what = format!("its host did not let it run for {percent} % of the last minutes");
+        (percent > STALL_PERCENT_MAX).then(|| {
+            let message =
+                format!("its host did not let it run for {percent} % of the last minutes");
             let advice = "check the load of that host; if this node leads, move leadership (jeton \
                           cluster transfer-leader)";
-            Trouble::new(TroubleKind::HostStalls, what, advice)
+            Trouble::new(TroubleKind::HostStalls, message, advice)
         })
     }
 }
 
 /// Returns the moving average of stalled time after a sample that was `late` behind schedule.
-fn after(share: f64, late: Duration) -> f64 {
-    let took = CHECK_EVERY + late;
-    let weight = 1.0 - (-took.as_secs_f64() / LATELY.as_secs_f64()).exp();
-    share + weight * (late.as_secs_f64() / took.as_secs_f64() - share)
+fn update_average(share: f64, late: Duration) -> f64 {
+    let elapsed = STALL_SAMPLE_INTERVAL + late;
+    let weight = 1.0 - (-elapsed.as_secs_f64() / STALL_AVERAGING_WINDOW.as_secs_f64()).exp();
+    share + weight * (late.as_secs_f64() / elapsed.as_secs_f64() - share)
 }
 
 impl HealthMonitor {
@@ -44,10 +45,10 @@ impl HealthMonitor {
     pub(crate) async fn run_stalls(&self) {
         let mut share = 0.0;
         loop {
-            let due = Instant::now() + CHECK_EVERY;
+            let due = Instant::now() + STALL_SAMPLE_INTERVAL;
             sleep_until(due).await;
-            self.replica.standstills().look();
-            share = after(share, due.elapsed());
+            self.replica.stalls().poll();
+            share = update_average(share, due.elapsed());
             self.stalls.0.store((share * 100.0) as u32, Ordering::Relaxed);
         }
     }
@@ -58,9 +59,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_that_stands_still_again_and_again_is_noticed_and_one_pause_is_not() {
+    fn repeated_stalls_are_detected_but_a_single_stall_is_not() {
         let late = |share, ms, times| {
-            (0..times).fold(share, |share, _| after(share, Duration::from_millis(ms)))
+            (0..times).fold(share, |share, _| update_average(share, Duration::from_millis(ms)))
         };
         assert!(late(0.0, 300, 60) > 0.5, "300 of 400 ms for 24 s");
         let pause = late(0.0, 3_000, 1);

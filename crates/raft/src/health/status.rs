@@ -15,7 +15,7 @@ use super::backlog::Backlog;
 use super::problem::{self, Problem};
 use crate::peer::handler::MemberHealth;
 use crate::read::local_checks::LocalCheckStatus;
-use crate::types::durations::Stages;
+use crate::types::durations::StageLatencies;
 use crate::types::node_health::Health;
 use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
@@ -57,15 +57,15 @@ pub struct Status {
     /// Problems that members have reported about themselves, this node's first.
     pub troubles: Vec<(NodeId, Trouble)>,
     /// How long this process has been running the node.
-    pub up: Duration,
+    pub uptime: Duration,
     /// Time since this node last proved that it could serve a linearizable read; `None` if it never
     /// has since its start.
-    pub proven: Option<Duration>,
+    pub read_proof_age: Option<Duration>,
     /// Time since a majority confirmed a leader to this node, whether or not the node had applied
     /// everything committed by then.
-    pub confirmed: Option<Duration>,
+    pub leader_confirmation_age: Option<Duration>,
     /// Time since a leader last responded to this node's report. Set only on followers.
-    pub answered: Option<Duration>,
+    pub leader_response_age: Option<Duration>,
     /// Difference between this node's clock and the median of the voters', in milliseconds.
     /// Positive: it is ahead.
     pub clock_skew_ms: Option<i64>,
@@ -77,7 +77,7 @@ pub struct Status {
     pub writes_refused: Option<NodeId>,
     /// Whether the log accepts entries. A follower with a full disk stops accepting them at some
     /// point, and falls behind.
-    pub log_has_room: bool,
+    pub log_has_capacity: bool,
     /// Difference between the cluster's clock and the median of the voters' clocks, in
     /// milliseconds. Positive if the cluster's clock is ahead.
     pub cluster_clock_ahead_ms: Option<i64>,
@@ -118,7 +118,7 @@ pub struct Status {
     /// Number of read-index rounds since this node started. A round serves all waiting reads.
     pub read_rounds: u64,
     /// Latencies of the stages of operations since this node started.
-    pub stages: Stages,
+    pub stages: StageLatencies,
     /// The status of local checks on this node.
     pub local_checks: LocalCheckStatus,
 }
@@ -170,7 +170,7 @@ impl HealthMonitor {
         let members = self.members(&leadership);
         // Take each lock in a separate statement. A guard in the struct literal below would live
         // until its end, and could deadlock with the threads that apply entries and send reports.
-        let applied = self.replica.applied_now();
+        let applied = self.replica.applied_index();
         let digests = self.replica.progress().digests.lock().iter().copied().collect();
         let health = self.replica.health();
         let clock_jump = self.replica.clock_jump().map_or(DurationMs(0), |jump| jump.span());
@@ -178,7 +178,7 @@ impl HealthMonitor {
         let base = self.replica.state().base().map(|base| (base.marker.index, base.bytes));
         let (proven, confirmed) = self.reads.last_proof();
         let keys = self.replica.disk().encryption().and_then(|encrypted| encrypted.change());
-        let changing = keys.filter(|change| !change.is_complete());
+        let key_change = keys.filter(|change| !change.is_complete());
         let [batches, commands, collapsed] = self.writes.counts();
         let (bases, base_time) = self.compaction.bases_built();
         let local_checks = self.writes.local_checks().status();
@@ -199,21 +199,21 @@ impl HealthMonitor {
             health,
             problems: Vec::new(),
             troubles: self.troubles(&leadership),
-            up: self.replica.liveness().up(),
-            proven: proven.map(|at| at.elapsed()),
-            confirmed: confirmed.map(|at| at.elapsed()),
-            answered: self.replica.liveness().answered_ago(),
+            uptime: self.replica.liveness().uptime(),
+            read_proof_age: proven.map(|instant| instant.elapsed()),
+            leader_confirmation_age: confirmed.map(|instant| instant.elapsed()),
+            leader_response_age: self.replica.liveness().leader_response_age(),
             writes_refused: self.writes_refused(&leadership),
-            disk_full: self.space.short_of_space(),
-            log_has_room: self.replica.log().has_room(0),
-            clock_skew_ms: self.replica.stamps().own_skew(),
+            disk_full: self.space.full_disk_node(),
+            log_has_capacity: self.replica.log().has_capacity(0),
+            clock_skew_ms: self.replica.stamps().local_skew(),
             cluster_clock_ahead_ms: self.replica.stamps().cluster_ahead_ms(),
             clock_jump,
             log: self.replica.log().stats(),
             disk_free: self.space.free(),
             encrypted: keys.is_some_and(|change| change.operator_key().is_some()),
             // Report at least 1 until the earlier keys are removed, which follows the last file.
-            files_to_replace: changing.map_or(0, |change| change.outdated().max(1)),
+            files_to_replace: key_change.map_or(0, |change| change.outdated().max(1)),
             overlay_bytes: self.replica.state().overlay_bytes(),
             checkpoint: self.replica.state().checkpointed(),
             base,
@@ -231,9 +231,9 @@ impl HealthMonitor {
         };
         status.problems = problem::find_problems(&status, self.replica.config());
         let report = self.describe.get().map(|describe| describe(&status));
-        let own = status.members.iter_mut().find(|member| member.id == self.replica.id());
-        if let (Some(own), Some(report)) = (own, report) {
-            own.health.report = report;
+        let own_status = status.members.iter_mut().find(|member| member.id == self.replica.id());
+        if let (Some(own_status), Some(report)) = (own_status, report) {
+            own_status.health.report = report;
         }
         status
     }

@@ -29,7 +29,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::health::HealthMonitor;
-use crate::peer::handler::{CallError, ForwardAnswers};
+use crate::peer::handler::{CallError, ForwardSink};
 use crate::replica::Replica;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
@@ -38,18 +38,18 @@ use crate::types::{Member, NodeId, Vote};
 
 /// Delay before the first voter campaigns, so that the other voters detect the leader's failure,
 /// too.
-const OTHERS_NOTICE_WITHIN: Duration = Duration::from_millis(5);
+const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(5);
 /// Delay before a broken stream is reopened. It is short, because the first call after a break may
 /// still use the broken connection, and only the next call finds the port closed.
-const REOPEN_PAUSE: Duration = Duration::from_millis(20);
+const STREAM_REOPEN_DELAY: Duration = Duration::from_millis(20);
 
 /// Notifies when a stream breaks. Nothing is sent on that stream.
-struct Lifeline(Mutex<Option<oneshot::Sender<()>>>);
+struct DisconnectNotifier(Mutex<Option<oneshot::Sender<()>>>);
 
-impl ForwardAnswers for Lifeline {
+impl ForwardSink for DisconnectNotifier {
     fn reply(&self, _tag: u64, _result: Result<Reply, ProposeError>) {}
 
-    fn broken(&self, _sent_anything: bool) {
+    fn on_closed(&self, _sent_anything: bool) {
         if let Some(broken) = self.0.lock().take() {
             // The receiver is gone if this node follows another leader by now.
             let _ = broken.send(());
@@ -63,51 +63,61 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
     // The vote and time of this node's election, if it was the most recent leader.
     let mut elected: Option<(Vote, Instant)> = None;
     loop {
-        let now = leadership.borrow_and_update().clone();
-        let vote = Vote::new_committed(now.term, replica.id());
-        elected = match now.role {
-            Role::Leader => elected.filter(|it| it.0 == vote).or(Some((vote, Instant::now()))),
+        let current = leadership.borrow_and_update().clone();
+        let vote = Vote::new_committed(current.term, replica.id());
+        elected = match current.role {
+            Role::Leader => {
+                elected.filter(|election| election.0 == vote).or(Some((vote, Instant::now())))
+            }
             Role::Follower { .. } => None,
             Role::Nobody => elected,
         };
         replica.liveness().set_leader_is_back(false);
         let replacing = async {
-            if let Role::Follower { leader, member } = &now.role
-                && now.is_voter(replica.id())
+            if let Role::Follower { leader, member } = &current.role
+                && current.is_voter(replica.id())
             {
                 loop {
                     tokio::select! {
                         biased;
-                        () = leader_is_gone(replica, monitor, *leader, member) => {}
-                        () = leader_is_silent(replica) => {}
+                        () = wait_for_closed_port(replica, monitor, *leader, member) => {}
+                        () = wait_for_heartbeat_timeout(replica) => {}
                     }
                     tracing::info!(
                         leader,
                         "the leader does not answer: the nodes elect another one"
                     );
                     replica.liveness().set_leader_is_back(false);
-                    let began = Instant::now();
-                    replace_leader(replica, &now, *leader).await;
+                    let started_at = Instant::now();
+                    replace_leader(replica, &current, *leader).await;
                     // Leave elections to openraft's timers until the leader makes contact again.
-                    while silence(replica).await.is_none_or(|it| it >= began.elapsed()) {
+                    while time_since_leader_contact(replica)
+                        .await
+                        .is_none_or(|elapsed| elapsed >= started_at.elapsed())
+                    {
                         sleep(replica.config().timers.heartbeat).await;
                     }
-                    let notices_silence = replica.config().timers.silence_max().is_some();
-                    replica.liveness().set_leader_is_back(notices_silence);
+                    let has_failover_timeout = replica.config().timers.failover_timeout().is_some();
+                    replica.liveness().set_leader_is_back(has_failover_timeout);
                 }
             }
-            if now.role == Role::Nobody
+            if current.role == Role::Nobody
                 && let Some((vote, since)) = elected
-                && replica.config().timers.silence_max().is_some_and(|it| since.elapsed() < it)
+                && replica
+                    .config()
+                    .timers
+                    .failover_timeout()
+                    .is_some_and(|timeout| since.elapsed() < timeout)
                 && !Fault::IdleWinner.is_planted()
             {
-                stand_again(replica, &now, vote).await;
+                campaign_again(replica, &current, vote).await;
                 elected = None;
             }
             std::future::pending::<()>().await;
         };
         // Another node leads, or the same one in another term, or the voters have changed.
-        let differs = |new: &Leadership| new.has_other_leader(&now) || new.configs != now.configs;
+        let differs =
+            |new: &Leadership| new.has_leader_changed(&current) || new.configs != current.configs;
         let replaced = async { leadership.wait_for(differs).await.map(drop) };
         tokio::select! {
             biased;
@@ -118,31 +128,31 @@ pub(crate) async fn run(replica: &Replica, monitor: &HealthMonitor) {
 }
 
 /// Returns when the leader's port is closed.
-async fn leader_is_gone(
+async fn wait_for_closed_port(
     replica: &Replica,
     monitor: &HealthMonitor,
     leader: NodeId,
     member: &Member,
 ) {
     loop {
-        let (broken, breaks) = oneshot::channel();
-        let answers = Arc::new(Lifeline(Mutex::new(Some(broken))));
-        let _stream = replica.peers().forward(leader, member, answers);
+        let (broken, broken_rx) = oneshot::channel();
+        let notifier = Arc::new(DisconnectNotifier(Mutex::new(Some(broken))));
+        let _stream = replica.peers().forward(leader, member, notifier);
         // A dropped sender also means that the stream broke.
-        let _ = breaks.await;
-        let asked = replica.peers().report(leader, member, monitor.own_report()).await;
-        if matches!(asked, Err(CallError::Closed { .. })) {
+        let _ = broken_rx.await;
+        let response = replica.peers().report(leader, member, monitor.own_report()).await;
+        if matches!(response, Err(CallError::Closed { .. })) {
             return;
         }
-        sleep(REOPEN_PAUSE).await;
+        sleep(STREAM_REOPEN_DELAY).await;
     }
 }
 
 /// Returns when the failover timeout passes without a heartbeat. Never returns if there is no such
 /// timeout.
-async fn leader_is_silent(replica: &Replica) {
-    while let Some(limit) = replica.config().timers.silence_max()
-        && let Some(silence) = silence(replica).await
+async fn wait_for_heartbeat_timeout(replica: &Replica) {
+    while let Some(limit) = replica.config().timers.failover_timeout()
+        && let Some(silence) = time_since_leader_contact(replica).await
     {
         if silence >= limit {
             return;
@@ -153,40 +163,41 @@ async fn leader_is_silent(replica: &Replica) {
 }
 
 /// Returns the time since the leader's last append or heartbeat.
-async fn silence(replica: &Replica) -> Option<Duration> {
-    let heard = replica.raft().with_raft_state(|state| state.vote_last_modified());
-    Some(heard.await.ok()??.elapsed())
+async fn time_since_leader_contact(replica: &Replica) -> Option<Duration> {
+    let last_contact = replica.raft().with_raft_state(|state| state.vote_last_modified());
+    Some(last_contact.await.ok()??.elapsed())
 }
 
-async fn replace_leader(replica: &Replica, now: &Leadership, gone: NodeId) {
+async fn replace_leader(replica: &Replica, current: &Leadership, lost_leader: NodeId) {
     // This request names the lost leader as its own successor. That transfers nothing, but
     // ends the lease that this node has granted.
     let vote = replica.raft().metrics().borrow_watched().vote;
-    let release = TransferLeaderRequest::new(vote, gone, None);
+    let release = TransferLeaderRequest::new(vote, lost_leader, None);
     if replica.raft().handle_transfer_leader(release).await.is_err() {
         return;
     }
-    let others = || now.voters().into_iter().filter(|voter| *voter != gone);
-    let candidates = replica.candidates().without(gone);
+    let others = || current.voters().into_iter().filter(|voter| *voter != lost_leader);
+    let candidates = replica.candidates().without(lost_leader);
     let order = |voter: NodeId| (candidates.rank(voter), voter);
-    let turn = replica.config().timers.round_trip_max();
+    let round_trip = replica.config().timers.round_trip_max();
     let count = |voters: usize| u32::try_from(voters).unwrap_or(u32::MAX);
     let rank = count(others().filter(|voter| order(*voter) < order(replica.id())).count());
-    let round = turn.saturating_mul(count(others().count()));
-    let until = Instant::now() + replica.config().timers.election_max;
-    sleep(OTHERS_NOTICE_WITHIN + turn * rank).await;
-    while Instant::now() < until && replica.raft().trigger().elect(true).await.is_ok() {
+    let round = round_trip.saturating_mul(count(others().count()));
+    let deadline = Instant::now() + replica.config().timers.election_max;
+    sleep(FIRST_CAMPAIGN_DELAY + round_trip * rank).await;
+    while Instant::now() < deadline && replica.raft().trigger().elect(true).await.is_ok() {
         sleep(round).await;
     }
 }
 
 /// Releases the leases of this node's lost leadership, and campaigns again. Waits for one round
 /// trip first, so that a viable rival can win.
-async fn stand_again(replica: &Replica, now: &Leadership, lost: Vote) {
-    let turn = replica.config().timers.round_trip_max();
-    let others = now.members.iter().filter(|(node, _)| *node != replica.id());
-    let released = others.map(|(node, member)| replica.peers().release(*node, member, lost, turn));
-    join(join_all(released), sleep(turn)).await;
+async fn campaign_again(replica: &Replica, current: &Leadership, lost: Vote) {
+    let round_trip = replica.config().timers.round_trip_max();
+    let others = current.members.iter().filter(|(node, _)| *node != replica.id());
+    let released =
+        others.map(|(node, member)| replica.peers().release_lease(*node, member, lost, round_trip));
+    join(join_all(released), sleep(round_trip)).await;
     if replica.health() != Health::Stopping {
         tracing::info!("this node was deposed just after its election: it stands again");
         // This fails only if consensus has stopped.

@@ -13,13 +13,13 @@ use crate::replica::Replica;
 /// Sends heartbeats while this node leads.
 pub(crate) async fn run(replica: &Replica) {
     let mut leadership = replica.watch_leadership();
-    let mut beats = interval(replica.config().timers.heartbeat);
-    beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = interval(replica.config().timers.heartbeat);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        if leadership.wait_for(|now| now.leads()).await.is_err() {
+        if leadership.wait_for(|current| current.is_leader()).await.is_err() {
             return;
         }
-        beats.tick().await;
+        ticks.tick().await;
         // An error means that consensus has stopped.
         if replica.raft().trigger().heartbeat().await.is_err() {
             return;

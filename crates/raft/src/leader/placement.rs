@@ -1,59 +1,63 @@
 //! Moves the leadership to the [best voter](crate::replica::candidates).
 //!
 //! Each transfer delays calls for a moment. So the leader moves only for a clear gain, to a voter
-//! that has been healthy for a while. It never undoes an operator's choice, and waits while the voters
-//! run different releases.
+//! that has been healthy for a while. It never undoes an operator's choice, and waits while the
+//! voters run different releases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::transfer::{LAG_MAX, LeaderTransfer};
-use crate::health::reports::REPORT_EVERY;
+use super::transfer::{LeaderTransfer, SUCCESSOR_LAG_MAX};
+use crate::health::reports::REPORT_INTERVAL;
 use crate::replica::Replica;
 use crate::types::NodeId;
 
 /// How long a voter must be the better candidate before leadership moves to it.
-const BETTER_FOR: Duration = Duration::from_secs(30);
+const PLACEMENT_DELAY: Duration = Duration::from_secs(30);
 
 /// Transfers leadership whenever this node leads and another voter is consistently better.
 pub(crate) async fn run(replica: &Replica, transfer: &LeaderTransfer) {
     let mut better_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     loop {
-        sleep(REPORT_EVERY).await;
-        if !may_move(replica) {
+        sleep(REPORT_INTERVAL).await;
+        if !may_transfer(replica) {
             better_since.clear();
             continue;
         }
         let candidates = replica.candidates();
-        let better = candidates.better_than(replica.id()).filter(|node| is_fit(replica, *node));
+        let better =
+            candidates.better_than(replica.id()).filter(|node| is_eligible(replica, *node));
         let since = |node| better_since.get(&node).copied().unwrap_or_else(Instant::now);
         better_since = better.map(|node| (node, since(node))).collect();
         let best =
             better_since.iter().min_by_key(|(node, since)| (candidates.rank(**node), **since));
-        if let Some((&heir, _)) = best.filter(|(_, since)| since.elapsed() >= BETTER_FOR) {
+        if let Some((&heir, _)) = best.filter(|(_, since)| since.elapsed() >= PLACEMENT_DELAY) {
             tracing::info!(
                 heir,
                 "the leader hands over to a voter with a better place or priority"
             );
             transfer.hand_over_to(heir).await;
             better_since.clear();
-            sleep(BETTER_FOR).await;
+            sleep(PLACEMENT_DELAY).await;
         }
     }
 }
 
-fn may_move(replica: &Replica) -> bool {
-    let now = replica.leadership();
-    if !now.leads() || now.is_changing() || replica.chosen().term(replica.id(), &now).is_some() {
+fn may_transfer(replica: &Replica) -> bool {
+    let leadership = replica.leadership();
+    if !leadership.is_leader()
+        || leadership.is_changing()
+        || replica.chosen_leader().term(replica.id(), &leadership).is_some()
+    {
         return false;
     }
     let release = |node| replica.liveness().last_report(node, |report| report.release.clone());
-    now.voters().into_iter().filter_map(release).collect::<BTreeSet<_>>().len() == 1
+    leadership.voters().into_iter().filter_map(release).collect::<BTreeSet<_>>().len() == 1
 }
 
-fn is_fit(replica: &Replica, node: NodeId) -> bool {
+fn is_eligible(replica: &Replica, node: NodeId) -> bool {
     replica.liveness().disk_full(node) == Some(false)
-        && replica.lag(node).is_some_and(|lag| lag <= LAG_MAX)
+        && replica.lag(node).is_some_and(|lag| lag <= SUCCESSOR_LAG_MAX)
 }

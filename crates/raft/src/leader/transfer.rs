@@ -8,7 +8,7 @@ use std::time::Duration;
 use jeton_core::ids::millis;
 use tokio::time::{Instant, timeout_at};
 
-use crate::health::reports::REPORT_EVERY;
+use crate::health::reports::REPORT_INTERVAL;
 use crate::read::Reads;
 use crate::replica::Replica;
 use crate::types::NodeId;
@@ -17,9 +17,9 @@ use crate::types::node_health::Health;
 use crate::write::disk_space::DiskSpace;
 
 /// Timeout of a transfer of leadership.
-const TRANSFER_WAIT: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum lag of a successor, in entries. A voter that lags more might not take over in time.
-pub(super) const LAG_MAX: u64 = 256;
+pub(super) const SUCCESSOR_LAG_MAX: u64 = 256;
 
 /// Transfers leadership to another voter: on request, at shutdown, or when this node is unhealthy.
 pub(crate) struct LeaderTransfer {
@@ -35,10 +35,12 @@ impl LeaderTransfer {
 
     /// Transfers leadership to the node that an operator has chosen, and waits until it leads.
     pub(crate) async fn choose_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
-        let now = self.replica.require_leader()?;
-        if now.is_voter(node) {
+        let current = self.replica.require_leader()?;
+        if current.is_voter(node) {
             // Record the choice first, so that the first report to the new leader contains it.
-            self.replica.chosen().note(node, now.term + u64::from(node != self.replica.id()));
+            self.replica
+                .chosen_leader()
+                .record(node, current.term + u64::from(node != self.replica.id()));
         }
         self.transfer_leader(node, deadline).await
     }
@@ -46,30 +48,37 @@ impl LeaderTransfer {
     /// Transfers leadership to `node`, and waits until it leads.
     async fn transfer_leader(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
         let mut leadership = self.replica.watch_leadership();
-        let now = self.replica.require_leader()?;
+        let current = self.replica.require_leader()?;
         if node == self.replica.id() {
             return Ok(());
         }
-        if !now.is_voter(node) {
+        if !current.is_voter(node) {
             return Err(MembersError::Unknown(node));
         }
-        let patience = self.replica.config().timers.election_max;
-        if !self.replica.answering(patience, |them| them.contains(&node)).await.contains(&node) {
-            return Err(MembersError::Silent(node));
+        let timeout = self.replica.config().timers.election_max;
+        if !self
+            .replica
+            .responsive_members(timeout, |responders| responders.contains(&node))
+            .await
+            .contains(&node)
+        {
+            return Err(MembersError::Unreachable(node));
         }
         // A leader that must step down may have no better successor.
-        let is_well = self.replica.health() == Health::Serving
+        let is_healthy = self.replica.health() == Health::Serving
             && !self.space.is_full()
-            && !self.reads.serves_no_more();
-        if is_well && self.replica.liveness().disk_full(node) == Some(true) {
+            && !self.reads.has_lost_readiness();
+        if is_healthy && self.replica.liveness().disk_full(node) == Some(true) {
             return Err(MembersError::DiskFull(node));
         }
-        let asked = self.replica.raft().trigger().transfer_leader(node).await;
-        asked.map_err(MembersError::refused)?;
-        let until = deadline.min(Instant::now() + TRANSFER_WAIT);
-        let taken = timeout_at(until, leadership.wait_for(|now| now.follows(node))).await?;
+        let triggered = self.replica.raft().trigger().transfer_leader(node).await;
+        triggered.map_err(MembersError::refused)?;
+        let transfer_deadline = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
+        let transferred =
+            timeout_at(transfer_deadline, leadership.wait_for(|current| current.follows(node)))
+                .await?;
         // This node is stopping, so it can't see whether the other one took over.
-        taken.map(drop).map_err(|_| MembersError::InDoubt)
+        transferred.map(drop).map_err(|_| MembersError::InDoubt)
     }
 
     /// Returns the best successor among the voters that respond within two heartbeats. Prefers free
@@ -79,24 +88,30 @@ impl LeaderTransfer {
     /// timestamps come from a majority.
     pub(crate) async fn transfer_target(&self) -> MembersResult<NodeId> {
         let voters = self.replica.require_leader()?.voters();
-        let patience = self.replica.config().timers.heartbeat * 2;
-        let answering = self.replica.answering(patience, |them| them.is_superset(&voters)).await;
-        let own = self.replica.id();
+        let timeout = self.replica.config().timers.heartbeat * 2;
+        let responsive = self
+            .replica
+            .responsive_members(timeout, |responders| responders.is_superset(&voters))
+            .await;
+        let own_id = self.replica.id();
         let skew_max = millis(self.replica.config().clock_skew_max);
         let stopping = self.replica.health() == Health::Stopping;
-        let has_room = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
-        let fit = |node: NodeId| {
+        let has_space = |node: NodeId| self.replica.liveness().disk_full(node) == Some(false);
+        let is_eligible = |node: NodeId| {
             let skew = self.replica.stamps().skew(node);
             skew.is_some_and(|ms| ms.unsigned_abs() <= skew_max)
-                && (has_room(node) || !self.space.is_full())
+                && (has_space(node) || !self.space.is_full())
         };
-        let others = voters.intersection(&answering).copied().filter(|node| *node != own);
-        let candidates = self.replica.candidates().without(own);
-        let lacks = |node: &NodeId| {
+        let others = voters.intersection(&responsive).copied().filter(|node| *node != own_id);
+        let candidates = self.replica.candidates().without(own_id);
+        let sort_key = |node: &NodeId| {
             let lag = self.replica.lag(*node).unwrap_or(u64::MAX);
-            (!has_room(*node), lag > LAG_MAX, candidates.rank(*node), lag)
+            (!has_space(*node), lag > SUCCESSOR_LAG_MAX, candidates.rank(*node), lag)
         };
-        others.filter(|node| stopping || fit(*node)).min_by_key(lacks).ok_or(MembersError::NoHeir)
+        others
+            .filter(|node| stopping || is_eligible(*node))
+            .min_by_key(sort_key)
+            .ok_or(MembersError::NoTransferTarget)
     }
 
     /// Transfers leadership to a successor, if there is one.
@@ -108,7 +123,7 @@ impl LeaderTransfer {
 
     /// Transfers leadership to a successor that the cluster has chosen.
     pub(super) async fn hand_over_to(&self, target: NodeId) {
-        if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_WAIT).await {
+        if let Err(error) = self.transfer_leader(target, Instant::now() + TRANSFER_TIMEOUT).await {
             tracing::warn!(%error, heir = target, "leadership was not taken over");
         }
     }
@@ -118,33 +133,33 @@ impl LeaderTransfer {
     pub(crate) async fn run_stepping_down(&self) {
         let mut leadership = self.replica.watch_leadership();
         let mut health = self.replica.watch_health();
-        let patience = self.replica.config().timers.patience();
+        let timeout = self.replica.config().timers.readiness_timeout();
         // The latest term in which this node has led, and when that leadership began.
-        let mut led = (0, Instant::now());
+        let mut tenure = (0, Instant::now());
         loop {
             let (leads, term) = {
-                let now = leadership.borrow_and_update();
-                (now.leads(), now.term)
+                let current = leadership.borrow_and_update();
+                (current.is_leader(), current.term)
             };
-            if leads && led.0 != term {
-                led = (term, Instant::now());
+            if leads && tenure.0 != term {
+                tenure = (term, Instant::now());
             }
             // Ignore health findings from before the election: no node could serve then, and the
             // previous leader measured the clock skew.
-            let leads_for = led.1.elapsed();
-            let unfit = match *health.borrow_and_update() {
+            let leads_for = tenure.1.elapsed();
+            let is_unhealthy = match *health.borrow_and_update() {
                 Health::Fenced(_) => true,
-                Health::ClockSkewed { .. } => leads_for >= REPORT_EVERY,
-                _ => leads_for >= patience && self.reads.serves_no_more(),
+                Health::ClockSkewed { .. } => leads_for >= REPORT_INTERVAL,
+                _ => leads_for >= timeout && self.reads.has_lost_readiness(),
             };
-            if leads && (unfit || self.space.is_full()) {
+            if leads && (is_unhealthy || self.space.is_full()) {
                 self.hand_over().await;
             }
             tokio::select! {
                 biased;
                 changed = health.changed() => if changed.is_err() { return },
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(REPORT_EVERY) => {}
+                () = tokio::time::sleep(REPORT_INTERVAL) => {}
             }
         }
     }

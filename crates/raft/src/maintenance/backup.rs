@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jeton_core::backup::{self, Header};
 use jeton_storage::background;
-use jeton_storage::disk::{Disk, DiskFile, check_room};
+use jeton_storage::disk::{Disk, DiskFile, check_free_space};
 use jeton_storage::encrypted_backup::Passphrase;
 use jeton_storage::state::{Marker, write_backup};
 use tokio::sync::mpsc;
@@ -25,11 +25,11 @@ use crate::offline::{Secret, Writer};
 use crate::replica::Replica;
 
 /// Size of the chunks in which a backup is streamed.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// Number of chunks that are buffered for the receiver.
-const PIECES_WAITING: usize = 4;
+const CHUNK_QUEUE_CAPACITY: usize = 4;
 /// Distinguishes the files of simultaneous backups.
-static NEXT: AtomicU64 = AtomicU64::new(0);
+static NEXT_BACKUP_ID: AtomicU64 = AtomicU64::new(0);
 
 /// A backup that is ready to be sent.
 pub struct Backup {
@@ -45,13 +45,13 @@ impl Backup {
     fn seal(self, disk: &dyn Disk, path: PathBuf, key: &Passphrase) -> io::Result<Self> {
         let file = disk.create_new(&path)?;
         disk.remove(&path)?;
-        let begun = Writer::begin(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
-        let mut writer = begun.map_err(io::Error::other)?;
+        let opened = Writer::new(path, Arc::clone(&file), Some(Secret::NodeKey(key)));
+        let mut writer = opened.map_err(io::Error::other)?;
         while writer.bytes < self.bytes {
-            let left = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);
-            let mut piece = vec![0; left.min(PIECE_BYTES)];
-            self.file.read_exact_at(&mut piece, writer.bytes)?;
-            writer.write(&piece).map_err(io::Error::other)?;
+            let remaining = usize::try_from(self.bytes - writer.bytes).unwrap_or(usize::MAX);
+            let mut chunk = vec![0; remaining.min(CHUNK_BYTES)];
+            self.file.read_exact_at(&mut chunk, writer.bytes)?;
+            writer.write(&chunk).map_err(io::Error::other)?;
         }
         writer.finish().map_err(io::Error::other)?;
         Ok(Self { bytes: file.len()?, file, ..self })
@@ -62,7 +62,7 @@ impl Backup {
     /// # Errors
     /// If no thread can be started.
     pub fn stream(self) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
-        pieces(self.file, self.bytes)
+        stream_file(self.file, self.bytes)
     }
 }
 
@@ -70,56 +70,58 @@ impl Backup {
 ///
 /// # Errors
 /// If no thread can be started.
-pub fn pieces(
+pub fn stream_file(
     file: Arc<dyn DiskFile>,
     bytes: u64,
 ) -> io::Result<mpsc::Receiver<io::Result<Bytes>>> {
-    let (pieces, taken) = mpsc::channel(PIECES_WAITING);
+    let (sender, receiver) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
     background::thread("jeton-backup-send", move || {
-        let mut at = 0;
-        while at < bytes {
-            let left = usize::try_from(bytes - at).unwrap_or(usize::MAX);
-            let mut piece = vec![0; left.min(PIECE_BYTES)];
-            let read = file.read_exact_at(&mut piece, at);
-            at += piece.len() as u64;
+        let mut offset = 0;
+        while offset < bytes {
+            let remaining = usize::try_from(bytes - offset).unwrap_or(usize::MAX);
+            let mut chunk = vec![0; remaining.min(CHUNK_BYTES)];
+            let read = file.read_exact_at(&mut chunk, offset);
+            offset += chunk.len() as u64;
             let failed = read.is_err();
             // The receiver may be gone.
-            if pieces.blocking_send(read.map(|()| piece.into())).is_err() || failed {
+            if sender.blocking_send(read.map(|()| chunk.into())).is_err() || failed {
                 return;
             }
         }
     })?;
-    Ok(taken)
+    Ok(receiver)
 }
 
 /// Creates a backup of this node's applied state. If `encrypt` is set and the node has a key,
 /// encrypts the backup with that key.
-pub(crate) async fn make(replica: &Replica, encrypt: bool) -> io::Result<Backup> {
+pub(crate) async fn create(replica: &Replica, encrypt: bool) -> io::Result<Backup> {
     if !replica.machine().build_base().await? {
-        let words = "too much changed while the base file was made: try again";
-        return Err(io::Error::other(words));
+        let message = "too much changed while the base file was made: try again";
+        return Err(io::Error::other(message));
     }
     let base = replica.state().base().ok_or_else(|| io::Error::other("there is no base file"))?;
-    let of = replica.identity();
-    let made_at = replica.wall_clock();
-    let nth = NEXT.fetch_add(1, Ordering::Relaxed);
-    let name = format!("outgoing-{nth}.tmp");
+    let identity = replica.identity();
+    let created_at = replica.wall_clock();
+    let backup_id = NEXT_BACKUP_ID.fetch_add(1, Ordering::Relaxed);
+    let name = format!("outgoing-{backup_id}.tmp");
     let path = replica.config().data_dir.join("state").join(name);
     let disk = Arc::clone(replica.disk());
     let dir = replica.config().data_dir.clone();
     // With less free space, the log counts as full.
-    let log_room =
-        replica.state().left_free().load(Ordering::Relaxed) + replica.config().segment_bytes;
+    let log_reserve = replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
+        + replica.config().segment_bytes;
     let work = move || {
-        let header = |marker: &Marker, rows| header(marker, Path::new("base"), of, made_at, rows);
-        let encoded = |marker: &Marker, rows: u64| header(marker, rows).map(|it| it.encode());
+        let header =
+            |marker: &Marker, rows| header(marker, Path::new("base"), identity, created_at, rows);
+        let encoded =
+            |marker: &Marker, rows: u64| header(marker, rows).map(|header| header.encode());
         let disk = disk.as_ref();
         let change = disk.encryption().and_then(|encrypted| encrypted.change());
         let key = change.and_then(|change| change.operator_key()).filter(|_| encrypt);
         let copies = if key.is_some() { 2 } else { 1 };
-        check_room(disk, &dir, copies * base.bytes + log_room).map_err(|error| {
-            let words = format!("{} has no room for a backup beside the log", dir.display());
-            io::Error::new(error.kind(), format!("{words}: {error}"))
+        check_free_space(disk, &dir, copies * base.bytes + log_reserve).map_err(|error| {
+            let message = format!("{} has no room for a backup beside the log", dir.display());
+            io::Error::new(error.kind(), format!("{message}: {error}"))
         })?;
         let (file, bytes) = write_backup(disk, &base.path, &path, &backup::strip, &encoded)
             .map_err(io::Error::other)?;

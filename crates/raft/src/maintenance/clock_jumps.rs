@@ -20,21 +20,21 @@ use crate::types::errors::{MembersError, MembersResult, ProposeError};
 use crate::write::Writes;
 
 /// How often the clocks are checked.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Offset between the hosts' clocks and the cluster's clock at which a warning is logged.
-const APART_MIN_MS: u64 = 10_000;
+const CLOCK_OFFSET_THRESHOLD_MS: u64 = 10_000;
 /// The hosts' clocks count as corrected if they went back by at least this.
-const CORRECTED_MIN: DurationMs = DurationMs::from_secs(60);
+const CLOCK_CORRECTION_MIN: DurationMs = DurationMs::from_secs(60);
 /// How long a new cluster waits for the hosts' clocks to settle before it reverts a jump. Waiting
 /// is safe, since it has no expired data that could become active again.
-const NEW_CLUSTER_WAIT: Duration = Duration::from_secs(300);
+const NEW_CLUSTER_REVERT_DELAY: Duration = Duration::from_secs(300);
 /// Timeout for reverting a jump. Adjusting the rows written since the jump needs a full scan.
-const TAKING_BACK_MAX: Duration = Duration::from_secs(600);
+const REVERT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The clock warnings that have already been logged.
 #[derive(Default)]
 struct LoggedClocks {
-    apart: bool,
+    has_offset: bool,
     jump: Option<Jump>,
 }
 
@@ -43,19 +43,20 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut logged = LoggedClocks::default();
     let mut corrected_since = None;
     loop {
-        tokio::time::sleep(CHECK_EVERY).await;
+        tokio::time::sleep(CLOCK_CHECK_INTERVAL).await;
         let jump = replica.clock_jump();
         log_clocks(replica, &mut logged, jump);
-        let Some((jump, to)) = jump.and_then(|jump| Some((jump, corrected(replica, &jump)?)))
+        let Some((jump, to)) =
+            jump.and_then(|jump| Some((jump, corrected_host_time(replica, &jump)?)))
         else {
             corrected_since = None;
             continue;
         };
         let since = *corrected_since.get_or_insert_with(Instant::now);
-        if jump.span() == DurationMs(0) && since.elapsed() < NEW_CLUSTER_WAIT {
+        if jump.span() == DurationMs(0) && since.elapsed() < NEW_CLUSTER_REVERT_DELAY {
             continue;
         }
-        match take_jump_back(replica, writes, to).await {
+        match revert_jump(replica, writes, to).await {
             Ok(by) => tracing::warn!(
                 by_s = by.0 / 1_000,
                 "the hosts' clocks were corrected: the cluster's clock was set back, too"
@@ -67,22 +68,22 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 
 fn log_clocks(replica: &Replica, logged: &mut LoggedClocks, jump: Option<Jump>) {
     let ahead_ms = replica.stamps().cluster_ahead_ms().unwrap_or_default();
-    let apart = ahead_ms.unsigned_abs() >= APART_MIN_MS;
-    if apart && !logged.apart {
+    let has_offset = ahead_ms.unsigned_abs() >= CLOCK_OFFSET_THRESHOLD_MS;
+    if has_offset && !logged.has_offset {
         tracing::warn!(
             cluster_ahead_s = ahead_ms / 1_000,
             "the hosts' clocks differ from the cluster's, which does not follow their jumps, \
              so lifetimes stay right. Check the hosts' time service"
         );
-    } else if !apart && logged.apart {
+    } else if !has_offset && logged.has_offset {
         tracing::info!("the hosts' clocks agree with the cluster's again");
     }
-    logged.apart = apart;
+    logged.has_offset = has_offset;
     let jump = jump.filter(|jump| jump.span() > DurationMs(0));
     if let Some(jump) = jump.filter(|jump| logged.jump != Some(*jump)) {
         tracing::warn!(
             by_s = jump.span().0 / 1_000,
-            kept_s = clock::DOUBTED.0 / 1_000,
+            kept_s = clock::JUMP_DOUBT_PERIOD.0 / 1_000,
             "the cluster's clock jumped ahead with its hosts' clocks: either no \
              majority ran for that time, or they are wrong. Expired data is kept for ten \
              minutes: if they are wrong, correct them, or run jeton cluster set-clock-back"
@@ -93,12 +94,12 @@ fn log_clocks(replica: &Replica, logged: &mut LoggedClocks, jump: Option<Jump>) 
 
 /// As leader, returns the voters' time if their clocks were wrong at the jump and are corrected
 /// now.
-fn corrected(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
+fn corrected_host_time(replica: &Replica, jump: &Jump) -> Option<UnixMs> {
     let leads = replica.leads_and_serves();
-    let (now, walls) = replica.stamps().cluster_and_walls().filter(|_| leads)?;
+    let (now, host_time) = replica.stamps().cluster_and_voter_time().filter(|_| leads)?;
     // Host clocks that are earlier than the time without the jump are still wrong.
-    let plausible = walls.plus(CORRECTED_MIN) >= jump.without(now);
-    (plausible && now.since(walls) >= CORRECTED_MIN).then_some(walls)
+    let plausible = host_time.plus(CLOCK_CORRECTION_MIN) >= jump.time_without_jump(now);
+    (plausible && now.since(host_time) >= CLOCK_CORRECTION_MIN).then_some(host_time)
 }
 
 /// Reverts the last jump. The clock is set to the voters' time if that was corrected, else to
@@ -109,17 +110,19 @@ pub(crate) async fn set_clock_back(
 ) -> MembersResult<DurationMs> {
     replica.require_leader()?;
     // The clock may have jumped without any entry that shows it yet.
-    writes.propose_own(Operation::DigestAt).await.map_err(MembersError::refused)?;
+    writes.propose_internal(Operation::DigestAt).await.map_err(MembersError::refused)?;
     let jump = replica.with_view(|view, _| Jump::last(view)).and_then(|jump| jump);
     let jump = jump.map_err(MembersError::refused)?;
-    let Some((jump, (now, _))) = jump.zip(replica.stamps().cluster_and_walls()) else {
+    let Some((jump, (now, _))) = jump.zip(replica.stamps().cluster_and_voter_time()) else {
         return Err(MembersError::refused(
             "the clock has not jumped since it was last set back: there is nothing to undo",
         ));
     };
-    match corrected(replica, &jump) {
-        Some(walls) => take_jump_back(replica, writes, walls).await,
-        None if jump.is_doubted(now) => take_jump_back(replica, writes, jump.without(now)).await,
+    match corrected_host_time(replica, &jump) {
+        Some(host_time) => revert_jump(replica, writes, host_time).await,
+        None if jump.is_doubted(now) => {
+            revert_jump(replica, writes, jump.time_without_jump(now)).await
+        }
         None => Err(MembersError::refused(
             "the clock has not jumped within ten minutes, and the hosts' clocks agree with it: \
              if they are wrong, correct them first",
@@ -127,18 +130,14 @@ pub(crate) async fn set_clock_back(
     }
 }
 
-async fn take_jump_back(
-    replica: &Replica,
-    writes: &Writes,
-    to: UnixMs,
-) -> MembersResult<DurationMs> {
+async fn revert_jump(replica: &Replica, writes: &Writes, to: UnixMs) -> MembersResult<DurationMs> {
     if !replica.stamps().set_back(to) {
         return Err(MembersError::InProgress);
     }
     let operation = Operation::SetClockBack(SetClockBack { to });
     let command = Command { tenant: None, request: None, operation };
-    let reply = writes.propose(command, Instant::now() + TAKING_BACK_MAX).await;
-    replica.stamps().go_on();
+    let reply = writes.propose(command, Instant::now() + REVERT_TIMEOUT).await;
+    replica.stamps().finish_set_back();
     match reply.map(|reply| reply.outcome) {
         Ok(Ok(Done::ClockSetBack(by))) => Ok(by),
         Ok(Err(refusal)) => Err(MembersError::Refused(format!("{refusal:?}"))),

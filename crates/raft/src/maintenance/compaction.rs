@@ -21,34 +21,34 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::base_turn::BaseTurn;
+use super::base_permit::BasePermit;
 use crate::host::worker;
-use crate::peer::index_in;
+use crate::peer::parse_snapshot_index;
 use crate::replica::Replica;
 use crate::types::node_health::Health;
-use crate::write::disk_space::{DiskSpace, FullPeriod};
+use crate::write::disk_space::{DiskFullPeriod, DiskSpace};
 
 /// How often the storage is checked.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of the log that is retained for lagging members, further limited to half of the
 /// available space. A member that needs older entries receives the base as a snapshot.
-const LAGGARDS_LOG_BYTES: u64 = 1024 * 1024 * 1024;
+const RETAINED_LOG_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// A new member must apply the log since the base, so that log should not be larger than this.
 const REPLAYED_LOG_BYTES: u64 = 512 * 1024 * 1024;
 /// The log since the base may always grow to the base's size divided by this number.
-const REPLAYED_LOG_PART_MIN: u64 = 8;
+const REPLAYED_LOG_DIVISOR: u64 = 8;
 /// Base files below this size are written quickly, so they need no permit.
-const TURN_BYTES_MIN: u64 = 16 * 1024 * 1024;
+const PERMIT_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// How long a manual compaction waits for the next log segment, and for sealed entries to be
 /// applied.
-const SEAL_TIME: Duration = Duration::from_secs(5);
-const SEAL_PAUSE: Duration = Duration::from_millis(20);
+const SEAL_TIMEOUT: Duration = Duration::from_secs(5);
+const SEAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Builds base files, and purges the log entries that they cover.
 pub(crate) struct Compaction {
     replica: Arc<Replica>,
     space: Arc<DiskSpace>,
-    pub(crate) turn: BaseTurn,
+    pub(crate) permit: BasePermit,
     bases: AtomicU64,
     /// Microseconds that building base files took.
     base_micros: AtomicU64,
@@ -61,7 +61,7 @@ impl Compaction {
         Arc::new(Self {
             replica,
             space,
-            turn: BaseTurn::default(),
+            permit: BasePermit::default(),
             bases: 0.into(),
             base_micros: 0.into(),
         })
@@ -74,21 +74,21 @@ impl Compaction {
     }
 
     /// Watches the storage, builds bases when they are due, and purges the log.
-    pub(crate) async fn run(&self, lags: impl Fn() -> bool) {
-        let mut full = FullPeriod::default();
+    pub(crate) async fn run(&self, is_lagging: impl Fn() -> bool) {
+        let mut full = DiskFullPeriod::default();
         let mut log_full = self.space.watch_log_full();
         self.space.measure();
         loop {
             tokio::select! {
                 biased;
                 changed = log_full.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(CHECK_EVERY) => {}
+                () = tokio::time::sleep(COMPACTION_CHECK_INTERVAL) => {}
             }
             // Consensus has stopped: nothing is added any more.
             if matches!(self.replica.health(), Health::Removed(_)) {
                 return;
             }
-            if let Err(error) = self.tidy_storage(lags()).await {
+            if let Err(error) = self.compact_if_due(is_lagging()).await {
                 let error = error_chain(&error);
                 tracing::error!(
                     %error,
@@ -104,7 +104,7 @@ impl Compaction {
             }
             self.finish_encryption().await;
             self.space.measure();
-            self.space.note_fullness(&mut full);
+            self.space.update_full_state(&mut full);
         }
     }
 
@@ -134,16 +134,16 @@ impl Compaction {
             > self.replica.state().base().map(|base| base.marker.index)
     }
 
-    async fn tidy_storage(&self, lags: bool) -> io::Result<()> {
+    async fn compact_if_due(&self, is_lagging: bool) -> io::Result<()> {
         // Checkpoints run on a thread of the storage, which keeps the error that stops them.
         self.replica.state().check().map_err(io::Error::other)?;
         self.purge().await?;
-        self.tend_base().await?;
-        if !self.is_time_for_base(lags) {
+        self.maintain_base().await?;
+        if !self.is_time_for_base(is_lagging) {
             return Ok(());
         }
         let built = self.rebase().await;
-        self.turn.give_back();
+        self.permit.release();
         match built {
             // The storage layer has already logged the error.
             Err(error) if disk::is_full(&error) => Ok(()),
@@ -154,41 +154,44 @@ impl Compaction {
     /// Returns whether to build a base now. A base is due once the log since the last base, or the
     /// changes in memory, outweigh its cost, and earlier if the log is full. A large base also
     /// waits until this member has caught up and holds the permit.
-    fn is_time_for_base(&self, lags: bool) -> bool {
+    fn is_time_for_base(&self, is_lagging: bool) -> bool {
         let config = self.replica.config();
         let log = self.replica.log();
         let state = self.replica.state();
         let (base, bytes) = state.base().map_or((0, 0), |base| (base.marker.index, base.bytes));
-        let replayed = bytes.min(REPLAYED_LOG_BYTES).max(bytes / REPLAYED_LOG_PART_MIN);
-        let worth =
-            if log.full() { config.segment_bytes } else { config.base_bytes_min.max(replayed) };
-        let log_percent = log.bytes_since(base) * 100 / worth.max(1);
+        let replayed = bytes.min(REPLAYED_LOG_BYTES).max(bytes / REPLAYED_LOG_DIVISOR);
+        let threshold = if log.is_disk_full() {
+            config.segment_bytes
+        } else {
+            config.base_bytes_min.max(replayed)
+        };
+        let log_percent = log.bytes_since(base) * 100 / threshold.max(1);
         if log_percent < 100 && !state.wants_base() && !self.log_is_outdated() {
-            self.turn.give_back();
+            self.permit.release();
             return false;
         }
-        if lags {
-            self.turn.give_back();
+        if is_lagging {
+            self.permit.release();
         }
-        bytes < TURN_BYTES_MIN
-            || !lags && self.turn.ask()
-            || log.full()
+        bytes < PERMIT_BYTES_MIN
+            || !is_lagging && self.permit.try_acquire()
+            || log.is_disk_full()
             || state.disk_full()
             || state.base_due_percent().max(log_percent as usize) >= OVERDUE_PERCENT
     }
 
     /// Writes the index of a large base, or verifies a part of the base that wasn't read at
     /// startup.
-    async fn tend_base(&self) -> io::Result<()> {
+    async fn maintain_base(&self) -> io::Result<()> {
         let state = self.replica.state().clone();
-        if !state.base_needs_tending() {
+        if !state.base_needs_maintenance() {
             return Ok(());
         }
-        let tend = move || {
-            background::let_others_first();
-            state.tend_base()
+        let maintain = move || {
+            background::lower_priority();
+            state.maintain_base()
         };
-        match worker::run("jeton-index", tend).await? {
+        match worker::run("jeton-index", maintain).await? {
             Err(error) if !error.is_disk_full() => Err(io::Error::other(error)),
             _ => Ok(()),
         }
@@ -198,9 +201,9 @@ impl Compaction {
     /// erased subjects. Only the log for members that lag stays, until they have caught up.
     pub(crate) async fn rebase_and_forget(&self) -> io::Result<()> {
         let log = self.replica.log();
-        let until = Instant::now() + SEAL_TIME;
-        while !log.can_seal() && !log.full() && Instant::now() < until {
-            tokio::time::sleep(SEAL_PAUSE).await;
+        let deadline = Instant::now() + SEAL_TIMEOUT;
+        while !log.can_seal() && !log.is_disk_full() && Instant::now() < deadline {
+            tokio::time::sleep(SEAL_POLL_INTERVAL).await;
         }
         if !log.can_seal() {
             tracing::warn!("the log has no next segment yet: old entries stay in the current one");
@@ -210,7 +213,7 @@ impl Compaction {
         sealed.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
         // The sealed segment is removed only if the base contains its last entry.
         let last = log.state().last;
-        let applying = self.replica.raft().wait(Some(SEAL_TIME));
+        let applying = self.replica.raft().wait(Some(SEAL_TIMEOUT));
         if applying.applied_index_at_least(last, "the sealed entries are applied").await.is_err() {
             tracing::warn!("entries are not applied yet: their segment stays until the next base");
         }
@@ -221,7 +224,7 @@ impl Compaction {
 
     /// Builds a base, and purges the log entries that it covers.
     pub(crate) async fn rebase(&self) -> io::Result<()> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let before = self.replica.state().base();
         let built = match self.replica.machine().build_base().await {
             // Building a base from the last checkpoint frees space for the next checkpoint.
@@ -234,14 +237,14 @@ impl Compaction {
             return built.map(drop);
         };
         if before.as_ref() != Some(&base) {
-            let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
+            let micros = u64::try_from(started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.base_micros.fetch_add(micros, Ordering::Relaxed);
             self.bases.fetch_add(1, Ordering::Relaxed);
         }
         let stopped = |error: openraft::errors::Fatal<_>| io::Error::other(error.to_string());
         self.replica.raft().trigger().snapshot().await.map_err(stopped)?;
-        let seen = self.replica.raft().wait(Some(Duration::from_secs(30)));
-        let noticed = seen.metrics(
+        let waiter = self.replica.raft().wait(Some(Duration::from_secs(30)));
+        let noticed = waiter.metrics(
             |metrics| metrics.snapshot.is_some_and(|id| id.index() >= base.marker.index),
             "openraft notices the base",
         );
@@ -276,15 +279,17 @@ impl Compaction {
             replication.values().map(|id| id.as_ref().map_or(0, |id| id.index())).min()
         };
         let Some(slowest) = slowest else { return base };
-        let kept_from = self.replica.log().first_within(self.laggards_log_bytes());
-        base.min(slowest.max(kept_from.saturating_sub(1)))
+        let first_retained = self.replica.log().first_within(self.retained_log_bytes());
+        base.min(slowest.max(first_retained.saturating_sub(1)))
     }
 
     /// Returns how much log to retain for lagging members: at most half of the available space.
-    fn laggards_log_bytes(&self) -> u64 {
-        let free = self.replica.disk().free(&self.replica.config().data_dir).unwrap_or(u64::MAX);
-        let free = free.saturating_sub(self.replica.state().left_free().load(Ordering::Acquire));
-        LAGGARDS_LOG_BYTES.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
+    fn retained_log_bytes(&self) -> u64 {
+        let free =
+            self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
+        let free =
+            free.saturating_sub(self.replica.state().reserved_disk_bytes().load(Ordering::Acquire));
+        RETAINED_LOG_BYTES_MAX.min(free.saturating_add(self.replica.log().bytes_since(0)) / 2)
     }
 }
 
@@ -294,7 +299,9 @@ fn remove_older_files(replica: &Replica) -> io::Result<()> {
     let dir = replica.config().data_dir.join("state");
     for name in replica.disk().list(&dir)? {
         // A newer file may be about to be installed.
-        if name.ends_with(".part") && index_in(&name).is_some_and(|it| it <= base.marker.index) {
+        if name.ends_with(".part")
+            && parse_snapshot_index(&name).is_some_and(|index| index <= base.marker.index)
+        {
             disk::remove_if_exists(replica.disk().as_ref(), &dir.join(name))?;
         }
     }

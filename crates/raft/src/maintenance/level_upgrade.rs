@@ -26,7 +26,7 @@ use crate::types::{Member, NodeId};
 use crate::write::Writes;
 
 /// How often the node checks for an entry whose outcome is unknown.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Raises the active level whenever this node leads and all members support a higher level.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Membership) {
@@ -40,27 +40,27 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, membership: &Members
 async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership) {
     let levels = &replica.progress().levels;
     // A member is being invited. Raising the level can wait.
-    let Some(_turn) = membership.try_turn() else { return };
+    let Some(_guard) = membership.try_lock_changes() else { return };
     let leadership = replica.leadership();
-    if !leadership.leads() || replica.not_serving().is_some() {
+    if !leadership.is_leader() || replica.not_serving_reason().is_some() {
         return;
     }
     let known = replica.liveness().recent_reports(Instant::now(), |report| report.level);
-    let Some(level) = common(&known, &leadership.members) else { return };
+    let Some(level) = common_level(&known, &leadership.members) else { return };
     if level <= levels.in_force() {
         return;
     }
-    match writes.propose_own(Operation::RaiseLevel(level)).await {
+    match writes.propose_internal(Operation::RaiseLevel(level)).await {
         Ok(_) => tracing::info!(%level, "all members support this level: it is in force"),
         // The entry may be in the log. No member may be invited before that is settled.
         Err(ProposeError::Unknown { .. } | ProposeError::DeadlineExceeded { sent: true }) => {
             let term = leadership.term;
             while levels.in_force() < level {
-                let now = replica.leadership();
-                if !now.leads() || now.term != term {
+                let current = replica.leadership();
+                if !current.is_leader() || current.term != term {
                     return;
                 }
-                tokio::time::sleep(CHECK_EVERY).await;
+                tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
             }
         }
         Err(error) => tracing::debug!(%error, %level, "the level was not raised"),
@@ -69,7 +69,7 @@ async fn raise_level(replica: &Replica, writes: &Writes, membership: &Membership
 
 /// Returns the highest level that all `members` support, or `None` if any of them has not reported
 /// recently.
-fn common(known: &BTreeMap<NodeId, Level>, members: &[(NodeId, Member)]) -> Option<Level> {
+fn common_level(known: &BTreeMap<NodeId, Level>, members: &[(NodeId, Member)]) -> Option<Level> {
     let known = members.iter().map(|(node, _)| known.get(node).copied());
     known.collect::<Option<Vec<Level>>>()?.into_iter().min()
 }
@@ -81,15 +81,18 @@ mod tests {
     use crate::replica::liveness::Liveness;
 
     #[test]
-    fn a_level_is_common_when_all_have_said_lately_that_they_know_it() {
+    fn common_level_needs_a_recent_report_from_every_member() {
         let liveness = Liveness::default();
         let now = Instant::now();
-        let report = |node, level, at| {
-            liveness.note(HealthReport { node, level, ..HealthReport::default() }, at);
+        let report = |node, level, reported_at| {
+            liveness.record_report(
+                HealthReport { node, level, ..HealthReport::default() },
+                reported_at,
+            );
         };
         let common = |members: &[NodeId], now| {
             let members: Vec<_> = members.iter().map(|node| (*node, Member::default())).collect();
-            common(&liveness.recent_reports(now, |report| report.level), &members)
+            common_level(&liveness.recent_reports(now, |report| report.level), &members)
         };
         report(1, Level(3), now);
         report(2, Level(2), now);

@@ -21,33 +21,33 @@ use crate::write::Writes;
 
 /// Delay before retrying a failed proposal. It is short, because a leader change takes
 /// milliseconds.
-const FAILED_PAUSE: Duration = Duration::from_millis(20);
+const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// As leader, proposes an entry whenever lease time has reached the next expiry.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut leadership = replica.watch_leadership();
-    let mut leading = None;
+    let mut leader_term = None;
     loop {
         let (leads, term) = {
-            let now = leadership.borrow_and_update();
-            (now.leads(), now.term)
+            let current = leadership.borrow_and_update();
+            (current.is_leader(), current.term)
         };
-        if !leads || replica.not_serving().is_some() {
-            leading = None;
+        if !leads || replica.not_serving_reason().is_some() {
+            leader_term = None;
             if leadership.changed().await.is_err() {
                 return;
             }
             continue;
         }
-        if leading != Some(term) {
+        if leader_term != Some(term) {
             find_next_expiry(replica);
-            leading = Some(term);
+            leader_term = Some(term);
         }
-        let left = until_lease_due(replica);
-        if left == Some(Duration::ZERO) {
+        let remaining = time_to_next_expiry(replica);
+        if remaining == Some(Duration::ZERO) {
             let sweep = Sweep { rows_max: limits::SWEEP_ROWS_MAX };
-            if writes.propose_own(Operation::ExpireLeases(sweep)).await.is_err() {
-                tokio::time::sleep(FAILED_PAUSE).await;
+            if writes.propose_internal(Operation::ExpireLeases(sweep)).await.is_err() {
+                tokio::time::sleep(PROPOSAL_RETRY_DELAY).await;
             }
             find_next_expiry(replica);
             continue;
@@ -56,7 +56,7 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
             biased;
             changed = leadership.changed() => if changed.is_err() { return },
             () = replica.progress().lease_due_earlier.notified() => {}
-            () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {}
+            () = tokio::time::sleep(remaining.unwrap_or_default()), if remaining.is_some() => {}
         }
     }
 }
@@ -66,26 +66,28 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes) {
 fn find_next_expiry(replica: &Replica) {
     replica.progress().lease_due.store(u64::MAX, Ordering::Release);
     match replica.with_view(|view, _| read::next_lease_due(view)) {
-        Ok(Ok(Some(due))) => replica.progress().note_lease_due(due),
+        Ok(Ok(Some(due))) => replica.progress().record_lease_due(due),
         Ok(Ok(None)) => {}
         Ok(Err(error)) | Err(error) => {
             tracing::error!(%error, "the next lease to expire can't be read");
             // Retry in a second. Other components report the unreadable state.
             let now = LeaseMs(replica.progress().lease_clock.load(Ordering::Acquire));
-            replica.progress().note_lease_due(now.plus(jeton_core::ids::DurationMs::from_secs(1)));
+            replica
+                .progress()
+                .record_lease_due(now.plus(jeton_core::ids::DurationMs::from_secs(1)));
         }
     }
 }
 
 /// Returns the time until the next expiry, or `None` if no expiry is pending.
-fn until_lease_due(replica: &Replica) -> Option<Duration> {
+fn time_to_next_expiry(replica: &Replica) -> Option<Duration> {
     let due = replica.progress().lease_due.load(Ordering::Acquire);
     if due == u64::MAX {
         return None;
     }
     // Read first: an entry that is applied in between makes the sum smaller, never larger.
     let counted = replica.progress().lease_clock.load(Ordering::Acquire);
-    let uncounted = replica.stamps().lease_uncounted(Instant::now());
+    let uncounted = replica.stamps().uncounted_lease_time(Instant::now());
     // Lease time doesn't advance before this leader's first entry, so propose one now.
     let Some(uncounted) = uncounted else { return Some(Duration::ZERO) };
     Some(Duration::from_millis(due.saturating_sub(counted.saturating_add(millis(uncounted)))))

@@ -13,36 +13,36 @@ use jeton_core::command::{Operation, SweepRevocation};
 use jeton_core::ids::TenantId;
 use jeton_core::read::{self, DueSweep};
 
-use super::steps::{self, Next};
+use super::steps::{self, StepOutcome};
 use super::sweeps::has_spent_budget;
 use crate::replica::Replica;
 use crate::write::Writes;
 
 /// Delay after a step, as a multiple of its work time, while clients write or the rows are large.
-const BUSY_REST_FACTOR: u32 = 4;
+const BUSY_DELAY_FACTOR: u32 = 4;
 /// How often a leader checks for a new predicate.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const PREDICATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before retrying a failed step.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// On the leader, sweeps the oldest predicate of each tenant, round-robin.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
     let mut last = None;
     let mut checked_at = None;
     loop {
-        let applied = replica.applied_now();
+        let applied = replica.applied_index();
         let leads = replica.leads_and_serves();
         if !leads || checked_at == Some(applied) {
-            tokio::time::sleep(CHECK_EVERY).await;
+            tokio::time::sleep(PREDICATE_POLL_INTERVAL).await;
             continue;
         }
         checked_at = Some(applied);
         let step = || sweep_step(replica, writes, next_due(replica, &mut last));
-        let pause = steps::repeat(replica, step).await;
-        if pause != CHECK_EVERY {
+        let delay = steps::repeat(replica, step).await;
+        if delay != PREDICATE_POLL_INTERVAL {
             checked_at = None;
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }
 
@@ -52,9 +52,9 @@ fn next_due(replica: &Replica, last: &mut Option<TenantId>) -> Result<DueSweep, 
     let next = replica.with_view(|rows, _| read::next_revocation_sweep(rows, last.as_ref()));
     let next = next.flatten().map_err(|error| {
         tracing::error!(%error, "the state could not be read");
-        RETRY_AFTER
+        STEP_RETRY_DELAY
     })?;
-    let due = next.filter(|_| replica.leads_and_serves()).ok_or(CHECK_EVERY)?;
+    let due = next.filter(|_| replica.leads_and_serves()).ok_or(PREDICATE_POLL_INTERVAL)?;
     *last = Some(due.tenant.clone());
     Ok(due)
 }
@@ -64,20 +64,20 @@ async fn sweep_step(
     replica: &Replica,
     writes: &Writes,
     due: Result<DueSweep, Duration>,
-) -> Next<Duration> {
+) -> StepOutcome<Duration> {
     let DueSweep { tenant, revocation, crowded } = match due {
         Ok(due) => due,
-        Err(pause) => return Next::Done(pause),
+        Err(delay) => return StepOutcome::Done(delay),
     };
     let rows_max = replica.config().revocation_step_rows;
     let sweep = SweepRevocation { tenant, revocation, rows_max };
-    match writes.propose_own(Operation::SweepRevocation(sweep)).await {
-        Ok(reply) if has_spent_budget(&reply, rows_max) => Next::Rest(BUSY_REST_FACTOR),
-        Ok(_) if writes.is_busy() && !crowded => Next::Rest(BUSY_REST_FACTOR),
-        Ok(_) => Next::Rest(1),
+    match writes.propose_internal(Operation::SweepRevocation(sweep)).await {
+        Ok(reply) if has_spent_budget(&reply, rows_max) => StepOutcome::Continue(BUSY_DELAY_FACTOR),
+        Ok(_) if writes.is_busy() && !crowded => StepOutcome::Continue(BUSY_DELAY_FACTOR),
+        Ok(_) => StepOutcome::Continue(1),
         Err(error) => {
             tracing::debug!(%error, "a step of a sweep failed");
-            Next::Done(RETRY_AFTER)
+            StepOutcome::Done(STEP_RETRY_DELAY)
         }
     }
 }

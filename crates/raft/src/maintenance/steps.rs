@@ -11,12 +11,12 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
 use crate::replica::Replica;
-use crate::replica::distances::{APART_MIN, FAR};
+use crate::replica::distances::{PACING_INTERVAL_MIN, REMOTE_ROUND_TRIP_MIN};
 
 /// The outcome of a sweep step.
-pub(super) enum Next<T> {
+pub(super) enum StepOutcome<T> {
     /// Run another step, after a delay of this multiple of the step's work time.
-    Rest(u32),
+    Continue(u32),
     /// The sweep has finished with this result.
     Done(T),
 }
@@ -24,34 +24,39 @@ pub(super) enum Next<T> {
 /// Runs steps until one returns `Done`. Steps that are still in flight then must be harmless.
 pub(super) async fn repeat<T, F>(replica: &Replica, mut step: impl FnMut() -> F) -> T
 where
-    F: Future<Output = Next<T>>,
+    F: Future<Output = StepOutcome<T>>,
 {
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     // The second step waits for the first, since most sweeps need only one.
-    let mut last = Instant::now();
-    let mut apart = None::<Duration>;
+    let mut last_start = Instant::now();
+    let mut interval = None::<Duration>;
     loop {
-        let most = if apart.is_some() { replica.distances().window(1).most } else { 1 };
+        let in_flight_max =
+            if interval.is_some() { replica.distances().window(1).capacity } else { 1 };
         tokio::select! {
             biased;
-            Some((next, took)) = under_way.next() => match next {
-                Next::Rest(factor) => apart = Some(work_in(took, replica) * (1 + factor)),
-                Next::Done(result) => return result,
+            Some((outcome, elapsed)) = in_flight.next() => match outcome {
+                StepOutcome::Continue(factor) => {
+                    interval = Some(work_time(elapsed, replica) * (1 + factor));
+                }
+                StepOutcome::Done(result) => return result,
             },
-            () = sleep_until(last + apart.unwrap_or_default()), if under_way.len() < most => {
-                last = Instant::now();
+            () = sleep_until(last_start + interval.unwrap_or_default()),
+                if in_flight.len() < in_flight_max =>
+            {
+                last_start = Instant::now();
                 let step = step();
-                under_way.push(async move { (step.await, last.elapsed()) });
+                in_flight.push(async move { (step.await, last_start.elapsed()) });
             }
         }
     }
 }
 
 /// Estimates a step's work time: its duration without network latency.
-fn work_in(took: Duration, replica: &Replica) -> Duration {
-    match replica.distances().of_calls() {
-        near if near < FAR => took,
+fn work_time(elapsed: Duration, replica: &Replica) -> Duration {
+    match replica.distances().call_latency() {
+        near if near < REMOTE_ROUND_TRIP_MIN => elapsed,
         // A step also waits for its batch to start.
-        far => took.saturating_sub(far + APART_MIN).max(APART_MIN),
+        far => elapsed.saturating_sub(far + PACING_INTERVAL_MIN).max(PACING_INTERVAL_MIN),
     }
 }

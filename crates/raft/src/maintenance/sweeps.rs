@@ -7,74 +7,74 @@ use jeton_core::reply::{Done, Reply};
 use jeton_core::{limits, read};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::steps::{self, Next};
+use super::steps::{self, StepOutcome};
 use crate::replica::Replica;
-use crate::replica::distances::FAR;
+use crate::replica::distances::REMOTE_ROUND_TRIP_MIN;
 use crate::write::Writes;
 
 /// After a sweep that found nothing, the next one waits this many periods, or until a row is due.
 const SWEEP_IDLE_FACTOR: u32 = 10;
 /// Maximum number of periods for which a sweep is deferred under load. Then it runs anyway, because
 /// space must be reclaimed even if the load never ends.
-const SWEEP_PUT_OFF_MAX: u32 = 5;
+const SWEEP_DEFERRALS_MAX: u32 = 5;
 /// Delay after a step under load, as a multiple of the step's work time.
-const SWEEP_REST_FACTOR: u32 = 3;
+const SWEEP_DELAY_FACTOR: u32 = 3;
 /// Minimum rows per step. It is small, because client commands queue behind a step. Each command
 /// since the last step adds one row, so that the sweep keeps up with the load.
 const STEP_ROWS_MIN: u32 = 16;
 /// Steps grow only when no client has written for this long.
-const QUIET: Duration = Duration::from_millis(20);
+const IDLE_THRESHOLD: Duration = Duration::from_millis(20);
 /// Steps that take longer than this shrink even without load, since they may be reading from disk.
 const STEP_TIME_MAX: Duration = Duration::from_millis(40);
 /// Interval at which a sweep doubles its minimum step size, or halves it if the expiry index has
 /// shrunk.
-const STEP_REVIEW_EVERY: Duration = Duration::from_secs(45);
+const STEP_REVIEW_INTERVAL: Duration = Duration::from_secs(45);
 
 /// As leader, proposes a digest whenever something has changed.
 pub(crate) async fn run_digests(replica: &Replica, writes: &Writes) {
-    let every = replica.config().digest_every;
-    let mut due = Instant::now() + every;
+    let interval = replica.config().digest_interval;
+    let mut due = Instant::now() + interval;
     let mut digested = 0;
     // An interval of zero disables digests.
-    while !every.is_zero() {
+    while !interval.is_zero() {
         sleep_until(due).await;
-        due = Instant::now() + every;
-        let applied = replica.applied_now();
+        due = Instant::now() + interval;
+        let applied = replica.applied_index();
         if replica.leads_and_serves() && applied > digested {
-            let done = writes.propose_own(Operation::DigestAt).await;
-            digested = applied + u64::from(done.is_ok());
+            let result = writes.propose_internal(Operation::DigestAt).await;
+            digested = applied + u64::from(result.is_ok());
         }
     }
 }
 
 /// As leader, sweeps expired rows.
 pub(crate) async fn run(replica: &Replica, writes: &Writes) {
-    let period = replica.config().sweep_every;
-    let mut pause = period;
-    let mut put_off = 0;
+    let period = replica.config().sweep_interval;
+    let mut delay = period;
+    let mut deferrals = 0;
     // An interval of zero disables sweeps.
-    while !pause.is_zero() {
+    while !delay.is_zero() {
         sleep(period).await;
-        if pause > period && !is_due(replica) {
-            pause -= period;
+        if delay > period && !is_due(replica) {
+            delay -= period;
             continue;
         }
-        pause = period;
-        if writes.is_busy() && put_off < SWEEP_PUT_OFF_MAX {
-            put_off += 1;
+        delay = period;
+        if writes.is_busy() && deferrals < SWEEP_DEFERRALS_MAX {
+            deferrals += 1;
         } else {
-            put_off = 0;
+            deferrals = 0;
             let growth = || replica.state().view().expiry_growth();
             let mut size = StepSize::new(writes.counts()[1], growth());
             let next = || {
-                if replica.distances().of_calls() < FAR {
+                if replica.distances().call_latency() < REMOTE_ROUND_TRIP_MIN {
                     step(replica, writes, size.next(writes.counts()[1], growth))
                 } else {
                     // Even the largest step is short compared with a round trip.
                     step(replica, writes, (limits::SWEEP_ROWS_MAX, false))
                 }
             };
-            pause = steps::repeat(replica, next).await;
+            delay = steps::repeat(replica, next).await;
         }
     }
 }
@@ -88,11 +88,11 @@ fn is_due(replica: &Replica) -> bool {
 /// Keeps the steps of a sweep small while clients write, and lets them grow while none does.
 struct StepSize {
     /// When `rows_min` was chosen, and how much the expiry index had grown by then.
-    reviewed: (Instant, i64),
-    least: u32,
+    last_review: (Instant, i64),
+    rows_min: u32,
     last_step: Instant,
     /// Time of the last client write, if it was recent.
-    written: Option<Instant>,
+    last_client_write: Option<Instant>,
     rows: u32,
     /// Number of commands proposed up to and including the last step.
     commands: u64,
@@ -102,33 +102,44 @@ impl StepSize {
     fn new(commands: u64, growth: i64) -> Self {
         let now = Instant::now();
         let rows = STEP_ROWS_MIN;
-        Self { reviewed: (now, growth), least: rows, last_step: now, written: None, rows, commands }
+        Self {
+            last_review: (now, growth),
+            rows_min: rows,
+            last_step: now,
+            last_client_write: None,
+            rows,
+            commands,
+        }
     }
 
     fn review(&mut self, growth: i64) {
-        let least = if growth < self.reviewed.1 { self.least / 2 } else { self.least * 2 };
-        self.least = least.clamp(STEP_ROWS_MIN, limits::SWEEP_ROWS_MAX);
-        self.reviewed = (Instant::now(), growth);
+        let rows_min =
+            if growth < self.last_review.1 { self.rows_min / 2 } else { self.rows_min * 2 };
+        self.rows_min = rows_min.clamp(STEP_ROWS_MIN, limits::SWEEP_ROWS_MAX);
+        self.last_review = (Instant::now(), growth);
     }
 
     /// Returns the row limit for the next step, and whether clients are writing.
     fn next(&mut self, commands: u64, growth: impl FnOnce() -> i64) -> (u32, bool) {
-        if self.reviewed.0.elapsed() >= STEP_REVIEW_EVERY {
+        if self.last_review.0.elapsed() >= STEP_REVIEW_INTERVAL {
             self.review(growth());
         }
-        let least = u64::from(self.least);
+        let rows_min = u64::from(self.rows_min);
         let now = Instant::now();
-        let others = commands.saturating_sub(self.commands);
-        let took = now - std::mem::replace(&mut self.last_step, now);
-        self.written =
-            if others > 0 { Some(now) } else { self.written.filter(|at| now < *at + QUIET) };
-        let rows = match self.written {
-            Some(_) => least + others,
-            None if took > STEP_TIME_MAX => least.max((self.rows / 2).into()),
+        let client_commands = commands.saturating_sub(self.commands);
+        let elapsed = now - std::mem::replace(&mut self.last_step, now);
+        self.last_client_write = if client_commands > 0 {
+            Some(now)
+        } else {
+            self.last_client_write.filter(|written_at| now < *written_at + IDLE_THRESHOLD)
+        };
+        let rows = match self.last_client_write {
+            Some(_) => rows_min + client_commands,
+            None if elapsed > STEP_TIME_MAX => rows_min.max((self.rows / 2).into()),
             None => u64::from(2 * self.rows),
         };
         (self.rows, self.commands) = (rows.min(limits::SWEEP_ROWS_MAX.into()) as u32, commands + 1);
-        (self.rows, self.written.is_some())
+        (self.rows, self.last_client_write.is_some())
     }
 }
 
@@ -137,22 +148,22 @@ async fn step(
     replica: &Replica,
     writes: &Writes,
     (rows_max, clients_write): (u32, bool),
-) -> Next<Duration> {
-    let period = replica.config().sweep_every;
+) -> StepOutcome<Duration> {
+    let period = replica.config().sweep_interval;
     if !replica.leads_and_serves() {
-        return Next::Done(period);
+        return StepOutcome::Done(period);
     }
-    let swept = writes.propose_own(Operation::Sweep(Sweep { rows_max })).await;
-    let is_costly = swept.as_ref().is_ok_and(|it| has_spent_budget(it, rows_max));
+    let swept = writes.propose_internal(Operation::Sweep(Sweep { rows_max })).await;
+    let is_costly = swept.as_ref().is_ok_and(|reply| has_spent_budget(reply, rows_max));
     match swept.map(|reply| reply.outcome) {
         Ok(Ok(Done::Swept { more: true, .. }))
             if is_costly || clients_write || writes.is_busy() =>
         {
-            Next::Rest(SWEEP_REST_FACTOR)
+            StepOutcome::Continue(SWEEP_DELAY_FACTOR)
         }
-        Ok(Ok(Done::Swept { more: true, .. })) => Next::Rest(0),
-        Ok(Ok(Done::Swept { reclaimed: 0, .. })) => Next::Done(period * SWEEP_IDLE_FACTOR),
-        _ => Next::Done(period),
+        Ok(Ok(Done::Swept { more: true, .. })) => StepOutcome::Continue(0),
+        Ok(Ok(Done::Swept { reclaimed: 0, .. })) => StepOutcome::Done(period * SWEEP_IDLE_FACTOR),
+        _ => StepOutcome::Done(period),
     }
 }
 
@@ -166,9 +177,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn steps_follow_the_load_and_grow_without_one() {
+    async fn step_size_tracks_the_load_and_grows_when_idle() {
         let mut size = StepSize::new(0, 0);
-        let mut next = |others| size.next(size.commands + others, || 0).0;
+        let mut next = |client_commands| size.next(size.commands + client_commands, || 0).0;
         assert_eq!([0, 0, 0, 1, 0, 20, 5_000].map(&mut next), [32, 64, 128, 17, 16, 36, 1_000]);
         sleep(STEP_TIME_MAX * 2).await;
         assert_eq!([0, 0].map(&mut next), [500, 1_000]);
@@ -179,7 +190,7 @@ mod tests {
         let mut size = StepSize::new(0, 0);
         let mut rows = Vec::new();
         for growth in [-1, -2, 5, 5, 6, 7, 8, 9, 10, 4, 3] {
-            sleep(STEP_REVIEW_EVERY).await;
+            sleep(STEP_REVIEW_INTERVAL).await;
             rows.push(size.next(size.commands + 1, || growth).0);
         }
         assert_eq!(rows, [17, 17, 33, 65, 129, 257, 513, 1_000, 1_000, 501, 251]);

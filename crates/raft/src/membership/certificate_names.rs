@@ -17,19 +17,19 @@ use crate::types::errors::{StartError, boxed};
 use crate::write::Writes;
 
 /// How often the leader looks up the names and stores missing ones.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const NAME_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looks up the names, and as leader stores missing ones.
 pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames) {
     loop {
         if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
-            names.learn(known, replica.id());
+            names.set_stored(known, replica.id());
         }
-        if let Some(own) = names.own() {
-            names.note(replica.id(), own);
+        if let Some(own_names) = names.local_names() {
+            names.record_presented(replica.id(), own_names);
             store_missing_names(replica, writes, names).await;
         }
-        sleep(CHECK_EVERY).await;
+        sleep(NAME_REFRESH_INTERVAL).await;
     }
 }
 
@@ -37,19 +37,19 @@ pub(crate) async fn run(replica: &Replica, writes: &Writes, names: &MemberNames)
 /// stored name.
 async fn store_missing_names(replica: &Replica, writes: &Writes, names: &MemberNames) {
     let leadership = replica.leadership();
-    let knows = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
-    if !leadership.leads() {
+    let level_supports_names = replica.progress().levels.in_force() >= Level::OF_IDENTITIES;
+    if !leadership.is_leader() {
         // The next leader collects the members' certificates anew.
         names.forget_presented();
         return;
     }
-    if !knows || replica.not_serving().is_some() {
+    if !level_supports_names || replica.not_serving_reason().is_some() {
         return;
     }
-    for note in names.missing(&leadership.members) {
-        let node = note.member;
-        let name = note.name.clone();
-        match writes.propose_own(Operation::NameMember(note)).await {
+    for registration in names.pending_assignments(&leadership.members) {
+        let node = registration.member;
+        let name = registration.name.clone();
+        match writes.propose_internal(Operation::NameMember(registration)).await {
             Ok(_) => match name {
                 Some(name) => {
                     tracing::info!(node, %name, "the name of a member was registered")
@@ -71,15 +71,16 @@ pub(crate) async fn check_required_tls(
 ) -> Result<(), StartError> {
     let required = names.is_required();
     if let Ok(Ok(known)) = replica.with_view(|rows, _| member_names(rows)) {
-        names.learn(known, replica.id());
+        names.set_stored(known, replica.id());
     }
     if let Err(misnamed) = names.check_own_name() {
         return Err(StartError::Config(misnamed));
     }
-    let seen = replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
-    let seen = seen.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
-    let others = seen.membership().nodes().filter(|(node, _)| **node != replica.id());
-    let unnamed = others.into_iter().find(|(node, _)| names.of(**node).is_none());
+    let effective =
+        replica.raft().with_raft_state(|state| state.membership_state.effective().clone());
+    let effective = effective.await.map_err(|fatal| StartError::Consensus(fatal.to_string()))?;
+    let others = effective.membership().nodes().filter(|(node, _)| **node != replica.id());
+    let unnamed = others.into_iter().find(|(node, _)| names.get(**node).is_none());
     let dir = Arc::clone(dir);
     let refusal = unnamed.map(|(node, member)| {
         format!(
@@ -89,7 +90,7 @@ pub(crate) async fn check_required_tls(
             member.peer_addr
         )
     });
-    let note = move || {
+    let persist = move || {
         if let Some(refusal) = refusal.filter(|_| required)
             && !dir.requires_tls().map_err(boxed(StartError::DataDir))?
         {
@@ -97,5 +98,5 @@ pub(crate) async fn check_required_tls(
         }
         dir.require_tls(required).map_err(boxed(StartError::DataDir))
     };
-    worker::run("jeton-tls", note).await.map_err(boxed(StartError::DataDir))?
+    worker::run("jeton-tls", persist).await.map_err(boxed(StartError::DataDir))?
 }

@@ -19,7 +19,7 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use tokio::time::{Instant, timeout_at};
 
 use super::Membership;
-use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_place};
+use crate::bootstrap::{Invitation, JoinError, node_id_at, offer_membership};
 use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::Leadership;
 use crate::types::{Member, NodeId, TypeConfig};
@@ -30,14 +30,16 @@ const PROMOTE_LAG_MAX: u64 = 1_000;
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
 
 impl Membership {
-    fn refused(&self, error: WriteError) -> MembersError {
+    fn convert_write_error(&self, error: WriteError) -> MembersError {
         // The change may have been written before consensus stopped here, and other nodes may keep
         // it.
         let RaftError::APIError(error) = error else { return MembersError::InDoubt };
         match error {
             ClientWriteError::ChangeMembershipError(error) => match error {
                 ChangeMembershipError::InProgress(_) => MembersError::InProgress,
-                ChangeMembershipError::LearnerNotFound(it) => MembersError::Unknown(it.node_id),
+                ChangeMembershipError::LearnerNotFound(missing) => {
+                    MembersError::Unknown(missing.node_id)
+                }
                 other => MembersError::refused(other),
             },
             // This error may know the leader better than `leadership`, which is updated a moment
@@ -54,27 +56,27 @@ impl Membership {
     }
 
     /// Allocates a node id that has never been used. Needs a quorum.
-    async fn fresh_id(&self) -> Result<NodeId, String> {
+    async fn allocate_id(&self) -> Result<NodeId, String> {
         let written = self.replica.raft().write_blank().await.map_err(|error| error.to_string())?;
         Ok(node_id_at(written.log_id.index()))
     }
 
     /// Acquires the membership change lock, and finishes any interrupted change.
-    async fn turn_to_change(
+    async fn lock_changes(
         &self,
         deadline: Instant,
     ) -> MembersResult<(tokio::sync::MutexGuard<'_, ()>, Leadership)> {
-        let turn = timeout_at(deadline, self.turn.lock()).await?;
+        let guard = timeout_at(deadline, self.change_lock.lock()).await?;
         let mut leadership = self.replica.watch_leadership();
-        let now = self.replica.require_leader()?;
-        if !now.is_changing() {
-            return Ok((turn, now));
+        let current = self.replica.require_leader()?;
+        if !current.is_changing() {
+            return Ok((guard, current));
         }
         self.finish_change(deadline).await?;
-        let settled = leadership.wait_for(|now| !now.leads() || !now.is_changing());
-        let now = timeout_at(deadline, settled).await?;
-        let now = now.map_err(|_| MembersError::DeadlineExceeded)?.clone();
-        if now.leads() { Ok((turn, now)) } else { Err(self.replica.not_leader()) }
+        let settled = leadership.wait_for(|current| !current.is_leader() || !current.is_changing());
+        let current = timeout_at(deadline, settled).await?;
+        let current = current.map_err(|_| MembersError::DeadlineExceeded)?.clone();
+        if current.is_leader() { Ok((guard, current)) } else { Err(self.replica.not_leader()) }
     }
 
     /// Checks that the node at `member`'s address is empty, assigns it an id, and adds it as a
@@ -87,10 +89,10 @@ impl Membership {
         deadline: Instant,
     ) -> MembersResult<NodeId> {
         let levels = &self.replica.progress().levels;
-        let (_turn, leadership) = self.turn_to_change(deadline).await?;
+        let (_guard, leadership) = self.lock_changes(deadline).await?;
         // An earlier leader may have raised the level in an entry that is not applied here yet.
-        self.reads.confirmed(deadline).await.map_err(MembersError::refused)?;
-        let place = Invitation {
+        self.reads.linearizable_point(deadline).await.map_err(MembersError::refused)?;
+        let invitation = Invitation {
             cluster: self.replica.cluster(),
             leader_address: self.replica.config().peer_addr.clone(),
             members: leadership.members.as_ref().clone(),
@@ -98,27 +100,31 @@ impl Membership {
             voter,
         };
         let connector = Arc::clone(&self.connector);
-        let offered = offer_place(connector, &place, &member.peer_addr, || self.fresh_id());
+        let offered =
+            offer_membership(connector, &invitation, &member.peer_addr, || self.allocate_id());
         let offered = timeout_at(deadline, offered).await?;
-        let (node, own) = match offered {
+        let (node, advertised) = match offered {
             Err(JoinError::AlreadyMember { node, .. }) => {
-                if voter && !self.asks_to_vote(node) {
-                    self.promote_in_turn(&leadership, node, deadline).await?;
+                if voter && !self.requests_promotion(node) {
+                    self.promote_locked(&leadership, node, deadline).await?;
                 }
                 return Ok(node);
             }
             offered => offered.map_err(MembersError::refused)?,
         };
         // The node's own client address takes precedence.
-        let client_addr =
-            if own.client_addr.is_empty() { member.client_addr } else { own.client_addr };
+        let client_addr = if advertised.client_addr.is_empty() {
+            member.client_addr
+        } else {
+            advertised.client_addr
+        };
         let member = Member { peer_addr: member.peer_addr, client_addr };
         self.replica.require_leader()?;
         let added = self.replica.raft().add_learner(node, member, false);
-        timeout_at(deadline, added).await?.map_err(|error| self.refused(error))?;
+        timeout_at(deadline, added).await?.map_err(|error| self.convert_write_error(error))?;
         // Callers that count the members after this must also count the new one.
         let mut leadership = self.replica.watch_leadership();
-        let known = leadership.wait_for(|now| now.has_member(node));
+        let known = leadership.wait_for(|current| current.has_member(node));
         // The node is added, even if this node doesn't see it in time.
         let _ = timeout_at(deadline, known).await;
         Ok(node)
@@ -126,46 +132,47 @@ impl Membership {
 
     /// Makes a learner a voter, if it has caught up.
     pub(crate) async fn promote(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
-        let (_turn, leadership) = self.turn_to_change(deadline).await?;
-        self.promote_in_turn(&leadership, node, deadline).await
+        let (_guard, leadership) = self.lock_changes(deadline).await?;
+        self.promote_locked(&leadership, node, deadline).await
     }
 
     /// Promotes a learner that has caught up. The caller must hold the change lock.
-    pub(super) async fn promote_in_turn(
+    pub(super) async fn promote_locked(
         &self,
-        now: &Leadership,
+        current: &Leadership,
         node: NodeId,
         deadline: Instant,
     ) -> MembersResult<()> {
-        if !now.has_member(node) {
+        if !current.has_member(node) {
             return Err(MembersError::Unknown(node));
         }
-        if now.is_voter(node) {
+        if current.is_voter(node) {
             return Ok(());
         }
         let lag = if node == self.replica.id() { Some(0) } else { self.replica.lag(node) };
         if lag.is_none_or(|lag| lag > PROMOTE_LAG_MAX) {
             return Err(MembersError::Lagging { node, lag: lag.unwrap_or(u64::MAX) });
         }
-        let mut then = now.voters();
-        then.insert(node);
-        self.replica.check_quorum(now, &then).await?;
+        let mut new_voters = current.voters();
+        new_voters.insert(node);
+        self.replica.check_quorum(current, &new_voters).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node])), deadline).await
     }
 
     /// Removes a member, voter or learner. Its data directory can't be used again.
     pub(crate) async fn remove(&self, node: NodeId, deadline: Instant) -> MembersResult<()> {
-        let (_turn, leadership) = self.turn_to_change(deadline).await?;
+        let (_guard, leadership) = self.lock_changes(deadline).await?;
         let Some((_, member)) = leadership.members.iter().find(|(id, _)| *id == node) else {
             return Err(MembersError::Unknown(node));
         };
-        let mut then = leadership.voters();
-        let votes = then.remove(&node);
-        if then.is_empty() {
+        let mut new_voters = leadership.voters();
+        let is_voter = new_voters.remove(&node);
+        if new_voters.is_empty() {
             return Err(MembersError::refused("it is the last voter"));
         }
-        self.replica.check_quorum(&leadership, &then).await?;
-        let remove = if votes { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
+        self.replica.check_quorum(&leadership, &new_voters).await?;
+        let remove =
+            if is_voter { ChangeMembers::RemoveVoters } else { ChangeMembers::RemoveNodes };
         self.change(remove(BTreeSet::from([node])), deadline).await?;
         self.replica.peers().forget(&member.peer_addr);
         Ok(())
@@ -183,7 +190,8 @@ impl Membership {
         deadline: Instant,
     ) -> MembersResult<()> {
         let changed = self.replica.raft().change_membership(change, false);
-        match timeout_at(deadline, changed).await?.map_err(|error| self.refused(error)) {
+        match timeout_at(deadline, changed).await?.map_err(|error| self.convert_write_error(error))
+        {
             Ok(_) => Ok(()),
             // A change takes two entries, and the error doesn't say for which of them this node was
             // not the leader.

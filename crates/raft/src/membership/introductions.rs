@@ -24,14 +24,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jeton_storage::data_dir::{DataDir, Incarnation};
-use jeton_storage::directory_lives::{Lives, Met};
+use jeton_storage::directory_lives::{BootHistory, PeerBoot};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::host::worker;
 use crate::peer::handler::{
-    CallError, Identity, Introduction, IntroductionAnswer, IntroductionResult, ReportAnswer,
+    CallError, Identity, Introduction, IntroductionResponse, IntroductionResult, ReportResponse,
 };
 use crate::peer::join_handler::JoinHandler;
 use crate::peer::resolver::{self, Resolver};
@@ -43,17 +43,17 @@ use crate::types::leadership::Role;
 use crate::types::{Member, NodeId};
 
 /// How often a node checks whether a leader accepts its reports.
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const CONTACT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of an introduction, during which a leader may have to confirm its quorum.
 const INTRODUCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for confirming leadership with a quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for probing the old address of a member that reports a new address.
-const STILL_THERE_TIMEOUT: Duration = Duration::from_millis(300);
+const OLD_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A leader has lost its quorum if no majority has acknowledged it for this multiple of
 /// `election_max`.
-const QUORUM_ELECTIONS: u32 = 3;
+const QUORUM_TIMEOUT_ELECTIONS: u32 = 3;
 
 /// Introduces this node to the other members, and checks their introductions.
 pub(crate) struct Introductions {
@@ -61,10 +61,10 @@ pub(crate) struct Introductions {
     reads: Arc<Reads>,
     connector: Arc<dyn Connector>,
     resolver: Arc<dyn Resolver>,
-    own: Member,
+    own_member: Member,
     /// The incarnation of this node's directory.
     incarnation: Incarnation,
-    lives: Mutex<Lives>,
+    boot_history: Mutex<BootHistory>,
     /// The node's directory. Weak, since a stopping node releases it.
     dir: Weak<DataDir>,
     /// Whether the leader has accepted this node's last report, and knows its address.
@@ -78,7 +78,7 @@ impl Introductions {
         reads: &Arc<Reads>,
         seams: &Seams,
         join_handler: &JoinHandler,
-        lives: Lives,
+        boot_history: BootHistory,
     ) -> Arc<Self> {
         let incarnation = join_handler.dir().stamped().and_then(|stamp| stamp.incarnation);
         Arc::new(Self {
@@ -86,9 +86,9 @@ impl Introductions {
             reads: Arc::clone(reads),
             connector: Arc::clone(&seams.connector),
             resolver: Arc::clone(&seams.resolver),
-            own: join_handler.own().clone(),
+            own_member: join_handler.member().clone(),
             incarnation: incarnation.unwrap_or(Incarnation([0; 16])),
-            lives: Mutex::new(lives),
+            boot_history: Mutex::new(boot_history),
             dir: Arc::downgrade(join_handler.dir()),
             known_to_leader: AtomicBool::new(false),
         })
@@ -105,38 +105,38 @@ impl Introductions {
 
     /// Resolves the entries of `--join`.
     pub(crate) async fn join_addresses(&self) -> BTreeSet<String> {
-        resolver::all_behind(&*self.resolver, &self.replica.config().join).await.addresses
+        resolver::resolve_all(&*self.resolver, &self.replica.config().join).await.addresses
     }
 
     /// Returns whether `incarnation` matches the first incarnation seen for this member, if any.
-    pub(crate) fn believes(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let lives = self.lives.lock();
-        lives.met.get(&node).is_none_or(|met| met.incarnation == incarnation)
+    pub(crate) fn accepts_incarnation(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        let boot_history = self.boot_history.lock();
+        boot_history.peers.get(&node).is_none_or(|known| known.incarnation == incarnation)
     }
 
     /// Returns the member's last known boot id, if the member has restarted since.
-    fn earlier_life(&self, who: &Introduction) -> Option<u64> {
-        let lives = self.lives.lock();
-        let met = lives.met.get(&who.identity.node)?;
-        (who.lives.last() != Some(&met.life)).then_some(met.life)
+    fn previous_boot_id(&self, peer: &Introduction) -> Option<u64> {
+        let boot_history = self.boot_history.lock();
+        let known = boot_history.peers.get(&peer.identity.node)?;
+        (peer.boot_ids.last() != Some(&known.boot_id)).then_some(known.boot_id)
     }
 
     /// Verifies the peer's data directory, and records its current boot id. Returns whether the
     /// boot id is new, or why the peer can't be that member.
-    fn recognise(&self, who: &Introduction) -> Result<bool, String> {
-        let node = who.identity.node;
-        let life = who.lives.last().copied();
-        let life = life
+    fn verify_and_record_boot(&self, peer: &Introduction) -> Result<bool, String> {
+        let node = peer.identity.node;
+        let boot_id = peer.boot_ids.last().copied();
+        let boot_id = boot_id
             .ok_or_else(|| format!("node {node} doesn't report which copy of its data it runs"))?;
-        let new = Met { incarnation: who.incarnation, life };
-        let mut lives = self.lives.lock();
-        match lives.met.get(&node) {
-            Some(met) if *met == new => return Ok(false),
-            Some(met) if met.incarnation != new.incarnation => Err(format!(
+        let new = PeerBoot { incarnation: peer.incarnation, boot_id };
+        let mut boot_history = self.boot_history.lock();
+        match boot_history.peers.get(&node) {
+            Some(known) if *known == new => return Ok(false),
+            Some(known) if known.incarnation != new.incarnation => Err(format!(
                 "node {node} uses another data directory than this one: its STAMP was copied, or \
                  two nodes were mixed up"
             )),
-            Some(met) if !who.lives.contains(&met.life) => Err(format!(
+            Some(known) if !peer.boot_ids.contains(&known.boot_id) => Err(format!(
                 "this is an old copy of the data directory of node {node}, which has run since: \
                  votes and acknowledged entries are missing here. Use the latest directory, or \
                  replace the node: remove it (jeton cluster remove {node}), and add one with an \
@@ -144,15 +144,15 @@ impl Introductions {
             )),
             _ => Ok(()),
         }?;
-        lives.met.insert(node, new);
+        boot_history.peers.insert(node, new);
         Ok(true)
     }
 
     /// Persists the members' boot ids, so that this node still refuses old copies after a restart.
-    async fn remember(&self) {
+    async fn persist_boot_history(&self) {
         let Some(dir) = self.dir.upgrade() else { return };
-        let lives = self.lives.lock().clone();
-        let written = worker::run("jeton-lives", move || lives.write(&dir)).await;
+        let boot_history = self.boot_history.lock().clone();
+        let written = worker::run("jeton-lives", move || boot_history.write(&dir)).await;
         if let Err(error) = written.and_then(|written| written) {
             tracing::debug!(%error, "the incarnations of the members were not written");
         }
@@ -162,28 +162,28 @@ impl Introductions {
         Introduction {
             identity: self.replica.identity(),
             incarnation: self.incarnation,
-            lives: self.lives.lock().own.clone(),
-            place: self.own.clone(),
+            boot_ids: self.boot_history.lock().boot_ids.clone(),
+            member: self.own_member.clone(),
         }
     }
 
     /// Records the leader's response to this node's report.
-    pub(crate) fn note_report(&self, answer: &Result<ReportAnswer, CallError>) {
-        let own = &self.own.peer_addr;
-        let is_known = answer.as_ref().is_ok_and(|answer| {
+    pub(crate) fn record_report_response(&self, response: &Result<ReportResponse, CallError>) {
+        let own_address = &self.own_member.peer_addr;
+        let is_known = response.as_ref().is_ok_and(|response| {
             // A leader of an older release doesn't send the address at which it reaches this node.
-            answer.known_address.as_ref().is_none_or(|known| known == own)
+            response.known_address.as_ref().is_none_or(|known| known == own_address)
         });
         self.known_to_leader.store(is_known, Ordering::Release);
     }
 
     /// Whether this node leads with a quorum, or the leader knows its address.
-    fn is_in_touch(&self) -> bool {
+    fn has_contact(&self) -> bool {
         let leadership = self.replica.leadership();
         match leadership.role {
             Role::Leader => {
-                let lasting = self.replica.config().timers.election_max * QUORUM_ELECTIONS;
-                self.replica.has_quorum(&leadership.configs, lasting)
+                let timeout = self.replica.config().timers.election_max * QUORUM_TIMEOUT_ELECTIONS;
+                self.replica.has_quorum(&leadership.configs, timeout)
             }
             Role::Follower { .. } => self.known_to_leader.load(Ordering::Acquire),
             Role::Nobody => false,
@@ -192,20 +192,20 @@ impl Introductions {
 
     /// Introduces this node at startup, and whenever it has lost contact with the cluster.
     pub(crate) async fn run(&self) {
-        let calls = self.new_client();
+        let client = self.new_client();
         let mut hints = BTreeSet::new();
         let mut logged = BTreeSet::new();
         let mut leadership = self.replica.watch_leadership();
         // A node that was not added yet knows no members, and no member knows it.
-        if leadership.wait_for(|now| !now.members.is_empty()).await.is_err() {
+        if leadership.wait_for(|current| !current.members.is_empty()).await.is_err() {
             return;
         }
-        while self.replica.not_serving().is_none() {
-            hints = self.introduce(&calls, hints, &mut logged).await;
-            sleep(CHECK_EVERY).await;
-            while self.is_in_touch() {
+        while self.replica.not_serving_reason().is_none() {
+            hints = self.introduce(&client, hints, &mut logged).await;
+            sleep(CONTACT_CHECK_INTERVAL).await;
+            while self.has_contact() {
                 logged.clear();
-                sleep(CHECK_EVERY).await;
+                sleep(CONTACT_CHECK_INTERVAL).await;
             }
         }
     }
@@ -214,35 +214,37 @@ impl Introductions {
     /// named.
     async fn introduce(
         &self,
-        calls: &JoinClient,
+        client: &JoinClient,
         hints: BTreeSet<String>,
         logged: &mut BTreeSet<String>,
     ) -> BTreeSet<String> {
         let mut addresses = hints;
         addresses.extend(self.replica.peers().addresses().all());
         addresses.extend(self.join_addresses().await);
-        addresses.remove(&self.own.peer_addr);
-        let own = self.introduction();
-        let visits = addresses.iter().map(|at| calls.introduce(at, &own, INTRODUCE_TIMEOUT));
-        let mut named = BTreeSet::new();
-        for answer in futures::future::join_all(visits).await {
-            match answer {
-                Ok(IntroductionAnswer { answer, members }) => {
-                    named.extend(members);
-                    self.handle_result(answer, logged).await;
+        addresses.remove(&self.own_member.peer_addr);
+        let introduction = self.introduction();
+        let requests = addresses
+            .iter()
+            .map(|address| client.introduce(address, &introduction, INTRODUCE_TIMEOUT));
+        let mut new_hints = BTreeSet::new();
+        for response in futures::future::join_all(requests).await {
+            match response {
+                Ok(IntroductionResponse { result, members }) => {
+                    new_hints.extend(members);
+                    self.handle_result(result, logged).await;
                 }
                 // The node is down, has moved, or runs a release that doesn't know introductions.
                 Err(error) => tracing::debug!(%error, "no member was found there"),
             }
         }
-        named
+        new_hints
     }
 
-    async fn handle_result(&self, welcome: IntroductionResult, logged: &mut BTreeSet<String>) {
-        let why = match welcome {
-            IntroductionResult::Met(who) => match self.meet(&who).await {
+    async fn handle_result(&self, result: IntroductionResult, logged: &mut BTreeSet<String>) {
+        let why = match result {
+            IntroductionResult::Accepted(peer) => match self.accept_peer(&peer).await {
                 Ok(()) => return,
-                Err(why) => format!("{} is not a member: {why}", who.place.peer_addr),
+                Err(reason) => format!("{} is not a member: {reason}", peer.member.peer_addr),
             },
             IntroductionResult::Removed => return self.retire().await,
             IntroductionResult::Impostor(why) => {
@@ -250,7 +252,7 @@ impl Introductions {
                 self.replica.fail(why);
                 return;
             }
-            IntroductionResult::Later(why) => why,
+            IntroductionResult::RetryLater(reason) => reason,
         };
         if logged.insert(why.clone()) {
             tracing::info!(why, "a member has not answered yet");
@@ -258,33 +260,33 @@ impl Introductions {
     }
 
     /// Accepts a member's new address, if the caller is that member.
-    async fn meet(&self, who: &Introduction) -> Result<(), String> {
-        let Identity { cluster, node } = who.identity;
-        let place = &who.place;
+    async fn accept_peer(&self, peer: &Introduction) -> Result<(), String> {
+        let Identity { cluster, node } = peer.identity;
+        let member = &peer.member;
         if cluster != self.replica.cluster() {
             return Err(format!("it belongs to cluster {cluster}"));
         }
         if node == self.replica.id() {
             return Ok(());
         }
-        let before = self.replica.peers().addresses().of(node);
-        let moved = before.filter(|before| before.peer_addr != place.peer_addr);
-        if let (Some(life), Some(before)) = (self.earlier_life(who), &moved)
-            && self.still_there(before, life).await
+        let before = self.replica.peers().addresses().get(node);
+        let moved = before.filter(|before| before.peer_addr != member.peer_addr);
+        if let (Some(boot_id), Some(before)) = (self.previous_boot_id(peer), &moved)
+            && self.is_still_running(before, boot_id).await
         {
             return Err(format!(
                 "node {node} still runs at {}: this is a copy of its data directory",
                 before.peer_addr
             ));
         }
-        if self.recognise(who)? {
-            self.remember().await;
+        if self.verify_and_record_boot(peer)? {
+            self.persist_boot_history().await;
         }
-        if self.replica.peers().addresses().moved(node, place)
+        if self.replica.peers().addresses().record_move(node, member)
             && let Some(before) = moved
         {
             let from = before.peer_addr;
-            let to = &place.peer_addr;
+            let to = &member.peer_addr;
             self.replica.peers().forget(&from);
             tracing::info!(node, from, to, "a member has moved");
         }
@@ -292,56 +294,58 @@ impl Introductions {
     }
 
     /// Returns whether the member still responds at its old address with this boot id.
-    async fn still_there(&self, before: &Member, life: u64) -> bool {
-        let visit = self.new_client().probe(&before.peer_addr, STILL_THERE_TIMEOUT).await;
-        visit.is_ok_and(|visit| visit.boot_id == life)
+    async fn is_still_running(&self, before: &Member, boot_id: u64) -> bool {
+        let response = self.new_client().probe(&before.peer_addr, OLD_ADDRESS_PROBE_TIMEOUT).await;
+        response.is_ok_and(|response| response.boot_id == boot_id)
     }
 
     /// Handles the introduction of a node that claims to be a member.
-    pub(crate) async fn welcome(&self, caller: Introduction) -> IntroductionAnswer {
-        let answer = self.check_caller(&caller).await;
-        if let IntroductionResult::Impostor(why) = &answer {
-            tracing::warn!(at = caller.place.peer_addr, why, "a node was refused");
+    pub(crate) async fn handle_introduction(&self, caller: Introduction) -> IntroductionResponse {
+        let result = self.check_caller(&caller).await;
+        if let IntroductionResult::Impostor(why) = &result {
+            tracing::warn!(at = caller.member.peer_addr, why, "a node was refused");
         }
-        IntroductionAnswer { answer, members: self.replica.peers().addresses().all() }
+        IntroductionResponse { result, members: self.replica.peers().addresses().all() }
     }
 
     async fn check_caller(&self, caller: &Introduction) -> IntroductionResult {
         let Identity { cluster, node } = caller.identity;
-        let own = self.introduction();
-        if cluster != own.identity.cluster {
-            let at = own.place.peer_addr;
-            let ours = own.identity.cluster;
-            let why = format!("{at} belongs to cluster {ours}, not to {cluster}");
-            return IntroductionResult::Later(why);
+        let introduction = self.introduction();
+        if cluster != introduction.identity.cluster {
+            let address = introduction.member.peer_addr;
+            let own_cluster = introduction.identity.cluster;
+            let reason = format!("{address} belongs to cluster {own_cluster}, not to {cluster}");
+            return IntroductionResult::RetryLater(reason);
         }
         if node == self.replica.id() {
-            return if own.lives.last() == caller.lives.last() {
-                IntroductionResult::Met(own)
+            return if introduction.boot_ids.last() == caller.boot_ids.last() {
+                IntroductionResult::Accepted(introduction)
             } else {
                 // The other members can find out which of the two is the copy.
-                IntroductionResult::Later(format!(
+                IntroductionResult::RetryLater(format!(
                     "node {node} runs at {}, too, with a copy of the same data directory: stop one \
                      of them",
-                    own.place.peer_addr
+                    introduction.member.peer_addr
                 ))
             };
         }
         if !self.has_member(node) {
             // Only a leader can know this, and only one that a quorum has just confirmed.
             let leads = self.replica.leads();
-            if leads && self.reads.confirmed(Instant::now() + CONFIRM_TIMEOUT).await.is_ok() {
+            if leads
+                && self.reads.linearizable_point(Instant::now() + CONFIRM_TIMEOUT).await.is_ok()
+            {
                 if !self.has_member(node) {
                     return IntroductionResult::Removed;
                 }
             } else {
-                let why = format!("node {} has no member {node}", self.replica.id());
-                return IntroductionResult::Later(why);
+                let reason = format!("node {} has no member {node}", self.replica.id());
+                return IntroductionResult::RetryLater(reason);
             }
         }
-        match self.meet(caller).await {
-            Ok(()) => IntroductionResult::Met(own),
-            Err(why) => IntroductionResult::Impostor(why),
+        match self.accept_peer(caller).await {
+            Ok(()) => IntroductionResult::Accepted(introduction),
+            Err(reason) => IntroductionResult::Impostor(reason),
         }
     }
 
@@ -357,12 +361,12 @@ impl Introductions {
     /// Marks this node as removed from its cluster, which stops its calls to the other members.
     async fn retire(&self) {
         let Identity { cluster, node } = self.replica.identity();
-        let why = format!(
+        let reason = format!(
             "node {node} was removed from cluster {cluster}: stop it. To use this machine again, \
              empty the data directory, start the node, and add it as a new member (jeton cluster \
              add {} --voter)",
-            self.own.peer_addr
+            self.own_member.peer_addr
         );
-        self.replica.retire(why).await;
+        self.replica.retire(reason).await;
     }
 }

@@ -22,7 +22,7 @@ use crate::types::errors::{MembersError, MembersResult};
 use crate::types::leadership::Leadership;
 
 /// How often the leader checks for unfinished changes.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const RESUME_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout of a step, after which it is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -31,13 +31,13 @@ impl Membership {
     /// request.
     pub(crate) async fn run_resuming(&self) {
         loop {
-            sleep(CHECK_EVERY).await;
-            let now = self.replica.leadership();
-            if self.wants_vote() && self.votes_for_good() {
+            sleep(RESUME_CHECK_INTERVAL).await;
+            let leadership = self.replica.leadership();
+            if self.wants_vote() && self.is_committed_voter() {
                 self.withdraw_vote_request().await;
             }
-            if now.leads() && self.replica.not_serving().is_none() {
-                match self.finish(&now).await {
+            if leadership.is_leader() && self.replica.not_serving_reason().is_none() {
+                match self.finish(&leadership).await {
                     // The learner lags, or another change is not committed yet: try again soon.
                     Ok(()) | Err(MembersError::InProgress | MembersError::Lagging { .. }) => {}
                     Err(error) => tracing::debug!(%error, "a change of members is unfinished"),
@@ -46,27 +46,28 @@ impl Membership {
         }
     }
 
-    async fn finish(&self, now: &Leadership) -> MembersResult<()> {
+    async fn finish(&self, leadership: &Leadership) -> MembersResult<()> {
         // Another task is changing members, and finishes earlier changes itself.
-        let Some(_turn) = self.try_turn() else { return Ok(()) };
+        let Some(_guard) = self.try_lock_changes() else { return Ok(()) };
         let deadline = Instant::now() + STEP_TIMEOUT;
-        if now.is_changing() {
+        if leadership.is_changing() {
             self.finish_change(deadline).await?;
             tracing::info!("an interrupted change of members was completed");
             return Ok(());
         }
-        let mut strayed = self.replica.peers().addresses().strayed();
+        let mut moved = self.replica.peers().addresses().uncommitted_moves();
         // A member that was removed meanwhile would be added again.
         let membership =
             Arc::clone(&self.replica.raft().metrics().borrow_watched().membership_config);
-        strayed.retain(|node, _| membership.membership().get_node(node).is_some());
-        if !strayed.is_empty() {
-            return self.change(ChangeMembers::SetNodes(strayed), deadline).await;
+        moved.retain(|node, _| membership.membership().get_node(node).is_some());
+        if !moved.is_empty() {
+            return self.change(ChangeMembers::SetNodes(moved), deadline).await;
         }
-        let mut learners = now.members.iter().filter(|(node, _)| !now.is_voter(*node));
+        let mut learners =
+            leadership.members.iter().filter(|(node, _)| !leadership.is_voter(*node));
 
-        if let Some((node, _)) = learners.find(|(node, _)| self.asks_to_vote(*node)) {
-            self.promote_in_turn(now, *node, deadline).await?;
+        if let Some((node, _)) = learners.find(|(node, _)| self.requests_promotion(*node)) {
+            self.promote_locked(leadership, *node, deadline).await?;
             tracing::info!(node, "a learner has caught up, and is a voter now");
         }
         Ok(())
@@ -74,7 +75,7 @@ impl Membership {
 
     /// Returns whether this node is a voter in the committed membership. An uncommitted change may
     /// be lost with its leader.
-    fn votes_for_good(&self) -> bool {
+    fn is_committed_voter(&self) -> bool {
         let metrics = self.replica.raft().metrics();
         let committed = Arc::clone(&metrics.borrow_watched().committed_membership_config);
         committed.voter_ids().any(|voter| voter == self.replica.id())
@@ -84,8 +85,8 @@ impl Membership {
     async fn withdraw_vote_request(&self) {
         self.wants_vote.store(false, Ordering::Release);
         let Some(dir) = self.dir.upgrade() else { return };
-        let forgotten = worker::run("jeton-vote", move || dir.want_vote(false)).await;
-        if let Ok(Err(error)) = forgotten {
+        let withdrawn = worker::run("jeton-vote", move || dir.set_wants_vote(false)).await;
+        if let Ok(Err(error)) = withdrawn {
             tracing::debug!(%error, "the request to become a voter was not withdrawn");
         }
     }

@@ -18,8 +18,8 @@ use super::Parts;
 use crate::health::status::Status;
 use crate::host::worker;
 use crate::peer::handler::{
-    ClusterView, Forwarded, HealthReport, Introduction, IntroductionAnswer, PeerHandler,
-    ReadIndexError, ReportAnswer,
+    ClusterView, Forwarded, HealthReport, Introduction, IntroductionResponse, PeerHandler,
+    ReadIndexError, ReportResponse,
 };
 use crate::store::state_machine::MarkerForm;
 use crate::store::{Raft, Snapshot, stores};
@@ -35,7 +35,7 @@ pub trait RelayHandler: Send + Sync {
     fn report(&self, status: &Status) -> Bytes;
 
     /// Serves one encoded read. Returns `None` if that isn't possible before the deadline.
-    fn answer(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>>;
+    fn handle_read(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>>;
 }
 
 #[tonic::async_trait]
@@ -48,19 +48,24 @@ impl PeerHandler for Parts {
         self.replica.raft()
     }
 
-    fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
+    fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
         match self.replica.health() {
             Health::Stopping => Err(ReadIndexError::Stopping),
-            _ => Ok(self.replica.held_vote()),
+            _ => Ok(self.replica.persisted_vote()),
         }
     }
 
     fn protected_vote(&self) -> Option<Vote> {
-        self.replica.held_vote().filter(|_| self.replica.liveness().leader_is_back())
+        self.replica.persisted_vote().filter(|_| self.replica.liveness().leader_is_back())
     }
 
-    fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>) {
-        self.writes.take_forwarded(from, commands, replies);
+    fn handle_forwarded(
+        &self,
+        from: NodeId,
+        commands: Vec<Forwarded>,
+        replies: Arc<dyn ReplySink>,
+    ) {
+        self.writes.enqueue_forwarded(from, commands, replies);
     }
 
     async fn read_index(
@@ -69,12 +74,12 @@ impl PeerHandler for Parts {
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadIndexError> {
         let leadership = self.replica.leadership();
-        if !leadership.leads() {
+        if !leadership.is_leader() {
             return Err(leadership.role.not_leader().into());
         }
         match self.reads.index_for_follower(counted, deadline).await {
             Ok(index) => {
-                self.replica.progress().waited.begin();
+                self.replica.progress().follower_waiters.record_waiter();
                 Ok(index)
             }
             Err(ReadError::Shutdown) => Err(ReadIndexError::Stopping),
@@ -86,19 +91,19 @@ impl PeerHandler for Parts {
         self.replica.promises_to(to)
     }
 
-    async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
+    async fn serve_relayed_read(&self, operation: Bytes, deadline: Instant) -> Option<Bytes> {
         // A member that lags itself could only forward the read again.
-        self.relay.get().filter(|_| !self.reads.lags())?.answer(operation, deadline).await
+        self.relay.get().filter(|_| !self.reads.lags())?.handle_read(operation, deadline).await
     }
 
-    async fn applied(&self, position: Position, deadline: Instant) -> bool {
-        self.replica.progress().waited.begin();
+    async fn wait_applied(&self, position: Position, deadline: Instant) -> bool {
+        self.replica.progress().follower_waiters.record_waiter();
         self.reads.has_applied(position, deadline).await
     }
 
-    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader> {
+    fn health_report(&self, report: HealthReport) -> Result<ReportResponse, NotLeader> {
         let leadership = self.replica.leadership();
-        if !leadership.leads() {
+        if !leadership.is_leader() {
             return Err(leadership.role.not_leader());
         }
         // The node was removed. If its reports were accepted, it would not introduce itself, and so
@@ -109,8 +114,8 @@ impl PeerHandler for Parts {
         Ok(self.monitor.evaluate_report(report))
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        self.replica.log().has_room(bytes)
+    fn has_log_space(&self, bytes: usize) -> bool {
+        self.replica.log().has_capacity(bytes)
     }
 
     fn incoming_dir(&self) -> PathBuf {
@@ -121,7 +126,7 @@ impl PeerHandler for Parts {
         Arc::clone(self.replica.disk())
     }
 
-    async fn synced(&self, index: u64) -> Result<(), String> {
+    async fn wait_synced(&self, index: u64) -> Result<(), String> {
         let log = self.replica.log().clone();
         let waited = worker::run("jeton-synced", move || log.wait_synced(index)).await;
         match waited.map_err(|error| error.to_string())? {
@@ -151,10 +156,11 @@ impl PeerHandler for Parts {
             .map_err(|error: StateError| error.to_string())?;
         let form = MarkerForm::decode(&marker.opaque).map_err(|error| error.to_string())?;
         let membership = form.membership().map_err(|error| error.to_string())?;
-        if let Err(beyond) = form.level().admit(self.replica.progress().levels.known) {
+        if let Err(unsupported) = form.level().check_supported(self.replica.progress().levels.known)
+        {
             // This node can only catch up through this snapshot, so it can't continue.
-            self.replica.fail(beyond.to_string());
-            return Err(beyond.to_string());
+            self.replica.fail(unsupported.to_string());
+            return Err(unsupported.to_string());
         }
         if form.applied() != meta.last_log_id || membership != meta.last_membership {
             return Err("the file is at another index than announced".to_owned());
@@ -163,22 +169,24 @@ impl PeerHandler for Parts {
         Ok(())
     }
 
-    async fn introduced(&self, caller: Introduction) -> IntroductionAnswer {
-        self.introductions.welcome(caller).await
+    async fn handle_introduction(&self, caller: Introduction) -> IntroductionResponse {
+        self.introductions.handle_introduction(caller).await
     }
 
-    fn known(&self) -> ClusterView {
+    fn cluster_view(&self) -> ClusterView {
         let leadership = self.replica.leadership();
-        let tenants = self.replica.with_view(|rows, _| read::was_used(rows));
+        let tenants = self.replica.with_view(|rows, _| read::ever_had_tenant(rows));
         let logins = self.replica.with_view(|rows, _| read::has_logins(rows));
         let is_used = matches!(tenants, Ok(Ok(true)));
         ClusterView {
             members: leadership.members.as_ref().clone(),
             leader: leadership.role.leader(self.replica.id()),
             begins_at: Some(self.replica.progress().base.load(Ordering::Acquire)),
-            serves: self.reads.last_proof().0.is_some() && !self.reads.serves_no_more() && is_used,
+            serves: self.reads.last_proof().0.is_some()
+                && !self.reads.has_lost_readiness()
+                && is_used,
             has_logins: matches!(logins, Ok(Ok(true))),
-            yielded_to: self.replica.yielded().to(),
+            yielded_to: self.replica.yielded().older_cluster(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use jeton_tls::{Accepted, OpenConnections};
+use jeton_tls::{IncomingConnection, OpenConnections};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -19,14 +19,14 @@ use crate::replica::seams::Seams;
 use crate::types::errors::StartError;
 
 /// Backoff after a failed accept (usually out of file descriptors), so that the loop doesn't spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Maximum number of peer connections from unidentified callers. The same number may be closing in
 /// addition.
 const UNIDENTIFIED_MAX: u64 = 32;
 /// Maximum number of bytes that all unidentified connections may send in total.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 
-type Accepting = BoxStream<'static, std::io::Result<Accepted>>;
+type ConnectionStream = BoxStream<'static, std::io::Result<IncomingConnection>>;
 
 pub(super) async fn listen(
     config: &NodeConfig,
@@ -42,20 +42,20 @@ pub(super) async fn listen(
 
 /// Accepts connections. A connection is on probation until it presents a node's certificate or
 /// makes an accepted call, so unknown callers can't exhaust the file descriptors.
-pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Accepting {
-    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-    let room = (files / 32).clamp(4, UNIDENTIFIED_MAX) as usize;
-    let open = OpenConnections::new(room, room, UNIDENTIFIED_BYTES_MAX);
-    let accepted = futures::stream::unfold((listener, names, open), |port| async move {
-        let (listener, names, open) = &port;
-        let socket = open.socket().await;
+pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> ConnectionStream {
+    let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let capacity = (file_limit / 32).clamp(4, UNIDENTIFIED_MAX) as usize;
+    let connections = OpenConnections::new(capacity, capacity, UNIDENTIFIED_BYTES_MAX);
+    let accepted = futures::stream::unfold((listener, names, connections), |port| async move {
+        let (listener, names, connections) = &port;
+        let socket = connections.acquire_socket().await;
         let accepted = listener.accept().await.and_then(|(stream, from)| {
             stream.set_nodelay(true)?;
-            Ok(names.accept(stream).on_probation(open.admit(Some(from.ip()), socket)))
+            Ok(names.accept(stream).on_probation(connections.admit(Some(from.ip()), socket)))
         });
         if accepted.is_err() {
-            open.make_room();
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            connections.evict_oldest();
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
         }
         Some((accepted, port))
     });
@@ -64,7 +64,7 @@ pub(super) fn accept(listener: TcpListener, names: Arc<MemberNames>) -> Acceptin
 
 pub(super) fn serve(
     server: PeerServer<Parts>,
-    incoming: Accepting,
+    incoming: ConnectionStream,
     stopped: oneshot::Receiver<()>,
 ) -> JoinHandle<()> {
     tokio::spawn(async move {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt as _;
-use jeton_storage::data_dir::{DataDir, DataDirError, Expect};
-use jeton_storage::directory_lives::Lives;
+use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner};
+use jeton_storage::directory_lives::BootHistory;
 use jeton_storage::disk::Disk;
 use jeton_storage::encryption;
 use openraft::errors::{InitializeError, RaftError};
@@ -15,7 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{NodeResources, Parts, peer_port, tasks};
-use crate::bootstrap::{self, Flags, Formed, Phase, StartProgress};
+use crate::bootstrap::{self, BootstrapOutcome, Flags, Phase, StartProgress};
 use crate::config::{NodeConfig, Timers};
 use crate::health::HealthMonitor;
 use crate::host::random::random;
@@ -52,8 +52,11 @@ pub(super) struct OpenedNode {
 }
 
 /// Locks the directory and opens the port.
-pub(super) async fn begin(config: NodeConfig, mut seams: Seams) -> Result<OpenedNode, StartError> {
-    check(&config)?;
+pub(super) async fn open_node(
+    config: NodeConfig,
+    mut seams: Seams,
+) -> Result<OpenedNode, StartError> {
+    validate_config(&config)?;
     let flags = Flags { expect: config.bootstrap_expect, join: config.join.clone() };
     let (dir, disk) = open_dir(&config, &seams).await?;
     seams.disk = disk;
@@ -75,57 +78,60 @@ impl OpenedNode {
         let Self { config, mut seams, dir, port, progress } = self;
         // A stamped directory may hold a log. Whether it does decides which offers this node may
         // accept.
-        let early = match dir.stamped() {
+        let opened_stores = match dir.stamped() {
             Some(_) => Some(stores::open(&config, &seams.disk, &dir).await?),
             None => None,
         };
-        let formed = early.as_ref().is_some_and(|stores| stores.log.state().in_use());
-        let own =
+        let formed = opened_stores.as_ref().is_some_and(|stores| stores.log.state().in_use());
+        let local_member =
             Member { peer_addr: config.peer_addr.clone(), client_addr: config.client_addr.clone() };
         let names = MemberNames::new(seams.tls.take());
         if let Some(connector) = names.connector() {
             seams.connector = connector;
         }
         let boot_id = random().map(u64::from_ne_bytes).map_err(StartError::Thread)?;
-        let join_handler =
-            Arc::new(JoinHandler::new(Arc::clone(&dir), own, formed, boot_id).knowing(seams.level));
-        let server = PeerServer::<Parts>::knowing(Arc::clone(&join_handler), Arc::clone(&names));
+        let join_handler = Arc::new(
+            JoinHandler::new(Arc::clone(&dir), local_member, formed, boot_id)
+                .with_level(seams.level),
+        );
+        let server = PeerServer::<Parts>::with_names(Arc::clone(&join_handler), Arc::clone(&names));
         let (stop_server, stopped) = oneshot::channel();
         let incoming = match port {
             Port::Tcp(listener) => peer_port::accept(listener, Arc::clone(&names)),
             Port::Simulated(connections) => ReceiverStream::new(connections).boxed(),
         };
-        let serving = peer_port::serve(server.clone(), incoming, stopped);
+        let server_task = peer_port::serve(server.clone(), incoming, stopped);
         let formed = {
             let connector = seams.connector.clone();
             let resolver = seams.resolver.clone();
             bootstrap::form(&join_handler, connector, resolver, seams.clock.clone(), &progress)
                 .await
         };
-        let Formed { identity, first_members } = formed.map_err(boxed(StartError::Bootstrap))?;
+        let BootstrapOutcome { identity, first_members } =
+            formed.map_err(boxed(StartError::Bootstrap))?;
         progress.change(|state| {
             (state.phase, state.identity) = (Phase::Recovering, Some(identity));
         });
-        let stores = match early {
+        let stores = match opened_stores {
             Some(stores) => stores,
             None => stores::open(&config, &seams.disk, &dir).await?,
         };
         // From here on the node may vote.
         let stores = stores.claim(&config, &dir, identity.cluster).await?;
-        let lives = begin_life(&dir, boot_id).await?;
+        let boot_history = record_boot(&dir, boot_id).await?;
         // The replay may already fill the disk.
         let log_full = disk_space::watch_log(&stores.stores.log);
         let watch = stores.watch.clone();
         let (replica, checkpointer) =
             Replica::start(config, &seams, identity, stores, &names).await?;
-        let parts = assemble(replica, log_full, &seams, &join_handler, lives, names);
+        let parts = assemble(replica, log_full, &seams, &join_handler, boot_history, names);
         certificate_names::check_required_tls(&parts.replica, &parts.names, &dir).await?;
         server.run(RunningNode::new(Arc::clone(&parts)));
         if let Some(members) = first_members {
             initialise(parts.replica.raft(), members).await?;
         }
         let mut tasks = tasks::spawn(&parts, &join_handler);
-        tasks.push(serving);
+        tasks.push(server_task);
         progress.change(|state| state.phase = Phase::Started(identity.cluster));
         let resources =
             NodeResources { tasks, server: stop_server, checkpointer, watch, data_dir: dir };
@@ -135,24 +141,24 @@ impl OpenedNode {
 
 /// Returns whether the directory belongs to a cluster member. Only startup validates it.
 #[must_use]
-pub fn has_place(data_dir: &Path) -> bool {
+pub fn is_member_dir(data_dir: &Path) -> bool {
     data_dir.join("STAMP").exists()
 }
 
-fn check(config: &NodeConfig) -> Result<(), StartError> {
-    let wrong = |words: &str| Err(StartError::Config(words.to_owned()));
+fn validate_config(config: &NodeConfig) -> Result<(), StartError> {
+    let invalid = |message: &str| Err(StartError::Config(message.to_owned()));
     let Timers { heartbeat, election_min, election_max } = config.timers;
     if heartbeat.as_millis() < 10 {
-        return wrong("heartbeat_ms must be at least 10");
+        return invalid("heartbeat_ms must be at least 10");
     }
     if election_min < heartbeat * 3 {
-        return wrong("election_min must be at least three heartbeats");
+        return invalid("election_min must be at least three heartbeats");
     }
     if election_max <= election_min {
-        return wrong("election_max must be above election_min");
+        return invalid("election_max must be above election_min");
     }
     if config.overlay_bytes_max < config.checkpoint_bytes.saturating_mul(2) {
-        return wrong("overlay_bytes_max must be at least twice checkpoint_bytes");
+        return invalid("overlay_bytes_max must be at least twice checkpoint_bytes");
     }
     Ok(())
 }
@@ -166,13 +172,14 @@ async fn open_dir(
     let path = config.data_dir.clone();
     let keys = config.encryption_keys.clone();
     let open = move || {
-        let dir = DataDir::open(disk, &path, Expect::default()).map_err(|error| match error {
-            DataDirError::InUse { .. } => StartError::InUse(error.into()),
-            _ => StartError::DataDir(error.into()),
-        })?;
+        let dir =
+            DataDir::open(disk, &path, ExpectedOwner::default()).map_err(|error| match error {
+                DataDirError::InUse { .. } => StartError::InUse(error.into()),
+                _ => StartError::DataDir(error.into()),
+            })?;
         let dir = Arc::new(dir);
         let disk = encryption::open(&dir, &keys, &random).map_err(|error| match error {
-            error if error.is_about_the_key() => StartError::Key(error.into()),
+            error if error.is_key_error() => StartError::Key(error.into()),
             error => StartError::DataDir(error.into()),
         })?;
         Ok((dir, disk))
@@ -181,9 +188,9 @@ async fn open_dir(
 }
 
 /// Durably records this boot in the directory: see [`jeton_storage::directory_lives`].
-async fn begin_life(dir: &Arc<DataDir>, life: u64) -> Result<Lives, StartError> {
+async fn record_boot(dir: &Arc<DataDir>, boot_id: u64) -> Result<BootHistory, StartError> {
     let dir = Arc::clone(dir);
-    let begin = move || Lives::begin(&dir, life).map_err(boxed(StartError::DataDir));
+    let begin = move || BootHistory::record_boot(&dir, boot_id).map_err(boxed(StartError::DataDir));
     worker::run("jeton-life", begin).await.map_err(StartError::Thread)?
 }
 
@@ -193,14 +200,14 @@ fn assemble(
     log_full: watch::Sender<bool>,
     seams: &Seams,
     join_handler: &JoinHandler,
-    lives: Lives,
+    boot_history: BootHistory,
     names: Arc<MemberNames>,
 ) -> Arc<Parts> {
     let reads = Reads::new(&replica);
     let space = DiskSpace::new(&replica, log_full);
     let writes = Writes::new(&replica, &reads, &space);
     let membership = Membership::new(&replica, &reads, &seams.connector, join_handler);
-    let introductions = Introductions::new(&replica, &reads, seams, join_handler, lives);
+    let introductions = Introductions::new(&replica, &reads, seams, join_handler, boot_history);
     let compaction = Compaction::new(&replica, &space);
     let monitor = HealthMonitor::new(
         &replica,

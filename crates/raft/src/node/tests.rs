@@ -22,12 +22,12 @@ use crate::time::clock::Clock;
 use crate::types::leadership::ConfirmedIndex;
 use crate::write::command_queue::PendingCommand;
 
-const WAIT: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A clock that the test sets by hand.
-struct Hand(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn wall(&self) -> UnixMs {
         UnixMs(self.0.load(Ordering::Acquire))
     }
@@ -81,70 +81,74 @@ fn rotate() -> Operation {
     }))
 }
 
-async fn done(node: &Node, command: Command) -> Reply {
-    let until = Instant::now() + WAIT;
-    let reply = node.propose(command, until).await.unwrap();
+async fn propose_ok(node: &Node, command: Command) -> Reply {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let reply = node.propose(command, deadline).await.unwrap();
     assert!(reply.outcome.is_ok(), "{reply:?}");
     reply
 }
 
 /// Starts a single node and rotates a family's first token. Also returns the rotation time.
-async fn rotated() -> (tempfile::TempDir, Node, Arc<Hand>, UnixMs) {
+async fn node_with_rotated_token() -> (tempfile::TempDir, Node, Arc<ManualClock>, UnixMs) {
     let dir = tempfile::TempDir::new().unwrap();
     let listen = "127.0.0.1:0".parse().unwrap();
     let mut config = NodeConfig::new(dir.path().join("data"), listen);
-    config.sweep_every = Duration::from_millis(10);
-    let clock = Arc::new(Hand(AtomicU64::new(1_700_000_000_000)));
+    config.sweep_interval = Duration::from_millis(10);
+    let clock = Arc::new(ManualClock(AtomicU64::new(1_700_000_000_000)));
     // This level predates clock jump detection, so a jump doesn't delay sweeps.
     let level = Level::OF_LEVELS;
     let seams = Seams { clock: Arc::clone(&clock) as _, level, ..Seams::default() };
     let node = Node::start(config, seams).await.unwrap();
-    node.wait_ready(Instant::now() + WAIT).await.unwrap();
+    node.wait_ready(Instant::now() + TEST_TIMEOUT).await.unwrap();
     let settings = TenantSettings::default();
     let tenant = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
-    done(&node, command(1, Operation::CreateTenant(tenant))).await;
-    done(&node, command(2, create_family())).await;
-    let at = done(&node, command(3, rotate())).await.at;
-    (dir, node, clock, at)
+    propose_ok(&node, command(1, Operation::CreateTenant(tenant))).await;
+    propose_ok(&node, command(2, create_family())).await;
+    let rotated_at = propose_ok(&node, command(3, rotate())).await.at;
+    (dir, node, clock, rotated_at)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn catching_up_with_a_confirmed_read_makes_no_grace_longer() {
-    let (_dir, node, clock, rotated_at) = rotated().await;
+async fn waiting_for_read_index_does_not_extend_grace() {
+    let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // Presented half a second too late; then this node lagged for two seconds.
     let confirmed = rotated_at.plus(DurationMs(1_500));
     let sent = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
     clock.0.store(confirmed.plus(DurationMs(2_000)).0, Ordering::Release);
     let (sender, mut replies) = mpsc::unbounded_channel();
-    let until = Instant::now() + WAIT;
-    let shown = Arc::new(command(4, rotate()));
-    let mut waiting = PendingCommand::new(shown, until, 0, Arc::new(ReplyChannel(sender)), None);
-    waiting.since = sent;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let rotation = Arc::new(command(4, rotate()));
+    let mut pending =
+        PendingCommand::new(rotation, deadline, 0, Arc::new(ReplyChannel(sender)), None);
+    pending.age_updated_at = sent;
     let index = ConfirmedIndex { index: 0, term: 0, stamp: confirmed };
-    node.inner.parts.writes.settle_one(waiting, ConfirmedRound { index, sent, is_proof: false });
+    node.inner
+        .parts
+        .writes
+        .decide_rotation(pending, ConfirmedRound { index, sent, is_proof: false });
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Err(Refusal::Reused(_))), "{reply:?}");
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn time_that_a_caller_was_held_before_is_part_of_the_age() {
-    let (_dir, node, clock, rotated_at) = rotated().await;
+async fn queueing_time_counts_towards_request_age() {
+    let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
     // Presented within grace, then held for two seconds before it arrived here.
     clock.0.store(rotated_at.plus(DurationMs(2_500)).0, Ordering::Release);
     let received = Instant::now().checked_sub(Duration::from_secs(2)).unwrap();
     let (sender, mut replies) = mpsc::unbounded_channel();
-    let until = Instant::now() + WAIT;
-    node.submit(command(4, rotate()), received, until, 0, Arc::new(ReplyChannel(sender)));
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    node.submit(command(4, rotate()), received, deadline, 0, Arc::new(ReplyChannel(sender)));
     let reply = replies.recv().await.unwrap().unwrap();
     assert!(matches!(reply.outcome, Ok(Done::Replayed(_))), "{reply:?}");
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_standstill_a_doubtful_token_gets_nothing_and_its_retry_is_judged() {
-    let (_dir, node, clock, rotated_at) = rotated().await;
-    let present = async || node.propose(command(4, rotate()), Instant::now() + WAIT).await;
+async fn possibly_late_token_after_stall_is_deferred_until_retry() {
+    let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
+    let present = async || node.propose(command(4, rotate()), Instant::now() + TEST_TIMEOUT).await;
     clock.0.store(rotated_at.plus(DurationMs(5_000)).0, Ordering::Release);
     let Err(ProposeError::NotProposed { retry_after }) = present().await else {
         panic!("it may have waited in a socket since the grace");
@@ -153,25 +157,25 @@ async fn after_a_standstill_a_doubtful_token_gets_nothing_and_its_retry_is_judge
     // The token's grace ended before this stall began.
     clock.0.store(rotated_at.plus(DurationMs(10_000)).0, Ordering::Release);
     let reply = present().await.unwrap();
-    assert!(matches!(&reply.outcome, Err(Refusal::Reused(it)) if it.revoked), "{reply:?}");
+    assert!(matches!(&reply.outcome, Err(Refusal::Reused(reuse)) if reuse.revoked), "{reply:?}");
     node.shutdown().await;
 }
 
 /// Counts the rows that store replies for deduplication.
-fn remembered(node: &Node) -> usize {
+fn cached_reply_count(node: &Node) -> usize {
     let rows = node.view(|view, _| view.scan(&[0x41], &[0x42], 1_000));
     rows.unwrap().len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn load_that_never_ends_does_not_keep_space_from_coming_back() {
-    let (_dir, node, clock, at) = rotated().await;
-    assert!(remembered(&node) > 0);
+async fn sweeps_reclaim_space_under_constant_load() {
+    let (_dir, node, clock, rotated_at) = node_with_rotated_token().await;
+    assert!(cached_reply_count(&node) > 0);
     node.inner.parts.writes.start_endless_batch();
-    clock.0.store(at.plus(DurationMs::from_secs(3_600)).0, Ordering::Release);
-    let until = Instant::now() + Duration::from_secs(5);
-    while remembered(&node) > 0 {
-        assert!(Instant::now() < until, "nothing was swept in five hundred periods");
+    clock.0.store(rotated_at.plus(DurationMs::from_secs(3_600)).0, Ordering::Release);
+    let deadline = Instant::now() + Duration::from_secs(5);
+    while cached_reply_count(&node) > 0 {
+        assert!(Instant::now() < deadline, "nothing was swept in five hundred periods");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -9,10 +9,10 @@ use jeton_storage::encrypted_backup::{
 };
 use jeton_storage::state::{BackupReader, publish_backup};
 
-use super::{OfflineError, OperatorKeys, Verified, io_error, random, verify, with_keys};
+use super::{OfflineError, OperatorKeys, VerifiedBackup, io_error, random, verify, with_keys};
 
 /// A backup that can be read from its beginning, as often as needed.
-pub(super) struct Source {
+pub(super) struct BackupInput {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
     /// Length of the file.
@@ -21,7 +21,7 @@ pub(super) struct Source {
     pub(super) key: Option<KeyId>,
 }
 
-impl Source {
+impl BackupInput {
     /// Opens a backup. With a passphrase it must be encrypted: otherwise an attacker could have
     /// written it.
     pub(super) fn open(
@@ -31,10 +31,10 @@ impl Source {
     ) -> Result<Self, OfflineError> {
         let file = disk.open_to_read(path).map_err(io_error("open", path))?;
         let bytes = file.len().map_err(io_error("read", path))?;
-        let mut begin = vec![0; bytes.min(HEADER_BYTES as u64) as usize];
-        file.read_exact_at(&mut begin, 0).map_err(io_error("read", path))?;
-        let encrypted = encrypted_backup::starts_sealed(&begin);
-        let key = KeyId::named_in(&begin);
+        let mut prefix = vec![0; bytes.min(HEADER_BYTES as u64) as usize];
+        file.read_exact_at(&mut prefix, 0).map_err(io_error("read", path))?;
+        let encrypted = encrypted_backup::starts_sealed(&prefix);
+        let key = KeyId::from_header(&prefix);
         let file = match (encrypted, passphrase) {
             (false, None) => file,
             (true, Some(passphrase)) => {
@@ -52,7 +52,7 @@ impl Source {
     }
 
     pub(super) fn read(&self) -> Result<BackupReader, OfflineError> {
-        BackupReader::over(Arc::clone(&self.file), &self.path).map_err(OfflineError::File)
+        BackupReader::from_file(Arc::clone(&self.file), &self.path).map_err(OfflineError::File)
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Creates a writer for `file`. `path` is only used in error messages.
-    pub(crate) fn begin(
+    pub(crate) fn new(
         path: PathBuf,
         file: Arc<dyn DiskFile>,
         secret: Option<Secret<'_>>,
@@ -82,11 +82,13 @@ impl Writer {
         let begin = |key, salt, cost| SealedWriter::begin(Arc::clone(&file), key, salt, cost);
         let sealed = match secret {
             None => None,
-            Some(Secret::Passphrase(it)) => Some(begin(it, random()?, Cost::default())),
+            Some(Secret::Passphrase(passphrase)) => {
+                Some(begin(passphrase, random()?, Cost::default()))
+            }
             Some(Secret::NodeKey(key)) => {
                 let salt = random()?;
                 let cost = OperatorKeys::default().cost;
-                Some(KeyId::of(key).and_then(|id| begin(key, id.into_salt(salt), cost)))
+                Some(KeyId::from_key(key).and_then(|id| begin(key, id.into_salt(salt), cost)))
             }
         };
         let sealed = sealed.transpose().map_err(io_error("write", &path))?;
@@ -114,14 +116,14 @@ impl Writer {
 
 /// A backup that is being written into a file. The file is called `FILE.partial` until it is
 /// complete.
-pub struct Incoming {
+pub struct BackupDownload {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     writer: Writer,
     passphrase: Option<Passphrase>,
 }
 
-impl Incoming {
+impl BackupDownload {
     /// Creates the file. Replaces the unfinished file of an earlier attempt.
     ///
     /// # Errors
@@ -138,8 +140,8 @@ impl Incoming {
             RealDisk.remove(&partial).map_err(io_error("remove", &partial))?;
         }
         let file = RealDisk.create_new(&partial).map_err(io_error("create", &partial))?;
-        let under = passphrase.as_ref().map(Secret::Passphrase);
-        let writer = Writer::begin(partial, Arc::clone(&file), under)?;
+        let secret = passphrase.as_ref().map(Secret::Passphrase);
+        let writer = Writer::new(partial, Arc::clone(&file), secret)?;
         Ok(Self { path: path.to_owned(), file, writer, passphrase })
     }
 
@@ -162,11 +164,11 @@ impl Incoming {
     ///
     /// # Errors
     /// [`OfflineError`]; the unfinished file stays.
-    pub fn finish(self, keys: &OperatorKeys) -> Result<Option<Verified>, OfflineError> {
+    pub fn finish(self, keys: &OperatorKeys) -> Result<Option<VerifiedBackup>, OfflineError> {
         let Self { path, file, writer, passphrase } = self;
         let partial = writer.finish()?;
         file.sync().map_err(io_error("sync", &partial))?;
-        let verified = match with_keys(passphrase.as_ref(), keys, |it| verify(&partial, it)) {
+        let verified = match with_keys(passphrase.as_ref(), keys, |key| verify(&partial, key)) {
             Err(OfflineError::Encrypted { .. }) => None,
             // These keys are another node's.
             Err(error) if passphrase.is_none() && error.is_wrong_passphrase() => None,

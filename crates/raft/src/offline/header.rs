@@ -13,15 +13,15 @@ use crate::store::state_machine::MarkerForm;
 pub(crate) fn header(
     marker: &Marker,
     path: &Path,
-    of: Identity,
+    identity: Identity,
     made_at: UnixMs,
     rows: u64,
 ) -> Result<Header, StateError> {
     let form = MarkerForm::decode(&marker.opaque)
-        .map_err(|error| StateError::Damaged { path: path.into(), why: error.to_string() })?;
+        .map_err(|error| StateError::Damaged { path: path.into(), reason: error.to_string() })?;
     Ok(Header {
-        cluster: of.cluster,
-        node: of.node,
+        cluster: identity.cluster,
+        node: identity.node,
         meta: form.meta().clone(),
         made_at,
         rows,

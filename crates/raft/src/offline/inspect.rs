@@ -18,11 +18,11 @@ use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{ReadTables as _, TablesError};
 use jeton_core::text::error_chain;
 use jeton_core::{codec, inspect};
-use jeton_storage::data_dir::{DataDir, DataDirError, Expect, Stamp};
+use jeton_storage::data_dir::{DataDir, DataDirError, ExpectedOwner, Stamp};
 use jeton_storage::disk::{Disk, RealDisk};
 use jeton_storage::encryption::{self, EncryptionError, OperatorKeys};
 use jeton_storage::log::{LogError, LogOptions, LogReport, RaftLog};
-use jeton_storage::ownership::{OwnershipError, Parts};
+use jeton_storage::ownership::{NodeDirs, OwnershipError};
 use jeton_storage::state::{BaseReader, Checkpointer, Finding, State, StateError, StateOptions};
 
 use crate::host::random::random;
@@ -38,7 +38,7 @@ const PAGE_ROWS: usize = 1_000;
 /// Bytes of entries read at a time.
 const READ_BYTES: usize = 4 << 20;
 /// Greater than every key.
-const BEHIND_ALL: [u8; 1] = [0xff];
+const KEY_UPPER_BOUND: [u8; 1] = [0xff];
 
 /// Why a directory can't be inspected.
 #[derive(Debug, thiserror::Error)]
@@ -79,19 +79,19 @@ pub enum InspectError {
 impl InspectError {
     /// Returns whether the directory's encryption key is missing or wrong.
     #[must_use]
-    pub fn is_about_the_key(&self) -> bool {
-        matches!(self, Self::Encryption(error) if error.is_about_the_key())
+    pub fn is_key_error(&self) -> bool {
+        matches!(self, Self::Encryption(error) if error.is_key_error())
     }
 
     /// Returns whether the directory is at fault, so that a retry can't succeed.
     #[must_use]
-    pub fn is_verdict(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::DataDir(error) => {
                 !matches!(error, DataDirError::InUse { .. } | DataDirError::Io { .. })
             }
             Self::NoNode(_) | Self::Form(_) | Self::Rows(_) | Self::Replay(_) => true,
-            Self::Encryption(error) => error.is_clear_file(),
+            Self::Encryption(error) => error.is_plaintext_file(),
             _ => false,
         }
     }
@@ -99,7 +99,7 @@ impl InspectError {
 
 /// A summary of the Raft log.
 #[derive(Debug)]
-pub struct LogSeen {
+pub struct LogInfo {
     /// Number of files.
     pub segments: usize,
     /// Index of the first entry.
@@ -111,12 +111,12 @@ pub struct LogSeen {
     /// The last index that the log knows to be committed. The cluster may have committed more.
     pub committed: Option<u64>,
     /// The latest vote.
-    pub vote: Option<VoteSeen>,
+    pub vote: Option<VoteInfo>,
 }
 
 /// A vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct VoteSeen {
+pub struct VoteInfo {
     /// The term that the vote is for.
     pub term: u64,
     /// The candidate that received the vote.
@@ -127,7 +127,7 @@ pub struct VoteSeen {
 
 /// One entry of a log.
 #[derive(Debug)]
-pub struct EntrySeen {
+pub struct EntryInfo {
     /// The entry's index.
     pub index: u64,
     /// The term in which the entry was proposed.
@@ -156,7 +156,7 @@ pub enum EntryContent {
 
 /// One command of a log.
 #[derive(Debug)]
-pub struct CommandSeen {
+pub struct CommandInfo {
     /// The command's id, operation, tenant and size.
     pub summary: CommandSummary,
     /// Whether the node skips this command.
@@ -167,7 +167,7 @@ pub struct CommandSeen {
 
 /// The applied index and the metadata of a state.
 #[derive(Debug)]
-pub struct StateSeen {
+pub struct StateInfo {
     /// The counters of the state machine.
     pub meta: Meta,
     /// The index of the newest checkpoint or, after [`Inspection::replay`], of the last applied
@@ -183,11 +183,11 @@ pub struct StateSeen {
 
 /// Statistics about the rows of a state.
 #[derive(Debug, Default)]
-pub struct RowsSeen {
+pub struct RowStats {
     /// Number of rows of each kind.
-    pub kinds: BTreeMap<&'static str, Tally>,
+    pub kinds: BTreeMap<&'static str, RowCount>,
     /// Number of all rows.
-    pub all: Tally,
+    pub all: RowCount,
     /// The tenants' names.
     pub tenants: BTreeSet<TenantId>,
     /// Sum of the rows' digests, wrapping.
@@ -198,14 +198,14 @@ pub struct RowsSeen {
 
 /// The number and total size of a set of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Tally {
+pub struct RowCount {
     /// Number of rows.
     pub rows: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
 }
 
-impl Tally {
+impl RowCount {
     fn add(&mut self, key: &[u8], value: &[u8]) {
         self.rows += 1;
         self.bytes += (key.len() + value.len()) as u64;
@@ -217,7 +217,7 @@ pub struct Inspection {
     stamp: Option<Stamp>,
     format: u32,
     /// A warning that a file is unencrypted although a key is set, and so may be forged.
-    pub(super) unprotected: Option<String>,
+    pub(super) plaintext_warning: Option<String>,
     disk: Arc<dyn Disk>,
     log: Option<RaftLog>,
     segments: usize,
@@ -239,19 +239,20 @@ impl Inspection {
         if !["STAMP", "RESTORE", "log"].iter().any(|name| dir.join(name).exists()) {
             return Err(InspectError::NoNode(dir.to_owned()));
         }
-        let held = DataDir::open(Arc::new(RealDisk), dir, Expect::default())?;
-        let disk = encryption::open_copies(&held, keys, &random)?;
+        let locked_dir = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default())?;
+        let disk = encryption::open_copies(&locked_dir, keys, &random)?;
         for part in ["log", "state"] {
             copy(&dir.join(part), &scratch.join(part))?;
         }
-        let clear = encryption::clear_file(&held)?.filter(|_| keys.current.is_some());
-        let unprotected = clear.map(|file| {
+        let plaintext_file =
+            encryption::find_plaintext_file(&locked_dir)?.filter(|_| keys.current.is_some());
+        let plaintext_warning = plaintext_file.map(|file| {
             let file = file.display();
             format!("{file} is not encrypted: anyone who can write there could have made it")
         });
         let mut inspection = Self {
-            stamp: held.stamped(),
-            format: held.format(),
+            stamp: locked_dir.stamped(),
+            format: locked_dir.format(),
             disk: Arc::clone(&disk),
             log: None,
             segments: 0,
@@ -259,19 +260,19 @@ impl Inspection {
             skipped: SkippedCommands::default(),
             problems: Vec::new(),
             repaired: 0,
-            notes: unprotected.iter().cloned().collect(),
-            unprotected,
+            notes: plaintext_warning.iter().cloned().collect(),
+            plaintext_warning,
         };
         let log = dir.join("log");
         let state = dir.join("state");
-        let parts = Parts { dir: &held, log: &log, state: &state };
+        let parts = NodeDirs { dir: &locked_dir, log: &log, state: &state };
         match parts.check_log_exists() {
             Ok(()) => inspection.open_log(&disk, &scratch.join("log"))?,
-            Err(lost) => inspection.problems.push(ownership(lost)?),
+            Err(lost) => inspection.problems.push(describe_ownership_error(lost)?),
         }
         inspection.open_state(&disk, &scratch.join("state"))?;
-        inspection.compare(&parts)?;
-        match SkippedCommands::read(&held) {
+        inspection.check_consistency(&parts)?;
+        match SkippedCommands::read(&locked_dir) {
             Ok(skipped) => inspection.skipped = skipped,
             Err(error) => inspection.problems.push(error.to_string()),
         }
@@ -287,10 +288,10 @@ impl Inspection {
         }
         match RaftLog::open(Arc::clone(disk), dir, LogOptions::default()) {
             Ok((log, LogReport { segments, torn, .. })) => {
-                let cut = torn.map(|torn| {
+                let torn_write = torn.map(|torn| {
                     format!("the log ends with {} bytes of an incomplete batch", torn.bytes)
                 });
-                self.notes.extend(cut);
+                self.notes.extend(torn_write);
                 (self.log, self.segments) = (Some(log), segments);
             }
             Err(
@@ -307,7 +308,7 @@ impl Inspection {
         let (state, report) = match State::open(Arc::clone(disk), dir, StateOptions::default()) {
             Ok(opened) => opened,
             Err(error) => {
-                self.problems.push(damage(error)?);
+                self.problems.push(describe_state_error(error)?);
                 return Ok(());
             }
         };
@@ -330,15 +331,15 @@ impl Inspection {
                     "the base file is at index {base}, ahead of the rows ({rows:?}): the next \
                      start rebuilds the rows from it"
                 )),
-                Finding::RowsDamaged { why } => self.problems.push(format!(
-                    "the rows are damaged: {why}; the next start rebuilds them from the base file \
-                     and the log. Shown here are the rebuilt ones"
+                Finding::RowsDamaged { reason } => self.problems.push(format!(
+                    "the rows are damaged: {reason}; the next start rebuilds them from the base \
+                     file and the log. Shown here are the rebuilt ones"
                 )),
-                Finding::RedoDamaged { index, why } => self
-                    .problems
-                    .push(format!("redo-{index} is damaged: {why}; the log still has its content")),
-                Finding::BaseDamaged { index, why } => {
-                    self.problems.push(format!("base-{index} is damaged: {why}"));
+                Finding::RedoDamaged { index, reason } => self.problems.push(format!(
+                    "redo-{index} is damaged: {reason}; the log still has its content"
+                )),
+                Finding::BaseDamaged { index, reason } => {
+                    self.problems.push(format!("base-{index} is damaged: {reason}"));
                 }
                 other => self.problems.push(format!("{other:?}")),
             }
@@ -347,7 +348,7 @@ impl Inspection {
         if let Some(base) = state.base()
             && let Err(error) = BaseReader::verify(disk.as_ref(), &base.path)
         {
-            self.problems.push(damage(error)?);
+            self.problems.push(describe_state_error(error)?);
         }
         self.state = Some(state);
         Ok(())
@@ -355,14 +356,14 @@ impl Inspection {
 
     /// Checks that log, state and stamp belong to one node, and that no entries are missing between
     /// log and state.
-    fn compare(&mut self, parts: &Parts<'_>) -> Result<(), InspectError> {
+    fn check_consistency(&mut self, parts: &NodeDirs<'_>) -> Result<(), InspectError> {
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(()) };
         let base = state.base().map(|base| base.marker.index);
         let applied = state.marker().map(|marker| marker.index);
         if let Err(error) = parts.check(log, applied.is_some() || base.is_some()) {
-            self.problems.push(ownership(error)?);
+            self.problems.push(describe_ownership_error(error)?);
         }
-        if let Err(error) = stores::meet(&log.state(), applied, base) {
+        if let Err(error) = stores::check_continuity(&log.state(), applied, base) {
             self.problems.push(error_chain(&error));
         }
         Ok(())
@@ -392,7 +393,7 @@ impl Inspection {
     }
 
     /// Whether the copies contain everything: there is no problem, or each was repaired.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.problems.len() == self.repaired
     }
 
@@ -406,18 +407,18 @@ impl Inspection {
     ///
     /// # Errors
     /// [`InspectError::Form`].
-    pub fn log(&self) -> Result<Option<LogSeen>, InspectError> {
+    pub fn log(&self) -> Result<Option<LogInfo>, InspectError> {
         let Some(log) = &self.log else { return Ok(None) };
-        let found = log.state();
-        let committed = found.committed.as_deref().map(decode_log_id).transpose()?;
-        let vote = found.vote.as_deref().map(decode_vote).transpose()?;
-        Ok(Some(LogSeen {
+        let log_state = log.state();
+        let committed = log_state.committed.as_deref().map(decode_log_id).transpose()?;
+        let vote = log_state.vote.as_deref().map(decode_vote).transpose()?;
+        Ok(Some(LogInfo {
             segments: self.segments,
-            first: found.first,
-            last: found.last,
-            purged: found.purged.map(|(index, _)| index),
+            first: log_state.first,
+            last: log_state.last,
+            purged: log_state.purged.map(|(index, _)| index),
             committed: committed.map(|id| id.index()),
-            vote: vote.map(|vote| VoteSeen {
+            vote: vote.map(|vote| VoteInfo {
                 term: vote.leader_id().term,
                 node: vote.leader_id().node_id,
                 committed: vote.is_committed(),
@@ -433,9 +434,9 @@ impl Inspection {
         &self,
         from: u64,
         to: u64,
-        mut each: impl FnMut(EntrySeen) -> bool,
+        mut visit: impl FnMut(EntryInfo) -> bool,
     ) -> Result<(), InspectError> {
-        self.records(from, to, &mut |index, record| each(entry_seen(index, record)))
+        self.records(from, to, &mut |index, record| visit(describe_entry(index, record)))
     }
 
     /// Passes each readable command in the entries `from..to` to `visit`, until it returns `false`.
@@ -446,19 +447,19 @@ impl Inspection {
         &self,
         from: u64,
         to: u64,
-        mut each: impl FnMut(CommandSeen) -> bool,
+        mut visit: impl FnMut(CommandInfo) -> bool,
     ) -> Result<(), InspectError> {
         let Some(stamp) = self.stamp else { return Ok(()) };
         self.records(from, to, &mut |index, record| {
             let Ok(entry) = decode_record(index, record) else { return true };
             let Payload::Normal(proposal) = &entry.payload else { return true };
             let Ok(core) = codec::decode_entry(&proposal.bytes) else { return true };
-            core.commands.iter().enumerate().all(|(place, command)| {
-                let id = CommandId::new(stamp.cluster, entry.log_id, place);
-                each(CommandSeen {
-                    summary: CommandSummary::of(id, command),
+            core.commands.iter().enumerate().all(|(offset, command)| {
+                let id = CommandId::new(stamp.cluster, entry.log_id, offset);
+                visit(CommandInfo {
+                    summary: CommandSummary::new(id, command),
                     is_skipped: self.skipped.contains(&id) || is_placeholder(command),
-                    revoked: command.operation.revoked_in_json(),
+                    revoked: command.operation.revocation_target_json(),
                 })
             })
         })
@@ -468,7 +469,7 @@ impl Inspection {
         &self,
         mut from: u64,
         to: u64,
-        each: &mut dyn FnMut(u64, Bytes) -> bool,
+        visit: &mut dyn FnMut(u64, Bytes) -> bool,
     ) -> Result<(), InspectError> {
         let Some(log) = &self.log else { return Ok(()) };
         from = from.max(log.state().first.unwrap_or(0));
@@ -476,7 +477,7 @@ impl Inspection {
             let page = log.read(from, to, READ_BYTES).map_err(InspectError::Log)?;
             let Some((last, _)) = page.last() else { break };
             from = last + 1;
-            if !page.into_iter().all(|(index, record)| each(index, record)) {
+            if !page.into_iter().all(|(index, record)| visit(index, record)) {
                 break;
             }
         }
@@ -505,12 +506,12 @@ impl Inspection {
         self.state
     }
 
-    fn replay_upto(&self, end: impl Fn(LogSeen) -> Option<u64>) -> Result<u64, InspectError> {
+    fn replay_upto(&self, end: impl Fn(LogInfo) -> Option<u64>) -> Result<u64, InspectError> {
         let Some(upto) = self.log()?.and_then(end) else { return Ok(0) };
         let (Some(log), Some(state)) = (&self.log, &self.state) else { return Ok(0) };
         let applied = state.marker().map(|marker| marker.index);
         let from = applied.map_or(0, |index| index + 1).max(log.state().first.unwrap_or(0));
-        if !self.is_whole() || from > upto {
+        if !self.is_complete() || from > upto {
             return Ok(0);
         }
         // Checkpoints make room in the overlay for the applied entries.
@@ -535,12 +536,12 @@ impl Inspection {
     ///
     /// # Errors
     /// [`InspectError::Form`].
-    pub fn state(&self) -> Result<Option<StateSeen>, InspectError> {
+    pub fn state(&self) -> Result<Option<StateInfo>, InspectError> {
         let Some(state) = &self.state else { return Ok(None) };
-        let form = MarkerForm::of(state.marker().as_ref())?;
+        let form = MarkerForm::from_marker(state.marker().as_ref())?;
         let membership = form.membership()?;
         let membership = membership.membership();
-        Ok(Some(StateSeen {
+        Ok(Some(StateInfo {
             meta: form.meta().clone(),
             applied: form.applied().map(|id| id.index()),
             base: state.base().map(|base| base.marker.index),
@@ -553,23 +554,23 @@ impl Inspection {
     ///
     /// # Errors
     /// [`InspectError::Rows`] if the storage engine fails.
-    pub fn count(&self) -> Result<RowsSeen, InspectError> {
-        let mut seen = RowsSeen::default();
-        self.scan(&[], &BEHIND_ALL, |key, value| {
+    pub fn count(&self) -> Result<RowStats, InspectError> {
+        let mut stats = RowStats::default();
+        self.scan(&[], &KEY_UPPER_BOUND, |key, value| {
             let kind = inspect::kind_name(key);
-            seen.all.add(key, value);
-            seen.kinds.entry(kind).or_default().add(key, value);
-            seen.digest = seen.digest.wrapping_add(row_digest(key, value));
+            stats.all.add(key, value);
+            stats.kinds.entry(kind).or_default().add(key, value);
+            stats.digest = stats.digest.wrapping_add(row_digest(key, value));
             if kind == "tenant" {
-                seen.tenants.extend(inspect::tenant_of(key));
+                stats.tenants.extend(inspect::tenant_of(key));
             }
             if let Err(error) = inspect::check(key, value) {
                 let first = || (0, format!("a row ({kind}) can't be read: {error}"));
-                seen.damaged.get_or_insert_with(first).0 += 1;
+                stats.damaged.get_or_insert_with(first).0 += 1;
             }
             true
         })?;
-        Ok(seen)
+        Ok(stats)
     }
 
     /// Passes the rows of a kind ([`inspect::kinds`]) to `visit` in key order, until it returns
@@ -580,16 +581,16 @@ impl Inspection {
     pub fn rows(
         &self,
         kind: &str,
-        each: impl FnMut(&[u8], &Bytes) -> bool,
+        visit: impl FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), InspectError> {
-        inspect::range_of(kind).map_or(Ok(()), |(from, to)| self.scan(&from, &to, each))
+        inspect::kind_range(kind).map_or(Ok(()), |(from, to)| self.scan(&from, &to, visit))
     }
 
     fn scan(
         &self,
         from: &[u8],
         to: &[u8],
-        mut each: impl FnMut(&[u8], &Bytes) -> bool,
+        mut visit: impl FnMut(&[u8], &Bytes) -> bool,
     ) -> Result<(), InspectError> {
         let Some(state) = &self.state else { return Ok(()) };
         let mut from = from.to_vec();
@@ -597,20 +598,20 @@ impl Inspection {
             let page = state.view().scan(&from, to, PAGE_ROWS)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             from = [last, &[0][..]].concat();
-            if !page.iter().all(|(key, value)| each(key, value)) {
+            if !page.iter().all(|(key, value)| visit(key, value)) {
                 return Ok(());
             }
         }
     }
 }
 
-fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
+fn describe_entry(index: u64, record: Bytes) -> EntryInfo {
     let bytes = record.len();
     let entry = match decode_record(index, record) {
         Ok(entry) => entry,
         Err(error) => {
             let content = EntryContent::Damaged(error_chain(&error));
-            return EntrySeen { index, term: 0, leader: 0, bytes, content };
+            return EntryInfo { index, term: 0, leader: 0, bytes, content };
         }
     };
     let content = match entry.payload {
@@ -631,11 +632,11 @@ fn entry_seen(index: u64, record: Bytes) -> EntrySeen {
         },
     };
     let leader = entry.log_id.committed_leader_id();
-    EntrySeen { index, term: leader.term, leader: leader.node_id, bytes, content }
+    EntryInfo { index, term: leader.term, leader: leader.node_id, bytes, content }
 }
 
 /// Formats a state error for the list of problems. Propagates disk errors instead.
-fn damage(error: StateError) -> Result<String, InspectError> {
+fn describe_state_error(error: StateError) -> Result<String, InspectError> {
     match error {
         StateError::Disk { .. } => Err(InspectError::State(error)),
         found => Ok(error_chain(&found)),
@@ -643,7 +644,7 @@ fn damage(error: StateError) -> Result<String, InspectError> {
 }
 
 /// Formats an ownership error for the list of problems. Propagates I/O errors instead.
-fn ownership(error: OwnershipError) -> Result<String, InspectError> {
+fn describe_ownership_error(error: OwnershipError) -> Result<String, InspectError> {
     match error {
         OwnershipError::Io { .. } => Err(InspectError::Ownership(error)),
         found => Ok(error_chain(&found)),

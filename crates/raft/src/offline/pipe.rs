@@ -18,24 +18,24 @@ use jeton_storage::disk::DiskFile;
 use jeton_storage::encrypted_backup::{Passphrase, starts_sealed};
 use parking_lot::Mutex;
 
-use super::file::{Secret, Source, Writer};
-use super::{OfflineError, Verified, io_error, read_all};
+use super::file::{BackupInput, Secret, Writer};
+use super::{OfflineError, VerifiedBackup, io_error, read_all};
 
 /// Maximum number of chunks that the verifier thread may lag behind.
-const BEHIND_MAX: usize = 64;
+const VERIFIER_QUEUE_CAPACITY: usize = 64;
 
 /// A backup that is being written into a pipe, and verified as it passes.
-pub struct Outgoing {
-    out: Arc<Out>,
+pub struct BackupPipe {
+    out: Arc<PipeOutput>,
     writer: Writer,
-    parts: SyncSender<Bytes>,
-    reading: JoinHandle<()>,
+    chunks: SyncSender<Bytes>,
+    verifier: JoinHandle<()>,
     /// The node has encrypted the backup.
     is_sealed: bool,
-    verdict: Receiver<Result<Verified, OfflineError>>,
+    result_receiver: Receiver<Result<VerifiedBackup, OfflineError>>,
 }
 
-impl Outgoing {
+impl BackupPipe {
     /// Begins a backup of `total` bytes. `name` names `out` in errors.
     ///
     /// # Errors
@@ -47,21 +47,21 @@ impl Outgoing {
         passphrase: Option<&Passphrase>,
     ) -> Result<Self, OfflineError> {
         let path = PathBuf::from(name);
-        let out = Arc::new(Out(Mutex::new((out, 0))));
-        let under = passphrase.map(Secret::Passphrase);
-        let writer = Writer::begin(path.clone(), Arc::clone(&out) as _, under)?;
-        let (parts, passing) = sync_channel(BEHIND_MAX);
-        let file = Arc::new(Passing { total, parts: Mutex::new((passing, Bytes::new())) });
+        let out = Arc::new(PipeOutput(Mutex::new((out, 0))));
+        let secret = passphrase.map(Secret::Passphrase);
+        let writer = Writer::new(path.clone(), Arc::clone(&out) as _, secret)?;
+        let (chunks, receiver) = sync_channel(VERIFIER_QUEUE_CAPACITY);
+        let file = Arc::new(ChunkReader { total, chunks: Mutex::new((receiver, Bytes::new())) });
         let encrypted = passphrase.is_some();
-        let source = Source { path: path.clone(), file, bytes: total, encrypted, key: None };
-        let (judge, verdict) = sync_channel(1);
+        let source = BackupInput { path: path.clone(), file, bytes: total, encrypted, key: None };
+        let (result_sender, result_receiver) = sync_channel(1);
         let read = move || {
             // The caller may have given up.
-            let _ = judge.send(read_all(&source));
+            let _ = result_sender.send(read_all(&source));
         };
-        let reading =
+        let verifier =
             background::thread("jeton-verify", read).map_err(io_error("verify", &path))?;
-        Ok(Self { out, writer, parts, reading, is_sealed: false, verdict })
+        Ok(Self { out, writer, chunks, verifier, is_sealed: false, result_receiver })
     }
 
     /// Writes more bytes.
@@ -72,7 +72,7 @@ impl Outgoing {
         self.is_sealed |= self.writer.bytes == 0 && starts_sealed(bytes);
         self.writer.write(bytes)?;
         // A reader that has found damage stops reading. It reports the damage at the end.
-        let _ = self.parts.send(Bytes::copy_from_slice(bytes));
+        let _ = self.chunks.send(Bytes::copy_from_slice(bytes));
         Ok(())
     }
 
@@ -86,36 +86,37 @@ impl Outgoing {
     ///
     /// # Errors
     /// Returns an [`OfflineError`] if the output is not a valid backup.
-    pub fn finish(self) -> Result<Option<Verified>, OfflineError> {
-        let Self { out, writer, parts, reading, is_sealed, verdict } = self;
+    pub fn finish(self) -> Result<Option<VerifiedBackup>, OfflineError> {
+        let Self { out, writer, chunks, verifier, is_sealed, result_receiver } = self;
         let path = writer.finish()?;
         let written = out.flush().map_err(io_error("write", &path))?;
-        drop(parts);
-        let judged = verdict.recv().map_err(|_| io::Error::other("the reader has panicked"));
-        let verified = judged.map_err(io_error("verify", &path))?;
+        drop(chunks);
+        let result =
+            result_receiver.recv().map_err(|_| io::Error::other("the reader has panicked"));
+        let verified = result.map_err(io_error("verify", &path))?;
         // The thread has sent its result, and is ending.
-        let _ = reading.join();
+        let _ = verifier.join();
         if is_sealed {
             return Ok(None);
         }
-        verified.map(|verified| Some(Verified { bytes: written, ..verified }))
+        verified.map(|verified| Some(VerifiedBackup { bytes: written, ..verified }))
     }
 }
 
 /// An append-only output, with the number of bytes written.
-struct Out(Mutex<(Box<dyn Write + Send>, u64)>);
+struct PipeOutput(Mutex<(Box<dyn Write + Send>, u64)>);
 
-impl fmt::Debug for Out {
+impl fmt::Debug for PipeOutput {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PipeOutput")
     }
 }
 
-impl Out {
+impl PipeOutput {
     fn flush(&self) -> io::Result<u64> {
-        let (out, at) = &mut *self.0.lock();
+        let (out, written) = &mut *self.0.lock();
         out.flush()?;
-        Ok(*at)
+        Ok(*written)
     }
 }
 
@@ -123,19 +124,19 @@ fn unsupported<T>() -> io::Result<T> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-impl DiskFile for Out {
+impl DiskFile for PipeOutput {
     fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<usize> {
         unsupported()
     }
 
     /// Appends `bytes`. Fails unless `offset` is the end of the output.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (out, at) = &mut *self.0.lock();
-        if offset != *at {
+        let (out, written) = &mut *self.0.lock();
+        if offset != *written {
             return unsupported();
         }
         out.write_all(bytes)?;
-        *at += bytes.len() as u64;
+        *written += bytes.len() as u64;
         Ok(())
     }
 
@@ -149,30 +150,30 @@ impl DiskFile for Out {
 }
 
 /// Presents the streamed chunks as a file that can be read once, sequentially.
-struct Passing {
+struct ChunkReader {
     total: u64,
-    parts: Mutex<(Receiver<Bytes>, Bytes)>,
+    chunks: Mutex<(Receiver<Bytes>, Bytes)>,
 }
 
-impl fmt::Debug for Passing {
+impl fmt::Debug for ChunkReader {
     /// Omits the data, which contains tenants' keys.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ChunkReader").field("total", &self.total).finish_non_exhaustive()
     }
 }
 
-impl DiskFile for Passing {
+impl DiskFile for ChunkReader {
     fn read_at(&self, buffer: &mut [u8], _: u64) -> io::Result<usize> {
-        let (parts, left) = &mut *self.parts.lock();
-        while left.is_empty() {
-            match parts.recv() {
-                Ok(part) => *left = part,
+        let (chunks, remaining) = &mut *self.chunks.lock();
+        while remaining.is_empty() {
+            match chunks.recv() {
+                Ok(chunk) => *remaining = chunk,
                 Err(_) => return Ok(0),
             }
         }
-        let now = left.split_to(left.len().min(buffer.len()));
-        buffer[..now.len()].copy_from_slice(&now);
-        Ok(now.len())
+        let data = remaining.split_to(remaining.len().min(buffer.len()));
+        buffer[..data.len()].copy_from_slice(&data);
+        Ok(data.len())
     }
 
     fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
@@ -193,10 +194,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_a_backup_are_not_printed() {
-        let (_sender, parts) = sync_channel(1);
-        let parts = Mutex::new((parts, Bytes::from_static(b"a tenant's key")));
-        let printed = format!("{:?}", Passing { total: 14, parts });
+    fn debug_output_omits_backup_data() {
+        let (_sender, chunks) = sync_channel(1);
+        let chunks = Mutex::new((chunks, Bytes::from_static(b"a tenant's key")));
+        let printed = format!("{:?}", ChunkReader { total: 14, chunks });
         assert!(printed.contains("14") && !printed.contains("key"), "{printed}");
     }
 }

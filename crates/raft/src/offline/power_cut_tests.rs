@@ -18,7 +18,7 @@ use jeton_storage::encrypted_backup::Cost;
 use jeton_storage::state::write_backup;
 
 use super::*;
-use crate::store::stores::meet;
+use crate::store::stores::check_continuity;
 
 const FILE: &str = "/operator/backup";
 const DIR: &str = "/data";
@@ -27,18 +27,18 @@ const NOW: UnixMs = UnixMs(1_800_000_000_000);
 const PROOFS: u8 = 20;
 
 /// The restore's clock: a minute after the backup.
-struct Later;
+struct RestoreClock;
 
-impl Clock for Later {
+impl Clock for RestoreClock {
     fn wall(&self) -> UnixMs {
         NOW.plus(DurationMs::from_secs(60))
     }
 }
 
-struct Nobody;
+struct AssertSuccess;
 
-impl Replies for Nobody {
-    fn wanted(&self) -> bool {
+impl Replies for AssertSuccess {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -69,7 +69,7 @@ fn operations() -> Vec<Operation> {
 }
 
 /// A backup on the operator's disk.
-fn backup() -> Source {
+fn backup() -> BackupInput {
     let disk = MemDisk::new();
     for dir in ["/old", "/operator"] {
         disk.create_dir_all(Path::new(dir)).unwrap();
@@ -83,11 +83,11 @@ fn backup() -> Source {
         let commands = vec![Arc::new(Command { tenant, request: Some(request), operation })];
         let entry = Entry { stamp: NOW, lease_advance: DurationMs(1), commands };
         let mut changes = state.begin().unwrap();
-        machine.apply(&mut changes, LogIndex(index), &entry, &mut Nobody).unwrap();
+        machine.apply(&mut changes, LogIndex(index), &entry, &mut AssertSuccess).unwrap();
         let meta = machine.meta().clone();
         let level = Level::FIRST;
-        let at = log_id(1, 7, index);
-        let (rows, form) = MarkerForm::restored(meta, level, at, &membership());
+        let applied = log_id(1, 7, index);
+        let (rows, form) = MarkerForm::restored(meta, level, applied, &membership());
         changes.commit(Marker { index, rows, opaque: form.encode() });
     }
     state.checkpoint(&|_| Ok(())).unwrap();
@@ -99,33 +99,33 @@ fn backup() -> Source {
         Ok(Header { cluster, node: 7, meta, made_at: NOW, rows, release }.encode())
     };
     let path = Path::new("/operator/made");
-    let (made, _) = write_backup(&disk, &base.path, path, &backup::strip, &header).unwrap();
+    let (written, _) = write_backup(&disk, &base.path, path, &backup::strip, &header).unwrap();
     let file = disk.create_new(Path::new(FILE)).unwrap();
-    file.write_at(&made.read_all().unwrap(), 0).unwrap();
-    Source::open(&disk, Path::new(FILE), None).unwrap()
+    file.write_at(&written.read_all().unwrap(), 0).unwrap();
+    BackupInput::open(&disk, Path::new(FILE), None).unwrap()
 }
 
 /// The machine on which the backup is restored.
 #[derive(Default)]
-struct Attempt {
+struct RestoreHost {
     disk: MemDisk,
     keys: OperatorKeys,
 }
 
-impl Attempt {
-    fn restore(&self, source: &Source) -> Result<Restored, OfflineError> {
+impl RestoreHost {
+    fn restore(&self, source: &BackupInput) -> Result<RestoreReport, OfflineError> {
         let restore = Restore {
             data_dir: DIR.into(),
             peer_addr: "127.0.0.1:7402".to_owned(),
             client_addr: "127.0.0.1:7401".to_owned(),
             keep: BTreeSet::new(),
             ends_credentials: false,
-            proofs_live: DurationMs::from_secs(60),
+            proof_lifetime: DurationMs::from_secs(60),
             encryption_keys: self.keys.clone(),
         };
         let log = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
         let disk = Arc::new(self.disk.clone());
-        restore_on(&Target { disk, log }, source, &restore, &Later)
+        restore_on(&Target { disk, log }, source, &restore, &RestoreClock)
     }
 
     fn crash(&self, loss: Loss) {
@@ -135,21 +135,21 @@ impl Attempt {
     /// The stamp of the directory, as a node's start would read it.
     fn read_stamp(&self) -> Result<Option<Stamp>, DataDirError> {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        DataDir::open(disk, Path::new(DIR), Expect::default()).map(|dir| dir.stamped())
+        DataDir::open(disk, Path::new(DIR), ExpectedOwner::default()).map(|dir| dir.stamped())
     }
 
-    fn empty(&self) {
+    fn clear_dir(&self) {
         self.disk.remove_dir_all(Path::new(DIR)).unwrap();
     }
 
     /// Checks that a node can start in the directory, with everything that the backup contains.
-    fn is_whole(&self) {
+    fn assert_complete(&self) {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let dir = Arc::new(DataDir::open(disk, Path::new(DIR), Expect::default()).unwrap());
+        let dir = Arc::new(DataDir::open(disk, Path::new(DIR), ExpectedOwner::default()).unwrap());
         let disk = encryption::open(&dir, &self.keys, &random::random).unwrap();
         let log_dir = Path::new(DIR).join("log");
         let state_dir = Path::new(DIR).join("state");
-        let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
+        let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
         parts.check_log_exists().unwrap();
         let options = LogOptions { inline: true, segment_bytes: 4 << 10, ..LogOptions::default() };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, options).unwrap();
@@ -157,10 +157,10 @@ impl Attempt {
         assert_eq!(report.findings, [], "nothing is left to do");
         parts.check(&log, true).unwrap();
         let base = state.base().map(|base| base.marker.index);
-        meet(&log.state(), state.marker().map(|marker| marker.index), base).unwrap();
+        check_continuity(&log.state(), state.marker().map(|marker| marker.index), base).unwrap();
         assert!(log.state().vote.is_some(), "it leads");
-        let form = MarkerForm::of(state.marker().as_ref()).unwrap();
-        assert_eq!(form.meta().base, Later.wall().0 * 1_000);
+        let form = MarkerForm::from_marker(state.marker().as_ref()).unwrap();
+        assert_eq!(form.meta().base, RestoreClock.wall().0 * 1_000);
         let rows = state.view().scan(&[], &[0xff], usize::MAX).unwrap();
         let digests = rows.iter().map(|(key, value)| row_digest(key, value));
         assert_eq!(digests.fold(0, u128::wrapping_add), form.meta().rows);
@@ -173,38 +173,38 @@ impl Attempt {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RestoreState {
     Nothing,
-    Half,
-    Whole,
+    Partial,
+    Complete,
 }
 
 /// Checks what the power failure has left, and restores again.
-fn restore_state(target: Attempt, source: &Source) -> RestoreState {
-    let left = match target.read_stamp() {
+fn restore_state(target: RestoreHost, source: &BackupInput) -> RestoreState {
+    let outcome = match target.read_stamp() {
         Ok(None) => RestoreState::Nothing,
         Err(DataDirError::HalfRestored { .. }) => {
-            let again = target.restore(source).unwrap_err();
-            let message = again.to_string();
+            let error = target.restore(source).unwrap_err();
+            let message = error.to_string();
             assert!(message.contains("empty the directory and restore again"), "{message}");
-            target.empty();
-            RestoreState::Half
+            target.clear_dir();
+            RestoreState::Partial
         }
         Ok(Some(stamp)) => {
             assert!(stamp.incarnation.is_some(), "only a whole one is a node's");
-            target.is_whole();
-            return RestoreState::Whole;
+            target.assert_complete();
+            return RestoreState::Complete;
         }
         Err(other) => panic!("unknown: {other}"),
     };
     target.restore(source).unwrap();
-    target.is_whole();
-    left
+    target.assert_complete();
+    outcome
 }
 
 const LOSSES: [Loss; 4] =
     [Loss::Unsynced, Loss::Nothing, Loss::Some(0x5a5a), Loss::Some(0xdead_beef)];
 
 #[test]
-fn power_cut_at_every_call_leaves_nothing_half_or_whole_and_it_is_known_which() {
+fn power_cut_leaves_restore_absent_complete_or_marked_partial() {
     let key = Passphrase::new(b"key".to_vec()).map(Arc::new);
     let encrypted = OperatorKeys { current: key, cost: Cost(1), ..OperatorKeys::default() };
     cut_at_every_call(&OperatorKeys::default(), &LOSSES);
@@ -217,7 +217,7 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
     for loss in losses.iter().copied() {
         let mut last = RestoreState::Nothing;
         for calls in 0.. {
-            let target = Attempt { keys: keys.clone(), ..Attempt::default() };
+            let target = RestoreHost { keys: keys.clone(), ..RestoreHost::default() };
             target.disk.stop_after(calls);
             let restored = target.restore(&source);
             if !target.disk.stopped() {
@@ -225,7 +225,7 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
                 target.crash(loss);
                 assert_eq!(
                     restore_state(target, &source),
-                    RestoreState::Whole,
+                    RestoreState::Complete,
                     "the second attempt restores all"
                 );
                 assert!(calls > 20, "only {calls} calls: what was cut?");
@@ -233,9 +233,9 @@ fn cut_at_every_call(keys: &OperatorKeys, losses: &[Loss]) {
             }
             restored.unwrap_err();
             target.crash(loss);
-            let left = restore_state(target, &source);
-            assert!(left >= last, "{left:?} after {calls} calls, {last:?} before");
-            last = left;
+            let outcome = restore_state(target, &source);
+            assert!(outcome >= last, "{outcome:?} after {calls} calls, {last:?} before");
+            last = outcome;
             seen.insert(format!("{last:?}"));
         }
     }

@@ -32,19 +32,19 @@ use jeton_core::tables::TablesError;
 use jeton_core::{backup, inspect};
 use jeton_storage::state::{Marker, write_backup};
 
-use super::file::Source;
+use super::file::BackupInput;
 use super::header::header;
 use super::inspect::Inspection;
-use super::{OfflineError, Restore, Restored, Target, restore_on};
+use super::{OfflineError, Restore, RestoreReport, Target, restore_on};
 use crate::peer::handler::Identity;
 use crate::time::clock::{Clock, SystemClock};
 use crate::types::NodeId;
 
 /// The result of a recovery.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// The restored directory.
-    pub made: Restored,
+    pub restored: RestoreReport,
     /// The lost cluster.
     pub cluster: ClusterId,
     /// The node whose directory was used.
@@ -58,7 +58,7 @@ pub struct Recovered {
     /// Damage that was repaired with other files of the directory.
     pub repaired: Vec<String>,
     /// A warning, if a key was given but the directory contains unencrypted files.
-    pub unprotected: Option<String>,
+    pub plaintext_warning: Option<String>,
 }
 
 /// Creates the data directory of a new cluster's first node from a stopped node's directory.
@@ -72,51 +72,55 @@ pub fn recover(
     from: &Path,
     scratch: &Path,
     restore: &Restore,
-    cut: bool,
-) -> Result<Recovered, OfflineError> {
+    revoke_all: bool,
+) -> Result<RecoveryReport, OfflineError> {
     let mut survivor = Inspection::open(from, scratch, &restore.encryption_keys)?;
-    let unprotected = survivor.unprotected.take();
+    let plaintext_warning = survivor.plaintext_warning.take();
     let repaired = survivor.problems().to_vec();
-    if !survivor.is_whole() {
-        return Err(OfflineError::NotWhole { dir: from.to_owned(), why: repaired.join("; ") });
+    if !survivor.is_complete() {
+        return Err(OfflineError::NotWhole { dir: from.to_owned(), reason: repaired.join("; ") });
     }
     let stamp = survivor.stamp().filter(|stamp| stamp.incarnation.is_some());
-    let nothing = || OfflineError::NeverFormed(from.to_owned());
-    let stamp = stamp.ok_or_else(nothing)?;
+    let never_formed = || OfflineError::NeverFormed(from.to_owned());
+    let stamp = stamp.ok_or_else(never_formed)?;
     survivor.replay_all()?;
     let disk = Arc::clone(survivor.disk());
-    let state = survivor.into_state().ok_or_else(nothing)?;
+    let state = survivor.into_state().ok_or_else(never_formed)?;
     state.checkpoint(&|_| Ok(())).map_err(OfflineError::State)?;
     state.build_base().map_err(OfflineError::State)?;
-    let base = state.base().ok_or_else(nothing)?;
+    let base = state.base().ok_or_else(never_formed)?;
     let clock = SystemClock;
-    let of = Identity { cluster: stamp.cluster, node: stamp.node };
+    let identity = Identity { cluster: stamp.cluster, node: stamp.node };
     let header = |marker: &Marker, rows: u64| {
-        header(marker, &base.path, of, clock.wall(), rows).map(|header| header.encode())
+        header(marker, &base.path, identity, clock.wall(), rows).map(|header| header.encode())
     };
     let path = scratch.join("survived");
-    let (file, bytes) = write_backup(disk.as_ref(), &base.path, &path, &keep, &header)
-        .map_err(OfflineError::File)?;
-    let source = Source { path, file, bytes, encrypted: false, key: None };
-    let all = || super::read_all(&source).map(|verified| verified.survey.tenants);
-    let restore = Restore { keep: if cut { BTreeSet::new() } else { all()? }, ..restore.clone() };
-    let made = restore_on(&Target::default(), &source, &restore, &clock)?;
-    let meta = &made.backup.header.meta;
-    Ok(Recovered {
+    let (file, bytes) =
+        write_backup(disk.as_ref(), &base.path, &path, &strip_for_recovery, &header)
+            .map_err(OfflineError::File)?;
+    let source = BackupInput { path, file, bytes, encrypted: false, key: None };
+    let all_tenants = || super::read_all(&source).map(|verified| verified.survey.tenants);
+    let restore = Restore {
+        keep: if revoke_all { BTreeSet::new() } else { all_tenants()? },
+        ..restore.clone()
+    };
+    let restored = restore_on(&Target::default(), &source, &restore, &clock)?;
+    let meta = &restored.backup.header.meta;
+    Ok(RecoveryReport {
         cluster: stamp.cluster,
         node: stamp.node,
         last_index: base.marker.index,
         position: meta.position,
         clock: meta.clock,
         repaired,
-        unprotected,
-        made,
+        plaintext_warning,
+        restored,
     })
 }
 
 /// Strips a row as for a backup, but keeps sealed successors: a client that did not receive its new
 /// token before the cluster was lost may still retry. Only that client can decrypt it.
-fn keep(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
+fn strip_for_recovery(key: &[u8], value: &Bytes) -> Result<Option<Bytes>, TablesError> {
     match inspect::kind_name(key) {
         "family" => Ok(Some(value.clone())),
         _ => backup::strip(key, value),

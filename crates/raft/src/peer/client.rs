@@ -8,8 +8,8 @@ mod known_log;
 pub(crate) mod log_recipients;
 pub(crate) mod network;
 pub(crate) mod replicate;
-mod rests;
 pub(crate) mod send_snapshot;
+mod throttle;
 pub(crate) mod vote_stream;
 
 use std::collections::BTreeMap;
@@ -31,16 +31,16 @@ use tonic::{Request, Response, Status};
 use super::addresses::Addresses;
 use super::convert::health::{health_from_pb, trouble_to_pb};
 use super::convert::{
-    append_result_from_pb, digests_from_pb, digests_to_pb, introduced_from_pb, introduction_to_pb,
-    leadership_to_pb, log_id_from_pb, not_leader_from_pb, offer_to_pb, probe_answer_from_pb,
-    required, vote_to_pb,
+    append_result_from_pb, digests_from_pb, digests_to_pb, introduction_response_from_pb,
+    introduction_to_pb, leadership_to_pb, log_id_from_pb, not_leader_from_pb, offer_to_pb,
+    probe_response_from_pb, required, vote_to_pb,
 };
 use super::handler::{
-    CallError, ForwardAnswers, HealthReport, Identity, Introduction, IntroductionAnswer,
-    ReportAnswer,
+    CallError, ForwardSink, HealthReport, Identity, Introduction, IntroductionResponse,
+    ReportResponse,
 };
-use super::headers::addressed;
-use super::join_handler::{Offer, OfferAnswer, ProbeAnswer};
+use super::headers::request_with_headers;
+use super::join_handler::{Offer, OfferResponse, ProbeResponse};
 use super::pb::door_service_client::DoorServiceClient;
 use super::pb::leader_service_client::LeaderServiceClient;
 use super::pb::raft_service_client::RaftServiceClient;
@@ -53,7 +53,7 @@ use connect::{Connections, Connector, Lane, PeerCallError};
 use forward::ForwardLink;
 use log_recipients::LogRecipients;
 use network::PeerNetwork;
-use vote_stream::{HeldVote, VoteStreams};
+use vote_stream::{PersistedVote, VoteStreams};
 
 /// Timeout for a health report. A slower report is useless for comparing clocks.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,15 +70,15 @@ type PeerResult<T> = Result<T, PeerCallError>;
 pub struct Peers {
     connections: Arc<Connections>,
     addresses: Arc<Addresses>,
-    admitted: Arc<LogRecipients>,
+    recipients: Arc<LogRecipients>,
     votes: Arc<VoteStreams>,
     identity: Identity,
     disk: Arc<dyn Disk>,
     /// Tracks whether any request is waiting for followers to apply entries.
-    waited: Arc<FollowerWaiters>,
-    sent_by_resting: rests::SentByResting,
+    waiters: Arc<FollowerWaiters>,
+    throttled_index: throttle::ThrottledIndex,
     /// The error of the last vote request to each peer, if it failed.
-    unasked: Arc<Mutex<BTreeMap<NodeId, String>>>,
+    vote_errors: Arc<Mutex<BTreeMap<NodeId, String>>>,
     /// The log that this node replicates, if any.
     log: Option<LogStore>,
 }
@@ -90,20 +90,20 @@ impl Peers {
         Self {
             connections: Arc::new(Connections::new(connector)),
             addresses: Arc::default(),
-            admitted: Arc::default(),
+            recipients: Arc::default(),
             votes: Arc::default(),
             identity,
             disk,
-            waited: Arc::default(),
-            sent_by_resting: Arc::default(),
-            unasked: Arc::default(),
+            waiters: Arc::default(),
+            throttled_index: Arc::default(),
+            vote_errors: Arc::default(),
             log: None,
         }
     }
 
     /// Sets the log to replicate, and the tracker of requests that wait for followers.
-    pub(crate) fn sending(self, log: LogStore, waited: Arc<FollowerWaiters>) -> Self {
-        Self { waited, log: Some(log), ..self }
+    pub(crate) fn with_log(self, log: LogStore, waiters: Arc<FollowerWaiters>) -> Self {
+        Self { waiters, log: Some(log), ..self }
     }
 
     /// Drops the connections to a peer that was removed or has a new address.
@@ -119,16 +119,16 @@ impl Peers {
 
     /// Logs a failed vote request, but only if the error changed: openraft retries several times a
     /// second.
-    pub(super) fn note_vote<T>(&self, peer: NodeId, vote: &Result<T, PeerCallError>) {
-        let mut unasked = self.unasked.lock();
+    pub(super) fn log_vote_failure<T>(&self, peer: NodeId, vote: &Result<T, PeerCallError>) {
+        let mut vote_errors = self.vote_errors.lock();
         let Err(error) = vote else {
-            unasked.remove(&peer);
+            vote_errors.remove(&peer);
             return;
         };
         let why = error.to_string();
-        if unasked.get(&peer) != Some(&why) {
+        if vote_errors.get(&peer) != Some(&why) {
             tracing::warn!(peer, why, "a node could not be asked for its vote");
-            unasked.insert(peer, why);
+            vote_errors.insert(peer, why);
         }
     }
 
@@ -138,19 +138,19 @@ impl Peers {
     }
 
     /// The nodes that the log may be sent to.
-    pub(crate) fn admitted(&self) -> &LogRecipients {
-        &self.admitted
+    pub(crate) fn recipients(&self) -> &LogRecipients {
+        &self.recipients
     }
 
     /// Returns a member's current peer address. Falls back to `logged`, its address in the log.
     pub(super) fn address(&self, node: NodeId, logged: &str) -> String {
-        self.addresses.of(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
+        self.addresses.get(node).map_or_else(|| logged.to_owned(), |member| member.peer_addr)
     }
 
     /// Adds the headers for node `to` to a message.
-    pub(super) fn addressed<T>(&self, message: T, to: NodeId) -> Request<T> {
+    pub(super) fn request_to<T>(&self, message: T, to: NodeId) -> Request<T> {
         let Identity { cluster, node } = self.identity;
-        addressed(message, cluster, node, to)
+        request_with_headers(message, cluster, node, to)
     }
 
     pub(super) fn raft_client(
@@ -183,15 +183,17 @@ impl Peers {
         to: NodeId,
         address: &str,
         append: pb::AppendRequest,
-        wait: Duration,
+        rpc_timeout: Duration,
     ) -> PeerResult<StreamAppendResult<TypeConfig>> {
-        self.admitted.wait(to, address, wait).await?;
+        self.recipients.wait(to, address, rpc_timeout).await?;
         let mut client = self.raft_client(to, address, Lane::Liveness)?;
         let message = pb::HeartbeatRequest { append: Some(append) };
-        let call = client.heartbeat(self.addressed(message, to));
-        let response = within(wait, address, call).await?;
+        let call = client.heartbeat(self.request_to(message, to));
+        let response = call_with_timeout(rpc_timeout, address, call).await?;
         let append = required(response.append, "a heartbeat answer without one");
-        append.and_then(append_result_from_pb).map_err(|why| PeerCallError::broken(address, why))
+        append
+            .and_then(append_result_from_pb)
+            .map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
     fn network(&self, target: NodeId, member: &Member, lane: Lane) -> PeerNetwork {
@@ -223,25 +225,26 @@ impl Peers {
     pub async fn read_index(
         &self,
         to: NodeId,
-        at: &Member,
+        member: &Member,
         counted: Option<LeadershipId>,
-        until: Instant,
+        deadline: Instant,
     ) -> CallResult<ConfirmedIndex> {
         use pb::read_index_response::Result as Case;
-        let address = &self.address(to, &at.peer_addr);
-        let left = until.saturating_duration_since(Instant::now());
-        let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
+        let address = &self.address(to, &member.peer_addr);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
         let counted = counted.map(leadership_to_pb);
-        let message = pb::ReadIndexRequest { timeout_ms: millis(left), counted };
-        let call = client.read_index(self.addressed(message, to));
-        let response = within(left, address, call).await.map_err(named(to))?;
+        let message = pb::ReadIndexRequest { timeout_ms: millis(remaining), counted };
+        let call = client.read_index(self.request_to(message, to));
+        let response =
+            call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?;
         match response.result {
             Some(Case::Confirmed(confirmed)) => Ok(ConfirmedIndex {
                 index: confirmed.index,
                 term: confirmed.term,
                 stamp: UnixMs(confirmed.stamp_unix_ms),
             }),
-            Some(Case::NotLeader(not)) => Err(not_leader_from_pb(not).into()),
+            Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
             Some(Case::NoQuorum(_)) => Err(refused(to, "no quorum confirmed it in time")),
             Some(Case::Stopping(_)) => Err(refused(to, "it is stopping")),
             None => Err(refused(to, "a read index answer without a result")),
@@ -252,37 +255,45 @@ impl Peers {
     pub async fn promises(
         &self,
         to: NodeId,
-        at: &Member,
+        member: &Member,
     ) -> CallResult<impl Stream<Item = LogId> + use<>> {
-        let address = &self.address(to, &at.peer_addr);
-        let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
-        let call = client.promises(self.addressed(pb::PromisesRequest {}, to));
-        let promises = within(PROMISES_TIMEOUT, address, call).await.map_err(named(to))?;
+        let address = &self.address(to, &member.peer_addr);
+        let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
+        let call = client.promises(self.request_to(pb::PromisesRequest {}, to));
+        let promises =
+            call_with_timeout(PROMISES_TIMEOUT, address, call).await.map_err(attach_node_id(to))?;
         let entry = |promise: Result<pb::PromisesResponse, _>| promise.ok()?.entry;
-        Ok(promises.scan((), move |(), it| std::future::ready(entry(it).map(log_id_from_pb))))
+        Ok(promises
+            .scan((), move |(), promise| std::future::ready(entry(promise).map(log_id_from_pb))))
     }
 
     /// Measures the round-trip time to a member. Returns `None` if it doesn't respond.
-    pub async fn round_trip(&self, to: NodeId, at: &Member, until: Instant) -> Option<Duration> {
+    pub async fn round_trip(
+        &self,
+        to: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> Option<Duration> {
         let sent = Instant::now();
-        let answer = tokio::time::timeout_at(until, self.votes.ask(self, to, &at.peer_addr)).await;
-        matches!(answer, Ok(Ok(HeldVote::Vote(_)))).then(|| sent.elapsed())
+        let response =
+            tokio::time::timeout_at(deadline, self.votes.query(self, to, &member.peer_addr)).await;
+        matches!(response, Ok(Ok(PersistedVote::Vote(_)))).then(|| sent.elapsed())
     }
 
     /// Relays a client's read to the leader. The response is empty if the leader can't serve it.
     pub async fn read(
         &self,
         to: NodeId,
-        at: &Member,
+        member: &Member,
         operation: Bytes,
-        until: Instant,
+        deadline: Instant,
     ) -> CallResult<Bytes> {
-        let address = &self.address(to, &at.peer_addr);
-        let left = until.saturating_duration_since(Instant::now());
-        let mut client = self.leader_client(to, address, Lane::Log).map_err(named(to))?;
-        let message = pb::ReadRequest { operation, timeout_ms: millis(left) };
-        let call = client.read(self.addressed(message, to));
-        Ok(within(left, address, call).await.map_err(named(to))?.result)
+        let address = &self.address(to, &member.peer_addr);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let mut client = self.leader_client(to, address, Lane::Log).map_err(attach_node_id(to))?;
+        let message = pb::ReadRequest { operation, timeout_ms: millis(remaining) };
+        let call = client.read(self.request_to(message, to));
+        Ok(call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?.result)
     }
 
     /// Returns whether a member follows the leader of `vote`. Uses a heartbeat, which every release
@@ -290,34 +301,46 @@ impl Peers {
     pub async fn follows(
         &self,
         to: NodeId,
-        at: &Member,
+        member: &Member,
         vote: &Vote,
-        until: Instant,
+        deadline: Instant,
     ) -> CallResult<bool> {
-        let address = &self.address(to, &at.peer_addr);
+        let address = &self.address(to, &member.peer_addr);
         let append = pb::AppendRequest { vote: Some(vote_to_pb(vote)), ..Default::default() };
-        let left = until.saturating_duration_since(Instant::now());
-        let answer = self.heartbeat(to, address, append, left).await.map_err(named(to))?;
-        Ok(!matches!(answer, Err(StreamAppendError::HigherVote(_))))
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let response =
+            self.heartbeat(to, address, append, remaining).await.map_err(attach_node_id(to))?;
+        Ok(!matches!(response, Err(StreamAppendError::HigherVote(_))))
     }
 
     /// Notifies a member that this node has lost the leadership of the vote `lost`. A member that
     /// misses the notification waits until the lease expires.
-    pub async fn release(&self, to: NodeId, at: &Member, lost: Vote, wait: Duration) {
-        let mut network = self.network(to, at, Lane::Liveness);
+    pub async fn release_lease(
+        &self,
+        to: NodeId,
+        member: &Member,
+        lost: Vote,
+        rpc_timeout: Duration,
+    ) {
+        let mut network = self.network(to, member, Lane::Liveness);
         // A leader that names itself as its successor transfers nothing, but ends its lease.
         let request = TransferLeaderRequest::new(lost, lost.leader_id.node_id, None);
-        if let Err(error) = network.transfer_leader(request, RPCOption::new(wait)).await {
+        if let Err(error) = network.transfer_leader(request, RPCOption::new(rpc_timeout)).await {
             tracing::debug!(peer = to, %error, "a member was not released from its lease");
         }
     }
 
     /// Returns whether `vote` is at least as new as the member's persisted vote, or `None` if its
     /// release lacks this RPC. The caller must apply a timeout.
-    pub async fn upholds(&self, to: NodeId, at: &Member, vote: &Vote) -> CallResult<Option<bool>> {
-        match self.votes.ask(self, to, &at.peer_addr).await.map_err(named(to))? {
-            HeldVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
-            HeldVote::Unknown => Ok(None),
+    pub async fn confirms_vote(
+        &self,
+        to: NodeId,
+        member: &Member,
+        vote: &Vote,
+    ) -> CallResult<Option<bool>> {
+        match self.votes.query(self, to, &member.peer_addr).await.map_err(attach_node_id(to))? {
+            PersistedVote::Vote(held) => Ok(Some(held.is_none_or(|held| *vote >= held))),
+            PersistedVote::Unknown => Ok(None),
         }
     }
 
@@ -325,12 +348,13 @@ impl Peers {
     pub async fn report(
         &self,
         to: NodeId,
-        at: &Member,
+        member: &Member,
         report: HealthReport,
-    ) -> CallResult<ReportAnswer> {
+    ) -> CallResult<ReportResponse> {
         use pb::report_response::Result as Case;
-        let address = &self.address(to, &at.peer_addr);
-        let mut client = self.leader_client(to, address, Lane::Liveness).map_err(named(to))?;
+        let address = &self.address(to, &member.peer_addr);
+        let mut client =
+            self.leader_client(to, address, Lane::Liveness).map_err(attach_node_id(to))?;
         let message = pb::ReportRequest {
             wall_unix_ms: report.wall.0,
             applied_index: report.applied,
@@ -339,11 +363,14 @@ impl Peers {
             disk_full: report.disk_full,
             wants_vote: report.wants_vote,
             clock_unix_ms: report.clock.map(|clock| clock.0),
-            incarnation: report.incarnation.map_or_else(Vec::new, |it| it.0.to_vec()).into(),
+            incarnation: report
+                .incarnation
+                .map_or_else(Vec::new, |incarnation| incarnation.0.to_vec())
+                .into(),
             troubles: report
                 .troubles
                 .into_iter()
-                .map(|it| trouble_to_pb(report.node, it))
+                .map(|trouble| trouble_to_pb(report.node, trouble))
                 .collect(),
             release: report.release,
             report: report.report,
@@ -351,19 +378,20 @@ impl Peers {
             chosen_term: report.chosen_term,
             wants_base_turn: report.wants_base_turn,
         };
-        let call = client.report(self.addressed(message, to));
-        let response = within(REPORT_TIMEOUT, address, call).await.map_err(named(to))?;
+        let call = client.report(self.request_to(message, to));
+        let response =
+            call_with_timeout(REPORT_TIMEOUT, address, call).await.map_err(attach_node_id(to))?;
         match response.result {
-            Some(Case::Accepted(accepted)) => Ok(ReportAnswer {
+            Some(Case::Accepted(accepted)) => Ok(ReportResponse {
                 median: accepted.median_unix_ms.map(UnixMs),
                 clock: accepted.clock_unix_ms.map(UnixMs),
                 agreed: digests_from_pb(accepted.agreed)
                     .map_err(|broken| refused(to, &broken.to_string()))?,
-                known_address: Some(accepted.known_address).filter(|at| !at.is_empty()),
+                known_address: Some(accepted.known_address).filter(|address| !address.is_empty()),
                 cluster: accepted.cluster.map(health_from_pb),
                 base_turn_taken: accepted.base_turn_taken,
             }),
-            Some(Case::NotLeader(not)) => Err(not_leader_from_pb(not).into()),
+            Some(Case::NotLeader(not_leader)) => Err(not_leader_from_pb(not_leader).into()),
             None => Err(refused(to, "a report answer without a result")),
         }
     }
@@ -372,28 +400,24 @@ impl Peers {
     pub async fn applied(
         &self,
         to: NodeId,
-        at: &Member,
+        member: &Member,
         position: Position,
-        until: Instant,
+        deadline: Instant,
     ) -> CallResult<bool> {
-        self.waited.begin();
-        let address = &self.address(to, &at.peer_addr);
-        let left = until.saturating_duration_since(Instant::now());
-        let mut client = self.leader_client(to, address, Lane::Liveness).map_err(named(to))?;
-        let message = pb::AppliedRequest { position: position.0, timeout_ms: millis(left) };
-        let call = client.applied(self.addressed(message, to));
-        Ok(within(left, address, call).await.map_err(named(to))?.applied)
+        self.waiters.record_waiter();
+        let address = &self.address(to, &member.peer_addr);
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let mut client =
+            self.leader_client(to, address, Lane::Liveness).map_err(attach_node_id(to))?;
+        let message = pb::AppliedRequest { position: position.0, timeout_ms: millis(remaining) };
+        let call = client.applied(self.request_to(message, to));
+        Ok(call_with_timeout(remaining, address, call).await.map_err(attach_node_id(to))?.applied)
     }
 
     /// Opens the ordered stream of forwarded commands to the leader. Returns at once. If no
-    /// connection can be made, it is reported through [`ForwardAnswers::broken`].
-    pub fn forward(
-        &self,
-        to: NodeId,
-        at: &Member,
-        answers: Arc<dyn ForwardAnswers>,
-    ) -> ForwardLink {
-        forward::open(self.clone(), to, self.address(to, &at.peer_addr), answers)
+    /// connection can be made, it is reported through [`ForwardSink::broken`].
+    pub fn forward(&self, to: NodeId, member: &Member, sink: Arc<dyn ForwardSink>) -> ForwardLink {
+        forward::open(self.clone(), to, self.address(to, &member.peer_addr), sink)
     }
 }
 
@@ -413,10 +437,15 @@ impl JoinClient {
     }
 
     /// Asks a node for its identity.
-    pub(crate) async fn probe(&self, address: &str, wait: Duration) -> PeerResult<ProbeAnswer> {
+    pub(crate) async fn probe(
+        &self,
+        address: &str,
+        rpc_timeout: Duration,
+    ) -> PeerResult<ProbeResponse> {
         let mut client = self.client(address)?;
-        let response = within(wait, address, client.probe(pb::ProbeRequest {})).await?;
-        probe_answer_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
+        let response =
+            call_with_timeout(rpc_timeout, address, client.probe(pb::ProbeRequest {})).await?;
+        probe_response_from_pb(response).map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
     /// Sends the caller's identity and address to the node at an address.
@@ -424,52 +453,60 @@ impl JoinClient {
         &self,
         address: &str,
         caller: &Introduction,
-        wait: Duration,
-    ) -> PeerResult<IntroductionAnswer> {
+        rpc_timeout: Duration,
+    ) -> PeerResult<IntroductionResponse> {
         let mut client = self.client(address)?;
         let message = pb::IntroduceRequest { caller: Some(introduction_to_pb(caller)) };
-        let response = within(wait, address, client.introduce(message)).await?;
-        introduced_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
+        let response = call_with_timeout(rpc_timeout, address, client.introduce(message)).await?;
+        introduction_response_from_pb(response)
+            .map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
     /// Offers a node membership in a cluster.
-    pub(crate) async fn offer(&self, offer: &Offer, wait: Duration) -> PeerResult<OfferAnswer> {
+    pub(crate) async fn offer(
+        &self,
+        offer: &Offer,
+        rpc_timeout: Duration,
+    ) -> PeerResult<OfferResponse> {
         use pb::offer_response::Result as Case;
         let address = &offer.address;
         let mut client = self.client(address)?;
-        let response = within(wait, address, client.offer(offer_to_pb(offer))).await?;
+        let response =
+            call_with_timeout(rpc_timeout, address, client.offer(offer_to_pb(offer))).await?;
         match response.result {
-            Some(Case::Accepted(_)) => Ok(OfferAnswer::Accepted),
-            Some(Case::Refused(why)) => Ok(OfferAnswer::Refused(why)),
-            Some(Case::Later(why)) => Ok(OfferAnswer::Later(why)),
-            None => Err(PeerCallError::broken(address, "an offer was answered without a result")),
+            Some(Case::Accepted(_)) => Ok(OfferResponse::Accepted),
+            Some(Case::Refused(reason)) => Ok(OfferResponse::Refused(reason)),
+            Some(Case::Later(reason)) => Ok(OfferResponse::RetryLater(reason)),
+            None => {
+                Err(PeerCallError::malformed(address, "an offer was answered without a result"))
+            }
         }
     }
 }
 
 /// Awaits the response to `call`, and fails after `rpc_timeout`.
-pub(super) async fn within<T>(
-    wait: Duration,
+pub(super) async fn call_with_timeout<T>(
+    rpc_timeout: Duration,
     address: &str,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> PeerResult<T> {
-    match timeout(wait, call).await {
+    match timeout(rpc_timeout, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(PeerCallError::from_status(address, &status)),
-        Err(_) => Err(PeerCallError::timeout(address, wait)),
+        Err(_) => Err(PeerCallError::timeout(address, rpc_timeout)),
     }
 }
 
-fn named(node: NodeId) -> impl FnOnce(PeerCallError) -> CallError {
+fn attach_node_id(node: NodeId) -> impl FnOnce(PeerCallError) -> CallError {
     move |error| match error {
-        PeerCallError::Unreachable { address: addr, why } => {
-            CallError::Unreachable { node, addr, why }
+        PeerCallError::Unreachable { address: addr, reason } => {
+            CallError::Unreachable { node, addr, reason }
         }
         PeerCallError::Closed { address: addr } => CallError::Closed { node, addr },
-        other => CallError::Refused { node, why: other.to_string() },
+        other => CallError::Refused { node, reason: other.to_string() },
     }
 }
 
-fn refused(node: NodeId, why: &str) -> CallError {
-    CallError::Refused { node, why: why.to_owned() }
+fn refused(node: NodeId, reason: &str) -> CallError {
+    CallError::Refused { node, reason: reason.to_owned() }
 }

@@ -12,8 +12,10 @@ use jeton_core::reply::StateDigest;
 use jeton_storage::data_dir::Incarnation;
 use openraft::raft::{StreamAppendError, TransferLeaderError};
 
-use super::handler::{ClusterView, Identity, Introduction, IntroductionAnswer, IntroductionResult};
-use super::join_handler::{Offer, ProbeAnswer, Purpose};
+use super::handler::{
+    ClusterView, Identity, Introduction, IntroductionResponse, IntroductionResult,
+};
+use super::join_handler::{Offer, ProbeResponse, Purpose};
 use super::pb;
 use crate::types::encoding::{
     decode_membership, decode_payload, encode_membership, encode_payload,
@@ -27,28 +29,28 @@ use crate::types::{
 /// A peer message that can't be decoded. This error ends the stream.
 #[derive(Debug, thiserror::Error)]
 #[error("a peer sent a broken message: {reason}")]
-pub(crate) struct BrokenMessage {
-    what: String,
+pub(crate) struct MalformedMessage {
+    reason: String,
 }
 
-impl BrokenMessage {
-    pub(crate) fn new(what: impl fmt::Display) -> Self {
-        Self { what: what.to_string() }
+impl MalformedMessage {
+    pub(crate) fn new(reason: impl fmt::Display) -> Self {
+        Self { reason: reason.to_string() }
     }
 }
 
-impl From<BrokenMessage> for tonic::Status {
-    fn from(broken: BrokenMessage) -> Self {
-        Self::invalid_argument(broken.to_string())
+impl From<MalformedMessage> for tonic::Status {
+    fn from(error: MalformedMessage) -> Self {
+        Self::invalid_argument(error.to_string())
     }
 }
 
 /// The result of reading a peer's message.
-pub(crate) type Decoded<T> = Result<T, BrokenMessage>;
+pub(crate) type Decoded<T> = Result<T, MalformedMessage>;
 
 /// Unwraps a required field, or fails with the message `missing`.
 pub(crate) fn required<T>(field: Option<T>, missing: &str) -> Decoded<T> {
-    field.ok_or_else(|| BrokenMessage::new(missing))
+    field.ok_or_else(|| MalformedMessage::new(missing))
 }
 
 pub(crate) fn vote_to_pb(vote: &Vote) -> pb::Vote {
@@ -87,8 +89,8 @@ fn entry_to_pb(entry: &Entry) -> pb::LogEntry {
 fn entry_from_pb(entry: pb::LogEntry) -> Decoded<Entry> {
     let id = required(entry.log_id, "an entry has no log id")?;
     let kind =
-        u8::try_from(entry.kind).map_err(|_| BrokenMessage::new("an entry of no known kind"))?;
-    let payload = decode_payload(kind, entry.payload).map_err(BrokenMessage::new)?;
+        u8::try_from(entry.kind).map_err(|_| MalformedMessage::new("an entry of no known kind"))?;
+    let payload = decode_payload(kind, entry.payload).map_err(MalformedMessage::new)?;
     Ok(Entry { log_id: log_id_from_pb(id), payload })
 }
 
@@ -110,7 +112,7 @@ pub(crate) fn append_from_pb(request: pb::AppendRequest) -> Decoded<AppendReques
         let entry = entry_from_pb(entry)?;
         if entry.log_id.index != next {
             let found = entry.log_id.index;
-            return Err(BrokenMessage::new(format!("entry {found} is where {next} should be")));
+            return Err(MalformedMessage::new(format!("entry {found} is where {next} should be")));
         }
         entries.push(entry);
     }
@@ -246,7 +248,7 @@ pub(crate) fn snapshot_begin_from_pb(
     begin: pb::SnapshotBegin,
 ) -> Decoded<(Vote, SnapshotMeta, String, u64)> {
     let stored = required(begin.membership, "a snapshot without membership")?;
-    let membership = decode_membership(&stored.membership).map_err(BrokenMessage::new)?;
+    let membership = decode_membership(&stored.membership).map_err(MalformedMessage::new)?;
     let meta = SnapshotMeta {
         last_log_id: begin.last.map(log_id_from_pb),
         last_membership: StoredMembership::new(stored.log_id.map(log_id_from_pb), membership),
@@ -266,12 +268,14 @@ pub(crate) fn member_from_pb(known: pb::KnownMember) -> (NodeId, Member) {
     (known.node_id, Member { peer_addr: known.address, client_addr: known.client_address })
 }
 
-pub(crate) fn not_leader_to_pb(not: &NotLeader) -> pb::NotLeader {
-    pb::NotLeader { leader: not.leader.as_ref().map(|(id, member)| member_to_pb(*id, member)) }
+pub(crate) fn not_leader_to_pb(not_leader: &NotLeader) -> pb::NotLeader {
+    pb::NotLeader {
+        leader: not_leader.leader.as_ref().map(|(id, member)| member_to_pb(*id, member)),
+    }
 }
 
-pub(crate) fn not_leader_from_pb(not: pb::NotLeader) -> NotLeader {
-    NotLeader { leader: not.leader.map(member_from_pb) }
+pub(crate) fn not_leader_from_pb(not_leader: pb::NotLeader) -> NotLeader {
+    NotLeader { leader: not_leader.leader.map(member_from_pb) }
 }
 
 pub(crate) fn digests_to_pb(digests: &[(Position, StateDigest)]) -> Vec<pb::StateDigest> {
@@ -287,30 +291,30 @@ pub(crate) fn digests_from_pb(
 ) -> Decoded<Vec<(Position, StateDigest)>> {
     let from_pb = |sent: pb::StateDigest| {
         let bytes = <[u8; 16]>::try_from(sent.digest.as_ref())
-            .map_err(|_| BrokenMessage::new("a digest that isn't 16 bytes long"))?;
+            .map_err(|_| MalformedMessage::new("a digest that isn't 16 bytes long"))?;
         Ok((Position(sent.position), StateDigest(u128::from_be_bytes(bytes))))
     };
     digests.into_iter().map(from_pb).collect()
 }
 
 fn identity_from_pb(cluster: &[u8], node: NodeId) -> Decoded<Identity> {
-    let cluster = ClusterId::from_slice(cluster).map_err(BrokenMessage::new)?;
+    let cluster = ClusterId::from_slice(cluster).map_err(MalformedMessage::new)?;
     Ok(Identity { cluster, node })
 }
 
-pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
-    let ClusterView { members, leader, begins_at, serves, has_logins, yielded_to } = &visit.known;
-    let cluster = visit.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
+pub(crate) fn probe_response_to_pb(probe: &ProbeResponse) -> pb::ProbeResponse {
+    let ClusterView { members, leader, begins_at, serves, has_logins, yielded_to } = &probe.view;
+    let cluster = probe.identity.map(|identity| Bytes::copy_from_slice(&identity.cluster.0));
     pb::ProbeResponse {
         cluster_id: cluster.unwrap_or_default(),
-        node_id: visit.identity.map_or(0, |identity| identity.node),
-        formed: visit.formed,
-        address: visit.own.peer_addr.clone(),
+        node_id: probe.identity.map_or(0, |identity| identity.node),
+        formed: probe.formed,
+        address: probe.member.peer_addr.clone(),
         members: members.iter().map(|(id, member)| member_to_pb(*id, member)).collect(),
         leader_node_id: leader.unwrap_or_default(),
-        client_address: visit.own.client_addr.clone(),
-        boot_id: visit.boot_id,
-        level: visit.level.0,
+        client_address: probe.member.client_addr.clone(),
+        boot_id: probe.boot_id,
+        level: probe.level.0,
         begins_at: *begins_at,
         serves: *serves,
         has_logins: *has_logins,
@@ -318,7 +322,7 @@ pub(crate) fn probe_answer_to_pb(visit: &ProbeAnswer) -> pb::ProbeResponse {
     }
 }
 
-pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAnswer> {
+pub(crate) fn probe_response_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeResponse> {
     let identity = if probe.cluster_id.is_empty() {
         None
     } else {
@@ -326,19 +330,19 @@ pub(crate) fn probe_answer_from_pb(probe: pb::ProbeResponse) -> Decoded<ProbeAns
     };
     let yielded_to =
         (!probe.yielded_to.is_empty()).then(|| ClusterId::from_slice(&probe.yielded_to));
-    Ok(ProbeAnswer {
+    Ok(ProbeResponse {
         identity,
         formed: probe.formed,
-        own: Member { peer_addr: probe.address, client_addr: probe.client_address },
+        member: Member { peer_addr: probe.address, client_addr: probe.client_address },
         boot_id: probe.boot_id,
         level: Level(probe.level),
-        known: ClusterView {
+        view: ClusterView {
             members: probe.members.into_iter().map(member_from_pb).collect(),
             leader: Some(probe.leader_node_id).filter(|leader| *leader != 0),
             begins_at: probe.begins_at,
             serves: probe.serves,
             has_logins: probe.has_logins,
-            yielded_to: yielded_to.transpose().map_err(BrokenMessage::new)?,
+            yielded_to: yielded_to.transpose().map_err(MalformedMessage::new)?,
         },
     })
 }
@@ -367,11 +371,11 @@ pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Decoded<Offer> {
         pb::offer_request::Purpose::Bootstrap => Purpose::Bootstrap { expected: offer.expected },
         pb::offer_request::Purpose::Join => Purpose::Join { voter: offer.voter },
         pb::offer_request::Purpose::Unspecified => {
-            return Err(BrokenMessage::new("an offer without a purpose"));
+            return Err(MalformedMessage::new("an offer without a purpose"));
         }
     };
     if offer.node_id == 0 {
-        return Err(BrokenMessage::new("an offer without a node id"));
+        return Err(MalformedMessage::new("an offer without a node id"));
     }
     Ok(Offer {
         purpose,
@@ -382,48 +386,59 @@ pub(crate) fn offer_from_pb(offer: pb::OfferRequest) -> Decoded<Offer> {
     })
 }
 
-pub(crate) fn introduction_to_pb(who: &Introduction) -> pb::Introduction {
+pub(crate) fn introduction_to_pb(introduction: &Introduction) -> pb::Introduction {
     pb::Introduction {
-        cluster_id: Bytes::copy_from_slice(&who.identity.cluster.0),
-        node_id: who.identity.node,
-        incarnation: Bytes::copy_from_slice(&who.incarnation.0),
-        lives: who.lives.clone(),
-        address: who.place.peer_addr.clone(),
-        client_address: who.place.client_addr.clone(),
+        cluster_id: Bytes::copy_from_slice(&introduction.identity.cluster.0),
+        node_id: introduction.identity.node,
+        incarnation: Bytes::copy_from_slice(&introduction.incarnation.0),
+        lives: introduction.boot_ids.clone(),
+        address: introduction.member.peer_addr.clone(),
+        client_address: introduction.member.client_addr.clone(),
     }
 }
 
-pub(crate) fn introduction_from_pb(who: Option<pb::Introduction>) -> Decoded<Introduction> {
-    let who = required(who, "an introduction without a name")?;
-    let incarnation = <[u8; 16]>::try_from(who.incarnation.as_ref())
-        .map_err(|_| BrokenMessage::new("an incarnation that isn't 16 bytes long"))?;
+pub(crate) fn introduction_from_pb(
+    introduction: Option<pb::Introduction>,
+) -> Decoded<Introduction> {
+    let introduction = required(introduction, "an introduction without a name")?;
+    let incarnation = <[u8; 16]>::try_from(introduction.incarnation.as_ref())
+        .map_err(|_| MalformedMessage::new("an incarnation that isn't 16 bytes long"))?;
     Ok(Introduction {
-        identity: identity_from_pb(&who.cluster_id, who.node_id)?,
+        identity: identity_from_pb(&introduction.cluster_id, introduction.node_id)?,
         incarnation: Incarnation(incarnation),
-        lives: who.lives,
-        place: Member { peer_addr: who.address, client_addr: who.client_address },
+        boot_ids: introduction.lives,
+        member: Member {
+            peer_addr: introduction.address,
+            client_addr: introduction.client_address,
+        },
     })
 }
 
-pub(crate) fn introduced_to_pb(introduced: &IntroductionAnswer) -> pb::IntroduceResponse {
+pub(crate) fn introduction_response_to_pb(
+    response: &IntroductionResponse,
+) -> pb::IntroduceResponse {
     use pb::introduce_response::Result as Case;
-    let result = match &introduced.answer {
-        IntroductionResult::Met(who) => Case::Met(introduction_to_pb(who)),
+    let result = match &response.result {
+        IntroductionResult::Accepted(introduction) => Case::Met(introduction_to_pb(introduction)),
         IntroductionResult::Removed => Case::Removed(true),
-        IntroductionResult::Impostor(why) => Case::Impostor(why.clone()),
-        IntroductionResult::Later(why) => Case::Later(why.clone()),
+        IntroductionResult::Impostor(reason) => Case::Impostor(reason.clone()),
+        IntroductionResult::RetryLater(reason) => Case::Later(reason.clone()),
     };
-    pb::IntroduceResponse { result: Some(result), members: introduced.members.clone() }
+    pb::IntroduceResponse { result: Some(result), members: response.members.clone() }
 }
 
-pub(crate) fn introduced_from_pb(answer: pb::IntroduceResponse) -> Decoded<IntroductionAnswer> {
+pub(crate) fn introduction_response_from_pb(
+    response: pb::IntroduceResponse,
+) -> Decoded<IntroductionResponse> {
     use pb::introduce_response::Result as Case;
-    let welcome = match answer.result {
-        Some(Case::Met(who)) => IntroductionResult::Met(introduction_from_pb(Some(who))?),
+    let result = match response.result {
+        Some(Case::Met(introduction)) => {
+            IntroductionResult::Accepted(introduction_from_pb(Some(introduction))?)
+        }
         Some(Case::Removed(_)) => IntroductionResult::Removed,
-        Some(Case::Impostor(why)) => IntroductionResult::Impostor(why),
-        Some(Case::Later(why)) => IntroductionResult::Later(why),
-        None => return Err(BrokenMessage::new("an introduction was answered without a result")),
+        Some(Case::Impostor(reason)) => IntroductionResult::Impostor(reason),
+        Some(Case::Later(reason)) => IntroductionResult::RetryLater(reason),
+        None => return Err(MalformedMessage::new("an introduction was answered without a result")),
     };
-    Ok(IntroductionAnswer { answer: welcome, members: answer.members })
+    Ok(IntroductionResponse { result, members: response.members })
 }

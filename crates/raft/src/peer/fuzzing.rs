@@ -15,23 +15,27 @@ use crate::types::{
 
 /// Decodes a message from a peer. The first byte is its type. Returns whether it is accepted.
 pub fn peer_message(bytes: &[u8]) -> bool {
-    fn is<M: Message + Default, T, E>(bytes: &[u8], read: impl Fn(M) -> Result<T, E>) -> bool {
+    fn decodes<M: Message + Default, T, E>(bytes: &[u8], read: impl Fn(M) -> Result<T, E>) -> bool {
         M::decode(bytes).is_ok_and(|message| read(message).is_ok())
     }
     let Some((kind, bytes)) = bytes.split_first() else { return false };
     match kind {
-        0 => is(bytes, convert::append_from_pb),
-        1 => is(bytes, convert::snapshot_begin_from_pb),
-        2 => is(bytes, convert::append_result_from_pb),
-        3 => is(bytes, convert::vote_request_from_pb),
-        4 => is(bytes, convert::vote_response_from_pb),
-        5 => is(bytes, convert::transfer_from_pb),
-        6 => is(bytes, convert::transfer_result_from_pb),
-        7 => is(bytes, convert::probe_answer_from_pb),
-        8 => is(bytes, convert::offer_from_pb),
-        9 => is(bytes, convert::introduced_from_pb),
-        10 => is(bytes, |it: pb::IntroduceRequest| convert::introduction_from_pb(it.caller)),
-        11 => is(bytes, |it: pb::ReportRequest| convert::digests_from_pb(it.digests)),
+        0 => decodes(bytes, convert::append_from_pb),
+        1 => decodes(bytes, convert::snapshot_begin_from_pb),
+        2 => decodes(bytes, convert::append_result_from_pb),
+        3 => decodes(bytes, convert::vote_request_from_pb),
+        4 => decodes(bytes, convert::vote_response_from_pb),
+        5 => decodes(bytes, convert::transfer_from_pb),
+        6 => decodes(bytes, convert::transfer_result_from_pb),
+        7 => decodes(bytes, convert::probe_response_from_pb),
+        8 => decodes(bytes, convert::offer_from_pb),
+        9 => decodes(bytes, convert::introduction_response_from_pb),
+        10 => decodes(bytes, |request: pb::IntroduceRequest| {
+            convert::introduction_from_pb(request.caller)
+        }),
+        11 => {
+            decodes(bytes, |request: pb::ReportRequest| convert::digests_from_pb(request.digests))
+        }
         _ => false,
     }
 }
@@ -41,21 +45,24 @@ pub fn peer_message(bytes: &[u8]) -> bool {
 #[must_use]
 pub fn peer_messages(entry: &[u8]) -> Vec<Vec<u8>> {
     let vote = vote(3, 1, true);
-    let at = |index| log_id(3, 1, index);
+    let id_at = |index| log_id(3, 1, index);
     let member = |id| (id, Member { peer_addr: format!("node{id}:7402"), ..Member::default() });
     let members = BTreeMap::from([1, 2, 3].map(member));
     let membership = RaftMembership::new(vec![BTreeSet::from([1, 2])], members).unwrap_or_default();
     let proposal = Proposal::from(Bytes::copy_from_slice(entry));
     let meta = SnapshotMeta {
-        last_log_id: Some(at(6)),
-        last_membership: StoredMembership::new(Some(at(2)), membership.clone()),
+        last_log_id: Some(id_at(6)),
+        last_membership: StoredMembership::new(Some(id_at(2)), membership.clone()),
     };
     let payloads = [Payload::Blank, Payload::Normal(proposal), Payload::Membership(membership)];
     let append = AppendRequest {
         vote,
-        prev_log_id: Some(at(6)),
-        entries: (7..).zip(payloads).map(|(i, payload)| Entry { log_id: at(i), payload }).collect(),
-        leader_commit: Some(at(6)),
+        prev_log_id: Some(id_at(6)),
+        entries: (7..)
+            .zip(payloads)
+            .map(|(i, payload)| Entry { log_id: id_at(i), payload })
+            .collect(),
+        leader_commit: Some(id_at(6)),
     };
     let begin = convert::snapshot_begin_to_pb(&vote, &meta, "base".to_owned(), 4_096);
     let append = convert::append_to_pb(&append).encode_to_vec();

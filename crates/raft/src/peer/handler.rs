@@ -27,7 +27,7 @@ pub use super::pb::RoundTrip;
 use crate::store::{Raft, Snapshot};
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{ConfirmedIndex, LeadershipId, NotLeader};
-use crate::types::reply_sink::{CommandPlace, ReplySink};
+use crate::types::reply_sink::{CommandLocation, ReplySink};
 use crate::types::trouble::Trouble;
 use crate::types::{LogId, Member, NodeId, Vote};
 
@@ -42,7 +42,7 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Returns this node's persisted vote. A newer vote is visible here before it counts in any
     /// election. Fails if the node is stopping.
-    fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError>;
+    fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError>;
 
     /// The vote of a healthy leader that openraft no longer protects from pre-votes.
     fn protected_vote(&self) -> Option<Vote> {
@@ -51,7 +51,7 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Handles a follower's forwarded commands in order. Each gets exactly one reply through
     /// `replies`, in any order: [`ProposeError::NotProposed`] if this node is not the leader.
-    fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>);
+    fn handle_forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>);
 
     /// Waits for a read index that a quorum confirmed after this call began. Many calls share one
     /// round. If the caller has `counted` the votes for this node's leadership, there is no round.
@@ -67,17 +67,17 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Serves a read that a lagging member relays, see [`crate::read::relay`]. Returns `None` if
     /// this node can't serve it.
-    async fn read_for_another(&self, operation: Bytes, deadline: Instant) -> Option<Bytes>;
+    async fn serve_relayed_read(&self, operation: Bytes, deadline: Instant) -> Option<Bytes>;
 
     /// Waits until this node has applied `position`. Returns `false` if the deadline passes first.
-    async fn applied(&self, position: Position, deadline: Instant) -> bool;
+    async fn wait_applied(&self, position: Position, deadline: Instant) -> bool;
 
     /// Returns whether the log has space for `bytes` of entries. If not, they are refused before
     /// they reach openraft, which would block all calls while it waits for the disk.
-    fn has_room(&self, bytes: usize) -> bool;
+    fn has_log_space(&self, bytes: usize) -> bool;
 
     /// Takes a member's clock and digests, and returns the leader's evaluation.
-    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader>;
+    fn health_report(&self, report: HealthReport) -> Result<ReportResponse, NotLeader>;
 
     /// The directory for snapshots that are being received. It is the state's directory, so that
     /// installing one takes no extra space. Its files survive restarts, so that a transfer can be
@@ -93,13 +93,13 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Waits until the log is on disk up to an index. A base file that this node doesn't need is
     /// acknowledged as if its log contained the same, so the log must be durable.
-    async fn synced(&self, index: u64) -> Result<(), String>;
+    async fn wait_synced(&self, index: u64) -> Result<(), String>;
 
     /// Returns all members, including learners, and the leader if known, for a probe response.
-    fn known(&self) -> ClusterView;
+    fn cluster_view(&self) -> ClusterView;
 
     /// Handles a member's introduction, which contains its identity and address.
-    async fn introduced(&self, caller: Introduction) -> IntroductionAnswer;
+    async fn handle_introduction(&self, caller: Introduction) -> IntroductionResponse;
 }
 
 /// A member's identity and its current address.
@@ -110,16 +110,16 @@ pub struct Introduction {
     /// The incarnation of the member's data directory.
     pub incarnation: Incarnation,
     /// The boot ids recorded in the data directory, with the current boot last.
-    pub lives: Vec<u64>,
+    pub boot_ids: Vec<u64>,
     /// The member's addresses.
-    pub place: Member,
+    pub member: Member,
 }
 
 /// The response to an introduction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IntroductionAnswer {
+pub struct IntroductionResponse {
     /// Whether the caller was accepted.
-    pub answer: IntroductionResult,
+    pub result: IntroductionResult,
     /// Peer addresses of all members that the responding node knows.
     pub members: Vec<String>,
 }
@@ -128,13 +128,13 @@ pub struct IntroductionAnswer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IntroductionResult {
     /// The caller is accepted. Contains the introduction of the responding node.
-    Met(Introduction),
+    Accepted(Introduction),
     /// The caller is no longer a member.
     Removed,
     /// The caller's directory is not the member's. Contains the reason.
     Impostor(String),
     /// Undecided for now. Contains the reason.
-    Later(String),
+    RetryLater(String),
 }
 
 /// A node's id and its cluster.
@@ -217,7 +217,7 @@ pub struct HealthReport {
 
 /// The leader's response to a health report.
 #[derive(Debug, Clone)]
-pub struct ReportAnswer {
+pub struct ReportResponse {
     /// Median of the voters' clocks, if a majority has reported lately.
     pub median: Option<UnixMs>,
     /// The cluster's clock, if it is certain. `None` from an older release.
@@ -249,18 +249,18 @@ pub struct ClusterHealth {
 /// `async fn send(&self, commands: Vec<Forwarded>) -> Result<(), LinkBroken>`. It keeps the order,
 /// and waits while too many bytes are in flight. An error means that nothing of this call was sent.
 /// Dropping the link closes the stream.
-pub trait ForwardAnswers: Send + Sync {
+pub trait ForwardSink: Send + Sync {
     /// Delivers the reply to the command with `tag`. An error indicates whether the command may
     /// have been appended to a log.
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>);
 
     /// Reports where the command under `tag` is in the leader's log.
-    fn placed(self: Arc<Self>, _tag: u64, _place: CommandPlace) {}
+    fn placed(self: Arc<Self>, _tag: u64, _place: CommandLocation) {}
 
     /// Reports that the stream has ended. Called exactly once, after the last reply. The outcome of
     /// all pending commands is unknown, unless `sent_anything` is `false`: then no command left
     /// this node, so none was proposed.
-    fn broken(&self, sent_anything: bool);
+    fn on_closed(&self, sent_anything: bool);
 }
 
 /// Why a call to a peer failed.
@@ -271,11 +271,11 @@ pub enum CallError {
     NotLeader(#[from] NotLeader),
     /// The peer can't be reached, or did not answer in time.
     #[error("peer {node} at {addr} can't be reached: {reason}")]
-    Unreachable { node: NodeId, addr: String, why: String },
+    Unreachable { node: NodeId, addr: String, reason: String },
     /// The peer's host refused the connection, so the node has stopped.
     #[error("peer {node} is down: no process listens at {addr}")]
     Closed { node: NodeId, addr: String },
     /// The peer answered with an error.
     #[error("peer {node} refused: {reason}")]
-    Refused { node: NodeId, why: String },
+    Refused { node: NodeId, reason: String },
 }

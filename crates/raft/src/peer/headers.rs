@@ -6,17 +6,24 @@ use tonic::{Request, Status};
 
 use crate::types::NodeId;
 
-const CLUSTER: &str = "jeton-cluster";
-const FROM: &str = "jeton-from";
-const TO: &str = "jeton-to";
+const CLUSTER_HEADER: &str = "jeton-cluster";
+const SENDER_HEADER: &str = "jeton-from";
+const RECEIVER_HEADER: &str = "jeton-to";
 
 /// Adds the headers for node `to` to a message.
-pub(super) fn addressed<T>(message: T, cluster: ClusterId, from: NodeId, to: NodeId) -> Request<T> {
+pub(super) fn request_with_headers<T>(
+    message: T,
+    cluster: ClusterId,
+    from: NodeId,
+    to: NodeId,
+) -> Request<T> {
     let mut request = Request::new(message);
     let headers = request.metadata_mut();
-    for (name, value) in
-        [(CLUSTER, cluster.to_string()), (FROM, from.to_string()), (TO, to.to_string())]
-    {
+    for (name, value) in [
+        (CLUSTER_HEADER, cluster.to_string()),
+        (SENDER_HEADER, from.to_string()),
+        (RECEIVER_HEADER, to.to_string()),
+    ] {
         // Hexadecimal and decimal digits are always valid in a header.
         if let Ok(value) = MetadataValue::try_from(value) {
             headers.insert(name, value);
@@ -34,32 +41,32 @@ pub(super) fn sender(
     cluster: ClusterId,
     node: NodeId,
 ) -> Result<NodeId, Status> {
-    let meant = text(headers, CLUSTER)?;
-    if meant != cluster.to_string() {
+    let target = text_header(headers, CLUSTER_HEADER)?;
+    if target != cluster.to_string() {
         return Err(Status::failed_precondition(format!(
-            "this node belongs to cluster {cluster}, but the call was for cluster {meant}: two \
+            "this node belongs to cluster {cluster}, but the call was for cluster {target}: two \
              clusters are mixed up, so check the peer addresses"
         )));
     }
-    let to = number(headers, TO)?;
+    let to = node_id_header(headers, RECEIVER_HEADER)?;
     if to != node {
         return Err(Status::failed_precondition(format!(
             "this is node {node}, but the call was for node {to}: another node listens at its \
              address now"
         )));
     }
-    number(headers, FROM)
+    node_id_header(headers, SENDER_HEADER)
 }
 
-fn text<'a>(headers: &'a MetadataMap, name: &str) -> Result<&'a str, Status> {
+fn text_header<'a>(headers: &'a MetadataMap, name: &str) -> Result<&'a str, Status> {
     headers
         .get(name)
         .and_then(|value| value.to_str().ok())
         .ok_or_else(|| Status::failed_precondition(format!("the header {name} is missing")))
 }
 
-fn number(headers: &MetadataMap, name: &str) -> Result<NodeId, Status> {
-    text(headers, name)?
+fn node_id_header(headers: &MetadataMap, name: &str) -> Result<NodeId, Status> {
+    text_header(headers, name)?
         .parse()
         .map_err(|_| Status::failed_precondition(format!("the header {name} is not a number")))
 }

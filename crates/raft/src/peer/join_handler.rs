@@ -19,15 +19,15 @@ use crate::types::{Member, NodeId};
 
 /// A node's response to a probe.
 #[derive(Debug, Clone)]
-pub struct ProbeAnswer {
+pub struct ProbeResponse {
     /// The node's identity, or `None` if it belongs to no cluster yet.
     pub identity: Option<Identity>,
     /// Whether the node has a log or a vote: then its cluster was formed.
     pub formed: bool,
     /// The addresses that the node advertises.
-    pub own: Member,
+    pub member: Member,
     /// The node's view of its cluster.
-    pub known: ClusterView,
+    pub view: ClusterView,
     /// A random id that changes at each process start.
     pub boot_id: u64,
     /// The highest level that the node's release knows.
@@ -60,11 +60,11 @@ pub enum Purpose {
 
 /// The response to an offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum OfferAnswer {
+pub enum OfferResponse {
     /// The directory is stamped, durably.
     Accepted,
     /// Not decided yet. Contains the reason. Repeat the offer after a new probe.
-    Later(String),
+    RetryLater(String),
     /// Refused permanently. Contains the reason.
     Refused(String),
 }
@@ -101,7 +101,7 @@ pub enum OfferRefused {
     NotListed(String),
     /// The node id doesn't match this node's index in the address list.
     #[error("node id {0} is not this node's place in the list of addresses")]
-    WrongPlace(NodeId),
+    WrongNodeId(NodeId),
     /// The node has found an existing cluster, at this peer address.
     #[error("it has found cluster {cluster} at {address}: forming a second one is not allowed")]
     ClusterExists { cluster: ClusterId, address: String },
@@ -115,7 +115,7 @@ pub enum OfferRefused {
 
 impl OfferRefused {
     /// Whether the same offer may be accepted a moment later.
-    pub(crate) fn passes(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Restarted | Self::Starting)
     }
 }
@@ -124,7 +124,7 @@ type ViewSource = Arc<dyn Fn() -> ClusterView + Send + Sync>;
 
 /// Decides offers for one node, and answers probes.
 pub struct JoinHandler {
-    own: Member,
+    member: Member,
     /// A random id that changes at each process start.
     boot_id: u64,
     level: Level,
@@ -132,46 +132,46 @@ pub struct JoinHandler {
     formed: AtomicBool,
     wants_vote: Arc<AtomicBool>,
     /// Locked while an offer is decided.
-    deciding: Mutex<()>,
+    offer_lock: Mutex<()>,
     /// The number and addresses of the initial members, or `None` until the flags are known. With a
     /// count of 0, the node waits to be added or initialized by an operator, and accepts the offer
     /// of a node that an operator has initialized.
     expected: Mutex<Option<(usize, Vec<String>)>>,
-    foreign: Mutex<Option<(ClusterId, String)>>,
-    known: Mutex<Option<ViewSource>>,
+    foreign_cluster: Mutex<Option<(ClusterId, String)>>,
+    view_source: Mutex<Option<ViewSource>>,
     stamped: watch::Sender<Option<Identity>>,
 }
 
 impl JoinHandler {
     /// Creates a handler. `formed` means that the node has a log or a vote. `boot_id` must be
     /// random.
-    pub fn new(dir: Arc<DataDir>, own: Member, formed: bool, boot_id: u64) -> Self {
+    pub fn new(dir: Arc<DataDir>, member: Member, formed: bool, boot_id: u64) -> Self {
         // An unreadable directory is already reported when it is opened.
         let wants_vote = dir.wants_vote().unwrap_or(false);
         let stamp = dir.stamped().map(|s| Identity { cluster: s.cluster, node: s.node });
         Self {
-            own,
+            member,
             boot_id,
             level: Level::KNOWN,
             dir,
             formed: AtomicBool::new(formed),
             wants_vote: Arc::new(AtomicBool::new(wants_vote)),
-            deciding: Mutex::new(()),
+            offer_lock: Mutex::new(()),
             expected: Mutex::default(),
-            foreign: Mutex::default(),
-            known: Mutex::default(),
+            foreign_cluster: Mutex::default(),
+            view_source: Mutex::default(),
             stamped: watch::Sender::new(stamp),
         }
     }
 
     /// Sets the highest level that this release knows.
-    pub fn knowing(self, level: Level) -> Self {
+    pub fn with_level(self, level: Level) -> Self {
         Self { level, ..self }
     }
 
     /// The addresses that this node advertises.
-    pub fn own(&self) -> &Member {
-        &self.own
+    pub fn member(&self) -> &Member {
+        &self.member
     }
 
     /// The node's data directory.
@@ -204,12 +204,12 @@ impl JoinHandler {
     }
 
     /// Sets the source of the cluster view for probe responses, once the node is running.
-    pub(crate) fn opened(&self, known: ViewSource) {
-        *self.known.lock() = Some(known);
+    pub(crate) fn set_view_source(&self, view_source: ViewSource) {
+        *self.view_source.lock() = Some(view_source);
     }
 
     /// Sets the number and addresses of the first members, from the flags.
-    pub(crate) fn expect(&self, count: usize, first_members: Vec<String>) {
+    pub(crate) fn set_expected_members(&self, count: usize, first_members: Vec<String>) {
         *self.expected.lock() = Some((count, first_members));
     }
 
@@ -224,35 +224,35 @@ impl JoinHandler {
     }
 
     #[cfg(test)]
-    pub(crate) fn expects(&self) -> Option<Vec<String>> {
+    pub(crate) fn expected_members(&self) -> Option<Vec<String>> {
         self.expected.lock().as_ref().map(|(_, first_members)| first_members.clone())
     }
 
     /// Remembers a cluster found at another node. Returns whether it is new.
-    pub(crate) fn see(&self, cluster: ClusterId, address: &str) -> bool {
-        let mut foreign = self.foreign.lock();
-        let news = foreign.as_ref().is_none_or(|(seen, _)| *seen != cluster);
-        *foreign = Some((cluster, address.to_owned()));
-        news
+    pub(crate) fn record_foreign_cluster(&self, cluster: ClusterId, address: &str) -> bool {
+        let mut foreign_cluster = self.foreign_cluster.lock();
+        let is_new = foreign_cluster.as_ref().is_none_or(|(seen, _)| *seen != cluster);
+        *foreign_cluster = Some((cluster, address.to_owned()));
+        is_new
     }
 
     /// The cluster found at another node.
-    pub(crate) fn foreign(&self) -> Option<ClusterId> {
-        self.foreign.lock().as_ref().map(|(cluster, _)| *cluster)
+    pub(crate) fn foreign_cluster(&self) -> Option<ClusterId> {
+        self.foreign_cluster.lock().as_ref().map(|(cluster, _)| *cluster)
     }
 
     /// Answers a probe. A node that has received a list of members from a leader counts as formed,
     /// even if it has just been stamped.
-    pub(crate) fn visit(&self) -> ProbeAnswer {
-        let known = self.known.lock().clone();
-        let known = known.map(|known| known()).unwrap_or_default();
-        ProbeAnswer {
+    pub(crate) fn probe_response(&self) -> ProbeResponse {
+        let known = self.view_source.lock().clone();
+        let view = known.map(|known| known()).unwrap_or_default();
+        ProbeResponse {
             identity: self.identity(),
-            formed: self.formed() || !known.members.is_empty(),
-            own: self.own.clone(),
+            formed: self.formed() || !view.members.is_empty(),
+            member: self.member.clone(),
             boot_id: self.boot_id,
             level: self.level,
-            known,
+            view,
         }
     }
 
@@ -263,11 +263,11 @@ impl JoinHandler {
     }
 
     fn decide(&self, offer: &Offer) -> Result<(), OfferRefused> {
-        let _deciding = self.deciding.lock();
+        let _guard = self.offer_lock.lock();
         self.check_receiver(offer)?;
         match self.identity() {
-            Some(found) if found == offer.identity && !self.visit().formed => {
-                return self.note_vote_request(offer).map_err(OfferRefused::Stamp);
+            Some(found) if found == offer.identity && !self.probe_response().formed => {
+                return self.record_voter_intent(offer).map_err(OfferRefused::Stamp);
             }
             Some(found) if found == offer.identity => return Err(OfferRefused::Member(found)),
             Some(found) => return Err(OfferRefused::Taken(found)),
@@ -277,14 +277,14 @@ impl JoinHandler {
             self.check_bootstrap(offer, expected)?;
         }
         // Record this first, because the node starts as soon as it is stamped.
-        self.note_vote_request(offer)
+        self.record_voter_intent(offer)
             .and_then(|()| self.stamp(offer.identity))
             .map_err(OfferRefused::Stamp)
     }
 
-    fn note_vote_request(&self, offer: &Offer) -> Result<(), DataDirError> {
+    fn record_voter_intent(&self, offer: &Offer) -> Result<(), DataDirError> {
         let wanted = offer.purpose == Purpose::Join { voter: true };
-        self.dir.want_vote(wanted)?;
+        self.dir.set_wants_vote(wanted)?;
         self.wants_vote.store(wanted, Ordering::Release);
         Ok(())
     }
@@ -295,7 +295,7 @@ impl JoinHandler {
     }
 
     fn check_receiver(&self, offer: &Offer) -> Result<(), OfferRefused> {
-        let own = &self.own.peer_addr;
+        let own = &self.member.peer_addr;
         if offer.address != *own {
             let meant = offer.address.clone();
             let own = own.clone();
@@ -321,11 +321,11 @@ impl JoinHandler {
         if !expected.is_sorted_by(|a, b| a < b) || !expected.contains(&offer.caller) {
             return Err(OfferRefused::NotListed(offer.caller.clone()));
         }
-        let place = expected.iter().position(|address| *address == self.own.peer_addr);
-        if place.map(|place| place as NodeId + 1) != Some(offer.identity.node) {
-            return Err(OfferRefused::WrongPlace(offer.identity.node));
+        let index = expected.iter().position(|address| *address == self.member.peer_addr);
+        if index.map(|index| index as NodeId + 1) != Some(offer.identity.node) {
+            return Err(OfferRefused::WrongNodeId(offer.identity.node));
         }
-        if let Some((cluster, address)) = self.foreign.lock().clone() {
+        if let Some((cluster, address)) = self.foreign_cluster.lock().clone() {
             return Err(OfferRefused::ClusterExists { cluster, address });
         }
         Ok(())
@@ -333,12 +333,12 @@ impl JoinHandler {
 
     /// Stamps the initiator's own directory, unless it has accepted an offer meanwhile. Returns the
     /// node's resulting identity.
-    pub(crate) async fn stamp_own(
+    pub(crate) async fn stamp_initiator(
         self: Arc<Self>,
         identity: Identity,
     ) -> io::Result<Result<Identity, DataDirError>> {
         let stamped = worker::run("stamp", move || {
-            let _deciding = self.deciding.lock();
+            let _guard = self.offer_lock.lock();
             match self.identity() {
                 Some(found) => Ok(found),
                 None => self.stamp(identity).map(|()| identity),

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use jeton_core::command::NameMember;
-use jeton_tls::{Accepted, Dial, Handshake, Mode, Names, PeerVerifier, Port};
+use jeton_tls::{Dialer, Handshake, IncomingConnection, Mode, Names, PeerVerifier, Port};
 use parking_lot::{Mutex, RwLock};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
@@ -36,9 +36,9 @@ pub(crate) struct MemberNames {
     /// The names that the cluster has stored.
     known: RwLock<StoredNames>,
     /// Names in the certificates of members that have reported to this node as leader.
-    shown: Mutex<BTreeMap<NodeId, Names>>,
+    presented: Mutex<BTreeMap<NodeId, Names>>,
     /// Members for which the lack of an unused name has already been logged.
-    nameless: Mutex<BTreeSet<NodeId>>,
+    warned_members: Mutex<BTreeSet<NodeId>>,
     addresses: OnceLock<Arc<Addresses>>,
 }
 
@@ -51,32 +51,35 @@ impl MemberNames {
     /// Returns a TLS connector for calling members, or `None` if TLS is off.
     pub(crate) fn connector(self: &Arc<Self>) -> Option<Arc<dyn Connector>> {
         let port = Arc::clone(self.port.as_ref()?);
-        Some(Arc::new(TlsConnector(Dial::members(port, Arc::clone(self) as Arc<dyn PeerVerifier>))))
+        Some(Arc::new(TlsConnector(Dialer::members(
+            port,
+            Arc::clone(self) as Arc<dyn PeerVerifier>,
+        ))))
     }
 
     /// Accepts an incoming connection from a member.
-    pub(crate) fn accept(&self, stream: TcpStream) -> Accepted {
+    pub(crate) fn accept(&self, stream: TcpStream) -> IncomingConnection {
         match &self.port {
             Some(port) => port.accept(stream),
-            None => Accepted::plain(stream),
+            None => IncomingConnection::plain(stream),
         }
     }
 
     /// Sets the members' addresses.
-    pub(crate) fn locate(&self, addresses: Arc<Addresses>) {
+    pub(crate) fn set_addresses(&self, addresses: Arc<Addresses>) {
         // Called only once, at the start.
         let _ = self.addresses.set(addresses);
     }
 
     /// The stored name of a member.
-    pub(crate) fn of(&self, node: NodeId) -> Option<Arc<str>> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<Arc<str>> {
         self.known.read().get(&node).cloned()
     }
 
     /// Checks whether a caller with this certificate may act as a member.
-    pub(crate) fn check(&self, node: NodeId, shown: Option<&Handshake>) -> Result<(), String> {
+    pub(crate) fn check(&self, node: NodeId, handshake: Option<&Handshake>) -> Result<(), String> {
         // A caller that needs a certificate but has none was refused before.
-        let certificate = shown.and_then(Handshake::certificate);
+        let certificate = handshake.and_then(Handshake::certificate);
         certificate.map_or(Ok(()), |certificate| self.check_names(node, &certificate.names))
     }
 
@@ -84,8 +87,8 @@ impl MemberNames {
         if !self.is_required() {
             return Ok(());
         }
-        let place = |node| self.addresses.get().and_then(|all| all.logged(node));
-        check_identity(&self.known.read(), place, node, names)
+        let find_member = |node| self.addresses.get().and_then(|all| all.logged(node));
+        check_identity(&self.known.read(), find_member, node, names)
     }
 
     /// Whether callers need a certificate.
@@ -94,12 +97,12 @@ impl MemberNames {
     }
 
     /// Records the names in the certificate of a member that has proved its incarnation.
-    pub(crate) fn note(&self, node: NodeId, names: Names) {
-        self.shown.lock().insert(node, names);
+    pub(crate) fn record_presented(&self, node: NodeId, names: Names) {
+        self.presented.lock().insert(node, names);
     }
 
     /// The names in this node's own certificate.
-    pub(crate) fn own(&self) -> Option<Names> {
+    pub(crate) fn local_names(&self) -> Option<Names> {
         self.port.as_ref().map(|port| port.certificate().names)
     }
 
@@ -110,50 +113,50 @@ impl MemberNames {
 
     /// Forgets the certificates that members have presented to this node as leader.
     pub(crate) fn forget_presented(&self) {
-        self.shown.lock().clear();
+        self.presented.lock().clear();
     }
 
     /// Replaces the cached names with those that the cluster has stored.
-    pub(crate) fn learn(&self, known: StoredNames, own: NodeId) {
+    pub(crate) fn set_stored(&self, known: StoredNames, own: NodeId) {
         if let Some(port) = &self.port {
             let own = known.get(&own).filter(|_| self.is_required());
-            port.keep_name(own.map(|name| &**name));
+            port.set_required_name(own.map(|name| &**name));
         }
         *self.known.write() = known;
     }
 
     /// Returns the commands that assign names to members whose certificate lacks their stored name.
     /// A removed member's name may be reassigned.
-    pub(crate) fn missing(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
+    pub(crate) fn pending_assignments(&self, members: &[(NodeId, Member)]) -> Vec<NameMember> {
         let all = self.known.read().clone();
-        let shown = self.shown.lock();
+        let presented = self.presented.lock();
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
-        let (mut known, gone): (StoredNames, StoredNames) =
+        let (mut known, removed_names): (StoredNames, StoredNames) =
             all.into_iter().partition(|(node, _)| is_member(node));
-        let mut notes = Vec::new();
+        let mut commands = Vec::new();
         for (node, member) in members {
-            let Some(names) = shown.get(node) else { continue };
+            let Some(names) = presented.get(node) else { continue };
             let fits = known.get(node).map(|name| names.covers(name));
             if fits == Some(true) || (fits == Some(false) && self.is_required()) {
                 continue;
             }
-            let Some(name) = choose(&known, names, member) else {
-                if self.nameless.lock().insert(*node) {
-                    let names = names.listed();
+            let Some(name) = choose_name(&known, names, member) else {
+                if self.warned_members.lock().insert(*node) {
+                    let names = names.to_list_text();
                     warn!(node, names, "a member's certificate has no name of its own");
                 }
                 continue;
             };
-            let former = gone.iter().filter(|(_, taken)| **taken == name);
-            notes.extend(former.map(|(member, _)| NameMember { member: *member, name: None }));
-            notes.push(NameMember { member: *node, name: Some(Arc::clone(&name)) });
+            let former = removed_names.iter().filter(|(_, taken)| **taken == name);
+            commands.extend(former.map(|(member, _)| NameMember { member: *member, name: None }));
+            commands.push(NameMember { member: *node, name: Some(Arc::clone(&name)) });
             known.insert(*node, name);
         }
-        notes
+        commands
     }
 }
 
-struct TlsConnector(Dial);
+struct TlsConnector(Dialer);
 
 impl Connector for TlsConnector {
     fn connect(&self, endpoint: Endpoint) -> Channel {
@@ -167,7 +170,7 @@ fn host(member: &Member) -> &str {
 }
 
 /// Chooses an unused name from a member's certificate, preferably its host name.
-fn choose(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
+fn choose_name(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str>> {
     let host = host(member);
     let is_free = |name: &str| known.values().all(|taken| &**taken != name);
     let is_name = host.parse::<std::net::IpAddr>().is_err();
@@ -178,7 +181,7 @@ fn choose(known: &StoredNames, names: &Names, member: &Member) -> Option<Arc<str
 /// Checks whether a certificate with these names identifies a member.
 fn check_identity(
     known: &StoredNames,
-    place: impl Fn(NodeId) -> Option<Member>,
+    find_member: impl Fn(NodeId) -> Option<Member>,
     node: NodeId,
     names: &Names,
 ) -> Result<(), String> {
@@ -188,7 +191,7 @@ fn check_identity(
         } else {
             Err(format!(
                 "this certificate is for {}, but node {node} is registered as {name}",
-                names.listed()
+                names.to_list_text()
             ))
         };
     }
@@ -196,9 +199,9 @@ fn check_identity(
     // of its own. Neither may have the certificate of a removed member, unless the certificate also
     // names the host of its address: then it has taken that member's place.
     let (members, removed): (Vec<_>, Vec<_>) =
-        known.iter().partition(|(it, _)| place(**it).is_some());
+        known.iter().partition(|(id, _)| find_member(**id).is_some());
     let covers = |taken: &[(&NodeId, &Arc<str>)]| taken.iter().any(|(_, name)| names.covers(name));
-    let is_free = match place(node) {
+    let is_free = match find_member(node) {
         Some(member) => {
             let taken = |name: &str| members.iter().any(|(_, taken)| &***taken == name);
             names.all().any(|name| !taken(name))
@@ -215,7 +218,7 @@ fn check_identity(
         Err(format!(
             "this certificate is for {}, which belongs to another member: node {node} needs a \
              certificate with a DNS name or URI of its own",
-            names.listed()
+            names.to_list_text()
         ))
     }
 }
@@ -235,51 +238,65 @@ mod tests {
         Names { dns: dns.iter().map(|name| (*name).to_owned()).collect(), ..Names::default() }
     }
 
-    fn at(address: &str) -> Member {
+    fn member_at(address: &str) -> Member {
         Member { peer_addr: address.to_owned(), client_addr: String::new() }
     }
 
-    fn noted(names: &MemberNames, members: &[(NodeId, Member)]) -> Vec<(NodeId, Option<String>)> {
-        let notes = names.missing(members).into_iter();
-        notes.map(|note| (note.member, note.name.map(|name| name.to_string()))).collect()
+    fn assignments(
+        names: &MemberNames,
+        members: &[(NodeId, Member)],
+    ) -> Vec<(NodeId, Option<String>)> {
+        let commands = names.pending_assignments(members).into_iter();
+        commands
+            .map(|command| (command.member, command.name.map(|name| name.to_string())))
+            .collect()
     }
 
     #[test]
-    fn members_get_names_of_their_own_also_out_of_one_certificate() {
+    fn members_sharing_a_certificate_get_distinct_names() {
         let all = MemberNames::default();
-        let members = [(1, at("127.0.0.1:1")), (2, at("b.example:2")), (3, at("127.0.0.1:3"))];
+        let members = [
+            (1, member_at("127.0.0.1:1")),
+            (2, member_at("b.example:2")),
+            (3, member_at("127.0.0.1:3")),
+        ];
         for node in [1, 2, 3] {
-            all.note(node, names(&["a.example", "b.example", "c.example"]));
+            all.record_presented(node, names(&["a.example", "b.example", "c.example"]));
         }
         let name = |name: &str| Some(name.to_owned());
-        let first = noted(&all, &members);
+        let first = assignments(&all, &members);
         assert_eq!(first, [(1, name("a.example")), (2, name("b.example")), (3, name("c.example"))]);
         *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "b.example".into())]);
-        let then = noted(&all, &members);
+        let then = assignments(&all, &members);
         assert_eq!(then[0], (9, None), "a former member loses its name to who has its certificate");
         assert_eq!(then[1..], [(2, name("b.example")), (3, name("c.example"))]);
-        all.note(1, names(&["d.example"]));
+        all.record_presented(1, names(&["d.example"]));
         *all.known.write() = StoredNames::from([(1, "a.example".into()), (9, "x.example".into())]);
-        assert_eq!(noted(&all, &members[..1]), [(1, name("d.example"))], "it has another name now");
+        assert_eq!(
+            assignments(&all, &members[..1]),
+            [(1, name("d.example"))],
+            "it has another name now"
+        );
     }
 
     #[test]
-    fn nobody_passes_for_another() {
-        let names_of = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
-        let known = StoredNames::from(names_of.map(|(node, name)| (node, name.into())));
-        let place = |host| move |node| (node <= 3).then(|| at(host));
-        let judge_at = |host, node, names: &Names| check_identity(&known, place(host), node, names);
+    fn member_cannot_impersonate_another_member() {
+        let stored = [(1, "a.example"), (2, "b.example"), (4, "gone.example")];
+        let known = StoredNames::from(stored.map(|(node, name)| (node, name.into())));
+        let find_member = |host| move |node| (node <= 3).then(|| member_at(host));
+        let check_at =
+            |host, node, names: &Names| check_identity(&known, find_member(host), node, names);
         let check_identity =
-            |_: &StoredNames, node, names: &Names| judge_at("10.0.0.3:7402", node, names);
+            |_: &StoredNames, node, names: &Names| check_at("10.0.0.3:7402", node, names);
         assert!(check_identity(&known, 1, &names(&["a.example"])).is_ok());
         assert!(check_identity(&known, 1, &names(&["*.example"])).is_ok());
         assert!(check_identity(&known, 1, &names(&["b.example"])).is_err());
         assert!(check_identity(&known, 1, &names(&[])).is_err());
         assert!(check_identity(&known, 3, &names(&["c.example"])).is_ok(), "it is new");
         assert!(check_identity(&known, 3, &names(&["b.example"])).is_err());
-        let gone = names(&["gone.example", "all.example"]);
-        assert!(judge_at("gone.example:7402", 3, &gone).is_ok(), "it replaces node 4");
-        assert!(judge_at("c.example:7402", 3, &gone).is_err(), "node 4 is elsewhere");
+        let removed_names = names(&["gone.example", "all.example"]);
+        assert!(check_at("gone.example:7402", 3, &removed_names).is_ok(), "it replaces node 4");
+        assert!(check_at("c.example:7402", 3, &removed_names).is_err(), "node 4 is elsewhere");
         for removed in [&["gone.example"][..], &["gone.example", "all.example"]] {
             assert!(check_identity(&known, 5, &names(removed)).is_err(), "node 4 was removed");
         }
@@ -287,10 +304,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_lags_accepts_a_later_leader_with_the_wildcard_of_its_members() {
+    fn lagging_node_accepts_unknown_leader_with_shared_wildcard_certificate() {
         let known = StoredNames::from([(1, "a.example".into()), (2, "gone.elsewhere".into())]);
-        let place = |node| (node == 1).then(|| at("a.example:7402"));
-        assert!(check_identity(&known, place, 384, &names(&["*.example"])).is_ok());
-        assert!(check_identity(&known, place, 384, &names(&["*.elsewhere"])).is_err());
+        let find_member = |node| (node == 1).then(|| member_at("a.example:7402"));
+        assert!(check_identity(&known, find_member, 384, &names(&["*.example"])).is_ok());
+        assert!(check_identity(&known, find_member, 384, &names(&["*.elsewhere"])).is_err());
     }
 }

@@ -13,9 +13,9 @@ use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 /// The prefix of an SRV name in `--join`.
-pub const SERVICE: &str = "dns+srv://";
+pub const SRV_PREFIX: &str = "dns+srv://";
 /// Timeout for one DNS lookup. The next resolution retries the name.
-const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A DNS resolver, which tests can replace.
 pub trait Resolver: Send + Sync + 'static {
@@ -33,7 +33,7 @@ pub struct SystemResolver;
 
 impl Resolver for SystemResolver {
     fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        Box::pin(async move { jeton_tls::addresses::look_up(&host, port).await })
+        Box::pin(async move { jeton_tls::addresses::resolve(&host, port).await })
     }
 
     fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
@@ -44,15 +44,16 @@ impl Resolver for SystemResolver {
 /// Returns whether the nodes are discovered through DNS: `join` contains an SRV name, or is a
 /// single host name for all nodes.
 #[must_use]
-pub fn stand_for_all(expect: usize, join: &[String]) -> bool {
-    let one_name = |entry: &String| split(entry).is_some_and(|(host, _)| !is_address(host));
+pub fn uses_dns_discovery(expect: usize, join: &[String]) -> bool {
+    let is_host_name =
+        |entry: &String| split_host_port(entry).is_some_and(|(host, _)| !is_address(host));
     match join {
-        [one] if expect > 1 => one.starts_with(SERVICE) || one_name(one),
-        _ => join.iter().any(|entry| entry.starts_with(SERVICE)),
+        [single] if expect > 1 => single.starts_with(SRV_PREFIX) || is_host_name(single),
+        _ => join.iter().any(|entry| entry.starts_with(SRV_PREFIX)),
     }
 }
 
-fn split(entry: &str) -> Option<(&str, u16)> {
+fn split_host_port(entry: &str) -> Option<(&str, u16)> {
     let (host, port) = entry.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
 }
@@ -72,51 +73,56 @@ pub(crate) struct ResolvedNames {
 }
 
 /// Resolves the entries of `--join`. A failed lookup doesn't affect the other entries.
-pub(crate) async fn all_behind(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
-    let mut all = ResolvedNames::default();
-    let found = join_all(join.iter().map(|entry| behind(resolver, entry))).await;
+pub(crate) async fn resolve_all(resolver: &dyn Resolver, join: &[String]) -> ResolvedNames {
+    let mut resolved = ResolvedNames::default();
+    let found = join_all(join.iter().map(|entry| resolve_entry(resolver, entry))).await;
     let counts = join.iter().zip(&found).map(|(entry, hosts)| match hosts.as_slice() {
-        [Ok(addresses)] if !entry.starts_with(SERVICE) => {
+        [Ok(addresses)] if !entry.starts_with(SRV_PREFIX) => {
             // A node may have an address of each family.
             let ipv6 = addresses.iter().filter(|address| address.starts_with('[')).count();
             ipv6.max(addresses.len() - ipv6)
         }
         hosts => hosts.len(),
     });
-    all.nodes = counts.max().unwrap_or_default();
+    resolved.nodes = counts.max().unwrap_or_default();
     for found in found.into_iter().flatten() {
         match found {
-            Ok(addresses) => all.addresses.extend(addresses),
+            Ok(addresses) => resolved.addresses.extend(addresses),
             Err(failure) => {
                 tracing::debug!(failure, "a name in --join can't be resolved");
-                all.failures.insert(failure);
+                resolved.failures.insert(failure);
             }
         }
     }
-    all
+    resolved
 }
 
 /// Resolves one entry to the addresses of each of its hosts.
-async fn behind(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<String>, String>> {
-    let hosts = match (entry.strip_prefix(SERVICE), split(entry)) {
-        (Some(service), _) => match in_time(service, resolver.service(service.to_owned())).await {
-            Ok(hosts) => hosts,
-            Err(failure) => return vec![Err(failure)],
-        },
+async fn resolve_entry(resolver: &dyn Resolver, entry: &str) -> Vec<Result<Vec<String>, String>> {
+    let hosts = match (entry.strip_prefix(SRV_PREFIX), split_host_port(entry)) {
+        (Some(service), _) => {
+            match with_timeout(service, resolver.service(service.to_owned())).await {
+                Ok(hosts) => hosts,
+                Err(failure) => return vec![Err(failure)],
+            }
+        }
         (None, Some((host, port))) if !is_address(host) => vec![(host.to_owned(), port)],
         _ => return vec![Ok(vec![entry.to_owned()])],
     };
     let found = hosts.into_iter().map(|(host, port)| async move {
-        let found = in_time(&host, resolver.host(host.clone(), port)).await?;
+        let found = with_timeout(&host, resolver.host(host.clone(), port)).await?;
         Ok(found.iter().map(SocketAddr::to_string).collect())
     });
     join_all(found).await
 }
 
-async fn in_time<T>(name: &str, look_up: BoxFuture<'static, io::Result<T>>) -> Result<T, String> {
-    match timeout(LOOK_UP_TIMEOUT, look_up).await {
+async fn with_timeout<T>(
+    name: &str,
+    look_up: BoxFuture<'static, io::Result<T>>,
+) -> Result<T, String> {
+    match timeout(LOOKUP_TIMEOUT, look_up).await {
         Ok(found) => found.map_err(|error| format!("{name} ({error})")),
-        Err(_) => Err(format!("{name} (no answer within {} s)", LOOK_UP_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("{name} (no answer within {} s)", LOOKUP_TIMEOUT.as_secs())),
     }
 }
 
@@ -124,24 +130,24 @@ async fn in_time<T>(name: &str, look_up: BoxFuture<'static, io::Result<T>>) -> R
 mod tests {
     use super::*;
 
-    fn all(expect: usize, join: &[&str]) -> bool {
-        stand_for_all(expect, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
+    fn discovers(expect: usize, join: &[&str]) -> bool {
+        uses_dns_discovery(expect, &join.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
     /// A resolver that hangs on names that begin with `stuck`.
-    struct HalfStuck;
+    struct HangingResolver;
 
-    impl Resolver for HalfStuck {
+    impl Resolver for HangingResolver {
         fn host(&self, host: String, port: u16) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-            answer(&host, vec![SocketAddr::from(([127, 0, 0, 1], port))])
+            respond(&host, vec![SocketAddr::from(([127, 0, 0, 1], port))])
         }
 
         fn service(&self, name: String) -> BoxFuture<'static, io::Result<Vec<(String, u16)>>> {
-            answer(&name, vec![("stuck-host".to_owned(), 1), ("good".to_owned(), 2)])
+            respond(&name, vec![("stuck-host".to_owned(), 1), ("good".to_owned(), 2)])
         }
     }
 
-    fn answer<T: Send + 'static>(name: &str, found: T) -> BoxFuture<'static, io::Result<T>> {
+    fn respond<T: Send + 'static>(name: &str, found: T) -> BoxFuture<'static, io::Result<T>> {
         if name.starts_with("stuck") {
             Box::pin(std::future::pending())
         } else {
@@ -150,9 +156,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_without_an_answer_is_reported_and_hides_no_other() {
+    async fn lookup_timeout_is_reported_and_other_names_still_resolve() {
         let join = ["dns+srv://peers", "dns+srv://stuck-service", "good:3"].map(str::to_owned);
-        let found = all_behind(&HalfStuck, &join).await;
+        let found = resolve_all(&HangingResolver, &join).await;
         assert_eq!(Vec::from_iter(found.addresses), ["127.0.0.1:2", "127.0.0.1:3"]);
         let failures =
             ["stuck-host (no answer within 2 s)", "stuck-service (no answer within 2 s)"];
@@ -161,11 +167,11 @@ mod tests {
     }
 
     #[test]
-    fn one_name_stands_for_all_and_addresses_for_themselves() {
-        assert!(all(3, &["jeton:7402"]));
-        assert!(all(3, &["dns+srv://_peer._tcp.jeton"]));
-        assert!(!all(1, &["jeton:7402"]), "it is alone");
-        assert!(!all(3, &["10.0.0.1:7402"]) && !all(3, &["[::1]:7402"]));
-        assert!(!all(3, &["a:1", "b:1", "c:1"]) && !all(3, &["a:1", "b:1"]));
+    fn only_srv_or_single_host_name_enables_dns_discovery() {
+        assert!(discovers(3, &["jeton:7402"]));
+        assert!(discovers(3, &["dns+srv://_peer._tcp.jeton"]));
+        assert!(!discovers(1, &["jeton:7402"]), "it is alone");
+        assert!(!discovers(3, &["10.0.0.1:7402"]) && !discovers(3, &["[::1]:7402"]));
+        assert!(!discovers(3, &["a:1", "b:1", "c:1"]) && !discovers(3, &["a:1", "b:1"]));
     }
 }

@@ -32,9 +32,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::client::connect::{PING_INTERVAL, PING_TIMEOUT};
 use super::convert::health::{health_to_pb, trouble_from_pb};
 use super::convert::{
-    append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduced_to_pb,
-    introduction_from_pb, leadership_from_pb, log_id_to_pb, not_leader_to_pb, offer_from_pb,
-    probe_answer_to_pb, required, transfer_from_pb, transfer_result_to_pb, vote_request_from_pb,
+    append_from_pb, append_result_to_pb, digests_from_pb, digests_to_pb, introduction_from_pb,
+    introduction_response_to_pb, leadership_from_pb, log_id_to_pb, not_leader_to_pb, offer_from_pb,
+    probe_response_to_pb, required, transfer_from_pb, transfer_result_to_pb, vote_request_from_pb,
     vote_response_to_pb, vote_to_pb,
 };
 use super::handler::{HealthReport, PeerHandler, ReadIndexError};
@@ -50,13 +50,13 @@ use receive_snapshot::receive;
 use routes::Routes;
 
 /// Capacity of the queue of progress messages to the sender of a base file.
-const PROGRESS_QUEUE: usize = 4;
+const PROGRESS_QUEUE_CAPACITY: usize = 4;
 
 /// Upper bound for the timeout that a peer may request.
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+const RPC_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The result of a peer RPC.
-type RpcReply<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 /// A running node behind the server.
 pub struct RunningNode<H> {
@@ -100,11 +100,11 @@ impl<H: PeerHandler> PeerServer<H> {
     /// A server that answers only probes and offers, until [`PeerServer::run`].
     #[must_use]
     pub fn new(join_handler: Arc<JoinHandler>) -> Self {
-        Self::knowing(join_handler, Arc::default())
+        Self::with_names(join_handler, Arc::default())
     }
 
     /// Creates a server that authenticates members by their certificate names.
-    pub(crate) fn knowing(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
+    pub(crate) fn with_names(join_handler: Arc<JoinHandler>, names: Arc<MemberNames>) -> Self {
         let running = OnceLock::new();
         let stopping = watch::Sender::new(false);
         Self { shared: Arc::new(Shared { join_handler, running, names, stopping }) }
@@ -113,7 +113,7 @@ impl<H: PeerHandler> PeerServer<H> {
     /// Starts routing RPCs to `node`. Calling this again has no effect.
     pub fn run(&self, node: RunningNode<H>) {
         let handler = node.handler.clone();
-        self.shared.join_handler.opened(Arc::new(move || handler.known()));
+        self.shared.join_handler.set_view_source(Arc::new(move || handler.cluster_view()));
         let _ = self.shared.running.set(node);
     }
 
@@ -154,7 +154,7 @@ impl<H: PeerHandler> PeerServer<H> {
         let running = self.running()?;
         let (cluster, node) = running.handler.identity();
         let from = headers::sender(request.metadata(), cluster, node)?;
-        let checked = self.shared.names.check(from, shown(request));
+        let checked = self.shared.names.check(from, tls_handshake(request));
         checked.map_err(Status::permission_denied)?;
         end_probation(request);
         Ok((running, from))
@@ -171,8 +171,8 @@ impl<H: PeerHandler> PeerServer<H> {
 }
 
 /// The result of the caller's TLS handshake, if the port may speak TLS.
-fn shown<T>(request: &Request<T>) -> Option<&Handshake> {
-    request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.shown)
+fn tls_handshake<T>(request: &Request<T>) -> Option<&Handshake> {
+    request.extensions().get::<ConnectionInfo>().map(|connection| &*connection.handshake)
 }
 
 /// Keeps the connection of an accepted call open. Without required certificates, any caller may act
@@ -189,7 +189,7 @@ fn unavailable(stopped: ConsensusStopped) -> Status {
 }
 
 /// Decodes a stream up to its first error. Also returns the slot that receives that error.
-fn readable<M: Send + 'static, T: Send + 'static>(
+fn decode_stream<M: Send + 'static, T: Send + 'static>(
     stream: Streaming<M>,
     convert: impl Fn(M) -> Result<T, Status> + Send + Sync + 'static,
 ) -> (BoxStream<'static, T>, Arc<Mutex<Option<Status>>>) {
@@ -217,40 +217,40 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
-    ) -> RpcReply<Self::AppendStream> {
+    ) -> RpcResult<Self::AppendStream> {
         let (node, _) = self.admit(&request)?;
         let handler = node.handler.clone();
-        let (requests, fault) = readable(request.into_inner(), move |request| {
+        let (requests, fault) = decode_stream(request.into_inner(), move |request| {
             let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
-            if !request.entries.is_empty() && !handler.has_room(bytes) {
+            if !request.entries.is_empty() && !handler.has_log_space(bytes) {
                 return Err(Status::resource_exhausted("the disk is full: no room for more log"));
             }
             Ok(append_from_pb(request)?)
         });
-        let answers = node.raft.append(requests).map(|result| match result {
+        let responses = node.raft.append(requests).map(|result| match result {
             Ok(result) => Ok(append_result_to_pb(&result)),
             Err(stopped) => Err(unavailable(stopped)),
         });
         let end = stream::once(async move { fault.lock().take() })
             .filter_map(|status| async move { status.map(Err) });
-        Ok(Response::new(answers.chain(end).take_until(self.stopped()).boxed()))
+        Ok(Response::new(responses.chain(end).take_until(self.stopped()).boxed()))
     }
 
     async fn heartbeat(
         &self,
         request: Request<pb::HeartbeatRequest>,
-    ) -> RpcReply<pb::HeartbeatResponse> {
+    ) -> RpcResult<pb::HeartbeatResponse> {
         let (node, _) = self.admit(&request)?;
         let append = required(request.into_inner().append, "a heartbeat without its append")?;
         let request = append_from_pb(append)?;
-        let mut answers = node.raft.append(stream::iter([request]).boxed());
-        let answer = answers.next().await;
-        let answer = answer.ok_or_else(|| Status::unavailable("consensus gave no answer"))?;
-        let append = Some(append_result_to_pb(&answer.map_err(unavailable)?));
+        let mut responses = node.raft.append(stream::iter([request]).boxed());
+        let response = responses.next().await;
+        let response = response.ok_or_else(|| Status::unavailable("consensus gave no answer"))?;
+        let append = Some(append_result_to_pb(&response.map_err(unavailable)?));
         Ok(Response::new(pb::HeartbeatResponse { append }))
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcReply<pb::VoteResponse> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
         let (node, _) = self.admit(&request)?;
         let request = vote_request_from_pb(request.into_inner())?;
         let response = node.raft.vote(request).await.map_err(unavailable)?;
@@ -260,7 +260,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn pre_vote(
         &self,
         request: Request<pb::PreVoteRequest>,
-    ) -> RpcReply<pb::PreVoteResponse> {
+    ) -> RpcResult<pb::PreVoteResponse> {
         let (node, _) = self.admit(&request)?;
         let vote = required(request.into_inner().vote, "a pre-vote without its vote")?;
         let request = vote_request_from_pb(vote)?;
@@ -275,7 +275,7 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> RpcReply<pb::TransferLeaderResponse> {
+    ) -> RpcResult<pb::TransferLeaderResponse> {
         let (node, _) = self.admit(&request)?;
         let request = transfer_from_pb(request.into_inner())?;
         let response = node.raft.transfer_leader(request).await.map_err(unavailable)?;
@@ -285,29 +285,30 @@ impl<H: PeerHandler> RaftService for PeerServer<H> {
     async fn held_vote(
         &self,
         request: Request<Streaming<pb::HeldVoteRequest>>,
-    ) -> RpcReply<Self::HeldVoteStream> {
+    ) -> RpcResult<Self::HeldVoteStream> {
         let (node, _) = self.admit(&request)?;
         let handler = node.handler.clone();
-        let answers = request.into_inner().map(move |question| {
-            question?;
-            let vote = handler.held_vote().map_err(|no| Status::unavailable(no.to_string()))?;
+        let responses = request.into_inner().map(move |query| {
+            query?;
+            let vote =
+                handler.persisted_vote().map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(pb::HeldVoteResponse { vote: vote.as_ref().map(vote_to_pb) })
         });
-        Ok(Response::new(answers.take_until(self.stopped()).boxed()))
+        Ok(Response::new(responses.take_until(self.stopped()).boxed()))
     }
 
     async fn snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotRequest>>,
-    ) -> RpcReply<Self::SnapshotStream> {
+    ) -> RpcResult<Self::SnapshotStream> {
         let (node, _) = self.admit(&request)?;
         let slot = node.receiving.clone().try_lock_owned();
         let mut slot = slot.map_err(|_| Status::unavailable("another base file is arriving"))?;
         let handler = node.handler.clone();
         let raft = node.raft.clone();
-        let (answers, body) = mpsc::channel(PROGRESS_QUEUE);
+        let (responses, body) = mpsc::channel(PROGRESS_QUEUE_CAPACITY);
         tokio::spawn(async move {
-            receive(handler, raft, request.into_inner(), answers, &mut slot).await;
+            receive(handler, raft, request.into_inner(), responses, &mut slot).await;
         });
         Ok(Response::new(ReceiverStream::new(body).take_until(self.stopped()).boxed()))
     }
@@ -321,11 +322,11 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn forward(
         &self,
         request: Request<Streaming<pb::ForwardRequest>>,
-    ) -> RpcReply<Self::ForwardStream> {
+    ) -> RpcResult<Self::ForwardStream> {
         let (node, from) = self.admit(&request)?;
         let handler = node.handler.clone();
         let commands = ForwardedStream::new(request.into_inner(), move |commands, replies| {
-            handler.forwarded(from, commands, replies);
+            handler.handle_forwarded(from, commands, replies);
         });
         Ok(Response::new(commands.take_until(self.stopped()).boxed()))
     }
@@ -333,10 +334,10 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn read_index(
         &self,
         request: Request<pb::ReadIndexRequest>,
-    ) -> RpcReply<pb::ReadIndexResponse> {
+    ) -> RpcResult<pb::ReadIndexResponse> {
         use pb::read_index_response::Result as Case;
         let (node, _) = self.admit(&request)?;
-        let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(TIMEOUT_MAX);
+        let timeout = Duration::from_millis(request.get_ref().timeout_ms).min(RPC_TIMEOUT_MAX);
         let deadline = Instant::now() + timeout;
         let counted = request.into_inner().counted.map(leadership_from_pb).transpose()?;
         let result = match node.handler.read_index(counted, deadline).await {
@@ -345,7 +346,9 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
                 stamp_unix_ms: confirmed.stamp.0,
                 term: confirmed.term,
             }),
-            Err(ReadIndexError::NotLeader(not)) => Case::NotLeader(not_leader_to_pb(&not)),
+            Err(ReadIndexError::NotLeader(not_leader)) => {
+                Case::NotLeader(not_leader_to_pb(&not_leader))
+            }
             Err(ReadIndexError::NoQuorum) => Case::NoQuorum(true),
             Err(ReadIndexError::Stopping) => Case::Stopping(true),
         };
@@ -355,7 +358,7 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
     async fn promises(
         &self,
         request: Request<pb::PromisesRequest>,
-    ) -> RpcReply<Self::PromisesStream> {
+    ) -> RpcResult<Self::PromisesStream> {
         let (node, from) = self.admit(&request)?;
         let promises = node.handler.promises(from);
         let promises =
@@ -363,27 +366,31 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
         Ok(Response::new(promises.take_until(self.stopped()).boxed()))
     }
 
-    async fn read(&self, request: Request<pb::ReadRequest>) -> RpcReply<pb::ReadResponse> {
+    async fn read(&self, request: Request<pb::ReadRequest>) -> RpcResult<pb::ReadResponse> {
         let (node, _) = self.admit(&request)?;
         let pb::ReadRequest { operation, timeout_ms } = request.into_inner();
-        let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(TIMEOUT_MAX);
-        let result = node.handler.read_for_another(operation, deadline).await.unwrap_or_default();
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(RPC_TIMEOUT_MAX);
+        let result = node.handler.serve_relayed_read(operation, deadline).await.unwrap_or_default();
         Ok(Response::new(pb::ReadResponse { result }))
     }
 
-    async fn applied(&self, request: Request<pb::AppliedRequest>) -> RpcReply<pb::AppliedResponse> {
+    async fn applied(
+        &self,
+        request: Request<pb::AppliedRequest>,
+    ) -> RpcResult<pb::AppliedResponse> {
         let (node, _) = self.admit(&request)?;
         let pb::AppliedRequest { position, timeout_ms } = *request.get_ref();
-        let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(TIMEOUT_MAX);
-        let applied = node.handler.applied(Position(position), deadline).await;
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(RPC_TIMEOUT_MAX);
+        let applied = node.handler.wait_applied(Position(position), deadline).await;
         Ok(Response::new(pb::AppliedResponse { applied }))
     }
 
-    async fn report(&self, request: Request<pb::ReportRequest>) -> RpcReply<pb::ReportResponse> {
+    async fn report(&self, request: Request<pb::ReportRequest>) -> RpcResult<pb::ReportResponse> {
         use pb::report_response::Result as Case;
         let (node, from) = self.admit(&request)?;
-        let certificate =
-            shown(&request).and_then(Handshake::certificate).map(|it| it.names.clone());
+        let certificate = tls_handshake(&request)
+            .and_then(Handshake::certificate)
+            .map(|presented| presented.names.clone());
         let report = request.into_inner();
         let report = HealthReport {
             node: from,
@@ -404,15 +411,15 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
             wants_base_turn: report.wants_base_turn,
         };
         let result = match node.handler.health_report(report) {
-            Ok(answer) => Case::Accepted(pb::ReportAccepted {
-                median_unix_ms: answer.median.map(|median| median.0),
-                clock_unix_ms: answer.clock.map(|clock| clock.0),
-                agreed: digests_to_pb(&answer.agreed),
-                known_address: answer.known_address.unwrap_or_default(),
-                cluster: answer.cluster.as_ref().map(health_to_pb),
-                base_turn_taken: answer.base_turn_taken,
+            Ok(response) => Case::Accepted(pb::ReportAccepted {
+                median_unix_ms: response.median.map(|median| median.0),
+                clock_unix_ms: response.clock.map(|clock| clock.0),
+                agreed: digests_to_pb(&response.agreed),
+                known_address: response.known_address.unwrap_or_default(),
+                cluster: response.cluster.as_ref().map(health_to_pb),
+                base_turn_taken: response.base_turn_taken,
             }),
-            Err(not) => Case::NotLeader(not_leader_to_pb(&not)),
+            Err(not_leader) => Case::NotLeader(not_leader_to_pb(&not_leader)),
         };
         Ok(Response::new(pb::ReportResponse { result: Some(result) }))
     }
@@ -420,32 +427,35 @@ impl<H: PeerHandler> LeaderService for PeerServer<H> {
 
 #[tonic::async_trait]
 impl<H: PeerHandler> DoorService for PeerServer<H> {
-    async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcReply<pb::ProbeResponse> {
+    async fn probe(&self, request: Request<pb::ProbeRequest>) -> RpcResult<pb::ProbeResponse> {
         end_probation(&request);
-        Ok(Response::new(probe_answer_to_pb(&self.shared.join_handler.visit())))
+        Ok(Response::new(probe_response_to_pb(&self.shared.join_handler.probe_response())))
     }
 
     async fn introduce(
         &self,
         request: Request<pb::IntroduceRequest>,
-    ) -> RpcReply<pb::IntroduceResponse> {
+    ) -> RpcResult<pb::IntroduceResponse> {
         end_probation(&request);
-        let shown = request.extensions().get::<ConnectionInfo>().map(|it| Arc::clone(&it.shown));
+        let handshake = request
+            .extensions()
+            .get::<ConnectionInfo>()
+            .map(|connection| Arc::clone(&connection.handshake));
         let caller = introduction_from_pb(request.into_inner().caller)?;
-        let checked = self.shared.names.check(caller.identity.node, shown.as_deref());
+        let checked = self.shared.names.check(caller.identity.node, handshake.as_deref());
         checked.map_err(Status::permission_denied)?;
         let running = self.running()?;
-        let introduced = running.handler.introduced(caller).await;
-        Ok(Response::new(introduced_to_pb(&introduced)))
+        let introduced = running.handler.handle_introduction(caller).await;
+        Ok(Response::new(introduction_response_to_pb(&introduced)))
     }
 
-    async fn offer(&self, request: Request<pb::OfferRequest>) -> RpcReply<pb::OfferResponse> {
+    async fn offer(&self, request: Request<pb::OfferRequest>) -> RpcResult<pb::OfferResponse> {
         use pb::offer_response::Result as Case;
         end_probation(&request);
         let offer = offer_from_pb(request.into_inner())?;
         let result = match self.shared.join_handler.clone().offer(offer).await {
             Ok(()) => Case::Accepted(true),
-            Err(undecided) if undecided.passes() => Case::Later(undecided.to_string()),
+            Err(undecided) if undecided.is_transient() => Case::Later(undecided.to_string()),
             Err(refused) => Case::Refused(refused.to_string()),
         };
         Ok(Response::new(pb::OfferResponse { result: Some(result) }))

@@ -17,7 +17,7 @@ use futures::StreamExt;
 use jeton_core::ids::{ClusterId, Position, UnixMs};
 use jeton_core::level::Level;
 use jeton_core::reply::StateDigest;
-use jeton_storage::data_dir::{DataDir, Expect};
+use jeton_storage::data_dir::{DataDir, ExpectedOwner};
 use jeton_storage::disk::{Disk, MemDisk};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -33,8 +33,8 @@ use tokio_stream::wrappers::TcpListenerStream;
 use super::client::connect::TcpConnector;
 use super::handler::{
     Candidacy, ClusterHealth, ClusterView, Forwarded, HealthReport, Identity, Introduction,
-    IntroductionAnswer, IntroductionResult, MemberHealth, PeerHandler, ReadIndexError,
-    ReportAnswer, RoundTrip,
+    IntroductionResponse, IntroductionResult, MemberHealth, PeerHandler, ReadIndexError,
+    ReportResponse, RoundTrip,
 };
 use super::server::openraft_calls::{AppendRequests, AppendResults, ConsensusStopped, RaftRpc};
 use super::{PeerServer, Peers, RunningNode};
@@ -49,7 +49,7 @@ use crate::types::{
 };
 
 /// Returns a `ClusterHealth` with every field set.
-fn everything(node: NodeId) -> ClusterHealth {
+fn full_cluster_health(node: NodeId) -> ClusterHealth {
     let full = MemberHealth {
         node_id: node,
         lag_entries: Some(7),
@@ -81,19 +81,19 @@ const SERVER: NodeId = 2;
 /// The node id of the caller in these tests.
 const CLIENT: NodeId = 1;
 /// Timeout of every wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Commands that the fake node received, and the sink for its replies.
 type Batch = (NodeId, Vec<Forwarded>, Arc<dyn ReplySink>);
 
 /// The fake node.
-struct Fake {
+struct FakeNode {
     disk: MemDisk,
     batches: mpsc::UnboundedSender<Batch>,
     /// The result that `verify_snapshot` returns.
-    answer: Mutex<Result<(), String>>,
+    verify_result: Mutex<Result<(), String>>,
     /// Free space in the log, in bytes.
-    room: AtomicUsize,
+    log_space: AtomicUsize,
     /// The persisted vote.
     vote: Mutex<Option<Vote>>,
     /// The last fsynced log index.
@@ -105,7 +105,7 @@ fn incoming() -> PathBuf {
 }
 
 #[tonic::async_trait]
-impl PeerHandler for Fake {
+impl PeerHandler for FakeNode {
     fn identity(&self) -> (ClusterId, NodeId) {
         (CLUSTER, SERVER)
     }
@@ -114,11 +114,16 @@ impl PeerHandler for Fake {
         panic!("the fake node has no openraft: its consensus is a FakeRaft")
     }
 
-    fn held_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
+    fn persisted_vote(&self) -> Result<Option<Vote>, ReadIndexError> {
         Ok(*self.vote.lock())
     }
 
-    fn forwarded(&self, from: NodeId, commands: Vec<Forwarded>, replies: Arc<dyn ReplySink>) {
+    fn handle_forwarded(
+        &self,
+        from: NodeId,
+        commands: Vec<Forwarded>,
+        replies: Arc<dyn ReplySink>,
+    ) {
         // The test may already have dropped the receiver.
         let _ = self.batches.send((from, commands, replies));
     }
@@ -138,11 +143,11 @@ impl PeerHandler for Fake {
         Ok(ConfirmedIndex { index: 77, term: 5, stamp: UnixMs(1234) })
     }
 
-    async fn read_for_another(&self, operation: Bytes, _: Instant) -> Option<Bytes> {
+    async fn serve_relayed_read(&self, operation: Bytes, _: Instant) -> Option<Bytes> {
         (operation != "nobody knows").then_some(operation)
     }
 
-    async fn applied(&self, position: Position, deadline: Instant) -> bool {
+    async fn wait_applied(&self, position: Position, deadline: Instant) -> bool {
         if position <= Position(77) {
             return true;
         }
@@ -150,7 +155,7 @@ impl PeerHandler for Fake {
         false
     }
 
-    fn health_report(&self, report: HealthReport) -> Result<ReportAnswer, NotLeader> {
+    fn health_report(&self, report: HealthReport) -> Result<ReportResponse, NotLeader> {
         if report.wall == UnixMs(0) {
             let member = Member { peer_addr: "third:1".into(), client_addr: "third:2".into() };
             return Err(NotLeader { leader: Some((3, member)) });
@@ -158,16 +163,16 @@ impl PeerHandler for Fake {
         let mut agreed = report.digests;
         agreed.push((Position(report.applied), StateDigest(u128::from(report.node))));
         let known_address = Some("first:1".to_owned());
-        let mut cluster = everything(report.node);
+        let mut cluster = full_cluster_health(report.node);
         cluster.members[0].report = report.report;
         let cluster = Some(cluster);
         let median = Some(report.wall);
         let clock = report.clock;
-        Ok(ReportAnswer { median, clock, agreed, known_address, cluster, base_turn_taken: false })
+        Ok(ReportResponse { median, clock, agreed, known_address, cluster, base_turn_taken: false })
     }
 
-    fn has_room(&self, bytes: usize) -> bool {
-        bytes <= self.room.load(Ordering::Relaxed)
+    fn has_log_space(&self, bytes: usize) -> bool {
+        bytes <= self.log_space.load(Ordering::Relaxed)
     }
 
     fn incoming_dir(&self) -> PathBuf {
@@ -181,21 +186,25 @@ impl PeerHandler for Fake {
     async fn verify_snapshot(&self, received: &Snapshot) -> Result<(), String> {
         let file = &received.snapshot;
         assert_eq!(self.disk.content(&file.path).map(|c| c.len() as u64), Some(file.bytes));
-        self.answer.lock().clone()
+        self.verify_result.lock().clone()
     }
 
-    async fn synced(&self, index: u64) -> Result<(), String> {
+    async fn wait_synced(&self, index: u64) -> Result<(), String> {
         let mut synced = self.synced.subscribe();
-        synced.wait_for(|synced| *synced >= index).await.map(drop).map_err(|it| it.to_string())
+        synced
+            .wait_for(|synced| *synced >= index)
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
-    fn known(&self) -> ClusterView {
+    fn cluster_view(&self) -> ClusterView {
         ClusterView::default()
     }
 
-    async fn introduced(&self, _: Introduction) -> IntroductionAnswer {
-        IntroductionAnswer {
-            answer: IntroductionResult::Later("it knows nobody".to_owned()),
+    async fn handle_introduction(&self, _: Introduction) -> IntroductionResponse {
+        IntroductionResponse {
+            result: IntroductionResult::RetryLater("it knows nobody".to_owned()),
             members: Vec::new(),
         }
     }
@@ -218,7 +227,7 @@ impl RaftRpc for FakeRaft {
         let appended = self.appended.clone();
         let hold = self.hold_until;
         // A separate task takes the requests, as in openraft.
-        let (sender, answers) = mpsc::unbounded_channel();
+        let (sender, responses) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let mut requests = requests;
             while let Some(request) = requests.next().await {
@@ -230,10 +239,10 @@ impl RaftRpc for FakeRaft {
             }
         });
         let seen = self.appended.subscribe();
-        futures::stream::unfold((answers, seen), move |(mut answers, mut seen)| async move {
-            let last = answers.recv().await?;
+        futures::stream::unfold((responses, seen), move |(mut responses, mut seen)| async move {
+            let last = responses.recv().await?;
             seen.wait_for(|seen| seen.len() >= hold).await.ok()?;
-            Some((Ok(Ok(last)), (answers, seen)))
+            Some((Ok(Ok(last)), (responses, seen)))
         })
         .boxed()
     }
@@ -274,23 +283,23 @@ impl RaftRpc for FakeRaft {
 }
 
 /// A running server.
-struct Served {
+struct TestServer {
     address: String,
-    server: PeerServer<Fake>,
-    handler: Arc<Fake>,
+    server: PeerServer<FakeNode>,
+    handler: Arc<FakeNode>,
     raft: Arc<FakeRaft>,
     batches: mpsc::UnboundedReceiver<Batch>,
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
 }
 
-impl Served {
+impl TestServer {
     /// A server whose node is running.
     async fn running(hold_until: usize) -> Self {
-        let served = Self::starting(hold_until).await;
-        let running = RunningNode::with_raft(served.handler.clone(), served.raft.clone());
-        served.server.run(running);
-        served
+        let fixture = Self::starting(hold_until).await;
+        let running = RunningNode::with_raft(fixture.handler.clone(), fixture.raft.clone());
+        fixture.server.run(running);
+        fixture
     }
 
     /// A server whose node isn't running yet.
@@ -299,10 +308,11 @@ impl Served {
         let address = listener.local_addr().unwrap().to_string();
         let disk = MemDisk::new();
         disk.create_dir_all(&incoming()).unwrap();
-        let dir = DataDir::open(Arc::new(MemDisk::new()), Path::new("/node"), Expect::default());
-        let own = Member { peer_addr: address.clone(), client_addr: String::new() };
-        let door = Arc::new(JoinHandler::new(Arc::new(dir.unwrap()), own, false, 1));
-        let server = PeerServer::new(door);
+        let dir =
+            DataDir::open(Arc::new(MemDisk::new()), Path::new("/node"), ExpectedOwner::default());
+        let member = Member { peer_addr: address.clone(), client_addr: String::new() };
+        let join_handler = Arc::new(JoinHandler::new(Arc::new(dir.unwrap()), member, false, 1));
+        let server = PeerServer::new(join_handler);
         let (stop, stopped) = oneshot::channel::<()>();
         let serving = server.clone();
         let task = tokio::spawn(async move {
@@ -310,12 +320,13 @@ impl Served {
             serving.serve(TcpListenerStream::new(listener), stopped).await.unwrap();
         });
         let (sender, batches) = mpsc::unbounded_channel();
-        let answer = Mutex::new(Ok(()));
-        let room = AtomicUsize::new(usize::MAX);
-        let disk_of_it = disk.clone();
+        let verify_result = Mutex::new(Ok(()));
+        let log_space = AtomicUsize::new(usize::MAX);
+        let node_disk = disk.clone();
         let vote = Mutex::new(None);
         let synced = watch::Sender::new(u64::MAX);
-        let fake = Fake { disk: disk_of_it, batches: sender, answer, room, vote, synced };
+        let fake =
+            FakeNode { disk: node_disk, batches: sender, verify_result, log_space, vote, synced };
         let handler = Arc::new(fake);
         let raft = Arc::new(FakeRaft { hold_until, disk: Some(disk), ..FakeRaft::default() });
         Self { address, server, handler, raft, batches, stop: Some(stop), task }
@@ -330,25 +341,25 @@ impl Served {
         if let Some(stop) = self.stop.take() {
             let _ = stop.send(());
         }
-        timeout(PATIENCE, &mut self.task).await.expect("streams keep the server up").unwrap();
+        timeout(TEST_TIMEOUT, &mut self.task).await.expect("streams keep the server up").unwrap();
     }
 
     async fn next_batch(&mut self) -> Batch {
-        timeout(PATIENCE, self.batches.recv()).await.unwrap().unwrap()
+        timeout(TEST_TIMEOUT, self.batches.recv()).await.unwrap().unwrap()
     }
 }
 
 fn peers() -> Peers {
-    peers_of(CLUSTER, &MemDisk::new())
+    peers_in_cluster(CLUSTER, &MemDisk::new())
 }
 
-fn peers_of(cluster: ClusterId, disk: &MemDisk) -> Peers {
+fn peers_in_cluster(cluster: ClusterId, disk: &MemDisk) -> Peers {
     let identity = Identity { cluster, node: CLIENT };
     Peers::new(Arc::new(TcpConnector), identity, Arc::new(disk.clone()))
 }
 
-fn option() -> RPCOption {
-    RPCOption::new(PATIENCE)
+fn rpc_option() -> RPCOption {
+    RPCOption::new(TEST_TIMEOUT)
 }
 
 fn leader_vote() -> Vote {

@@ -24,118 +24,128 @@ use crate::replica::quorum::LeaderState;
 use crate::types::{Member, NodeId, Vote};
 
 /// Backoff after a failed vote query.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const VOTE_QUERY_BACKOFF: Duration = Duration::from_millis(10);
 /// Margin of the hedge delay, which is otherwise twice the slowest queried member's response time.
-const GRACE: Duration = Duration::from_millis(1);
+const HEDGE_DELAY_MARGIN: Duration = Duration::from_millis(1);
 
 /// A member that can be asked for its vote.
 struct Voter<'a> {
     node: NodeId,
     member: &'a Member,
-    answer_time: Duration,
+    response_time: Duration,
 }
 
 impl Reads {
     /// The state of this leadership; `None` if this node does not lead.
-    pub(super) async fn leading(&self) -> Option<LeaderState> {
-        match self.replica.leading_at_rest() {
-            Some(leading) => Some(leading),
-            None => self.replica.leading().await,
+    pub(super) async fn leader_state(&self) -> Option<LeaderState> {
+        match self.replica.idle_leader_state() {
+            Some(leader_state) => Some(leader_state),
+            None => self.replica.leader_state().await,
         }
     }
 
     /// Confirms leadership with a quorum, and returns the read index and term. Returns `None` if
     /// this node is not the leader or no quorum confirms it. The caller enforces `deadline`.
-    pub(super) async fn confirm_leader(&self, until: Instant) -> Option<LeaderState> {
-        let leading = self.leading().await?;
-        if self.is_upheld(&leading).await? {
-            return Some(leading);
+    pub(super) async fn confirm_leader(&self, deadline: Instant) -> Option<LeaderState> {
+        let leader_state = self.leader_state().await?;
+        if self.confirm_by_votes(&leader_state).await? {
+            return Some(leader_state);
         }
         // Boxed, because it is large and rare.
-        Box::pin(self.confirm_by_heartbeats(until)).await
+        Box::pin(self.confirm_by_heartbeats(deadline)).await
     }
 
     /// Confirms leadership with heartbeats, for members whose release lacks vote queries. A
     /// heartbeat renews the lease at its receiver, so a leader without a quorum must send none.
-    async fn confirm_by_heartbeats(&self, until: Instant) -> Option<LeaderState> {
-        let leading = self.replica.leading().await?;
-        if !self.replica.has_lease(&leading) {
+    async fn confirm_by_heartbeats(&self, deadline: Instant) -> Option<LeaderState> {
+        let leader_state = self.replica.leader_state().await?;
+        if !self.replica.has_lease(&leader_state) {
             return None;
         }
-        let led = |answering: &BTreeSet<NodeId>| leading.is_quorum(|node| answering.contains(node));
-        let answering = self.replica.followers(&leading, |node| leading.is_voter(node), until, led);
-        led(&answering.await).then_some(leading)
+        let has_quorum = |responders: &BTreeSet<NodeId>| {
+            leader_state.is_quorum(|node| responders.contains(node))
+        };
+        let responders = self.replica.followers(
+            &leader_state,
+            |node| leader_state.is_voter(node),
+            deadline,
+            has_quorum,
+        );
+        has_quorum(&responders.await).then_some(leader_state)
     }
 
     /// Checks that a quorum has no newer vote. Returns `None` if no quorum confirms this, and
     /// `Some(false)` if a member's release lacks vote queries.
     ///
     /// The caller checks the votes of this node and of the leader, and applies the timeout.
-    pub(super) async fn is_upheld(&self, leading: &LeaderState) -> Option<bool> {
-        let own = self.replica.id();
-        let leader = leading.vote.leader_id().node_id;
-        let is_known = |node: &NodeId| [own, leader].contains(node);
-        if leading.is_quorum(is_known) || own != leader && Fault::UncountedVotes.is_planted() {
+    pub(super) async fn confirm_by_votes(&self, leader_state: &LeaderState) -> Option<bool> {
+        let local_id = self.replica.id();
+        let leader = leader_state.vote.leader_id().node_id;
+        let is_known = |node: &NodeId| [local_id, leader].contains(node);
+        if leader_state.is_quorum(is_known)
+            || local_id != leader && Fault::UncountedVotes.is_planted()
+        {
             return Some(true);
         }
-        let (others, needed) = self.whom_to_ask(leading, is_known);
-        let (first, mut later) = others.split_at(needed);
-        let asked = Instant::now();
-        let slowest = first.last().map(|voter| voter.answer_time);
-        let patience = sleep_until(asked + slowest.unwrap_or_default() * 2 + GRACE);
-        tokio::pin!(patience);
-        let mut upholding = Vec::new();
-        let ask = |voter| self.ask(&leading.vote, voter);
-        let mut answers: FuturesUnordered<_> = first.iter().map(ask).collect();
+        let (others, needed) = self.voters_to_query(leader_state, is_known);
+        let (first, mut reserves) = others.split_at(needed);
+        let start = Instant::now();
+        let slowest = first.last().map(|voter| voter.response_time);
+        let hedge_timer = sleep_until(start + slowest.unwrap_or_default() * 2 + HEDGE_DELAY_MARGIN);
+        tokio::pin!(hedge_timer);
+        let mut confirmed_by = Vec::new();
+        let query = |voter| self.query_vote(&leader_state.vote, voter);
+        let mut responses: FuturesUnordered<_> = first.iter().map(query).collect();
         loop {
-            let said = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                said = answers.next() => said,
-                () = &mut patience, if !later.is_empty() => {
-                    for voter in first.iter().filter(|voter| !upholding.contains(&voter.node)) {
-                        self.replica.answer_times().silent(voter.node, asked.elapsed());
+                response = responses.next() => response,
+                () = &mut hedge_timer, if !reserves.is_empty() => {
+                    for voter in first.iter().filter(|voter| !confirmed_by.contains(&voter.node)) {
+                        self.replica.response_times().record_timeout(voter.node, start.elapsed());
                     }
-                    answers.extend(std::mem::take(&mut later).iter().map(ask));
+                    responses.extend(std::mem::take(&mut reserves).iter().map(query));
                     continue;
                 }
             };
-            match said {
+            match response {
                 Some((node, Some(true))) => {
-                    if leading.is_quorum(|it| *it == node || is_known(it) || upholding.contains(it))
+                    if leader_state
+                        .is_quorum(|id| *id == node || is_known(id) || confirmed_by.contains(id))
                     {
                         return Some(true);
                     }
-                    upholding.push(node);
+                    confirmed_by.push(node);
                     continue;
                 }
                 // Fall back to heartbeats: the others may be down, so the quorum may need this
                 // member.
                 Some((_, None)) => return Some(false),
                 Some((_, Some(false))) => {}
-                None if later.is_empty() => return None,
+                None if reserves.is_empty() => return None,
                 None => {}
             }
-            answers.extend(std::mem::take(&mut later).iter().map(ask));
+            responses.extend(std::mem::take(&mut reserves).iter().map(query));
         }
     }
 
     /// Returns the voters whose vote is unknown, fastest first, and how many of them complete a
     /// quorum.
-    fn whom_to_ask<'a>(
+    fn voters_to_query<'a>(
         &self,
-        leading: &'a LeaderState,
+        leader_state: &'a LeaderState,
         is_known: impl Fn(&NodeId) -> bool,
     ) -> (Vec<Voter<'a>>, usize) {
-        let times = self.replica.answer_times();
-        let members = leading.membership.membership().nodes();
+        let times = self.replica.response_times();
+        let members = leader_state.membership.membership().nodes();
         let mut others: Vec<_> = members
-            .filter(|(node, _)| !is_known(node) && leading.is_voter(**node))
-            .map(|(&node, member)| Voter { node, member, answer_time: times.of(node) })
+            .filter(|(node, _)| !is_known(node) && leader_state.is_voter(**node))
+            .map(|(&node, member)| Voter { node, member, response_time: times.get(node) })
             .collect();
-        others.sort_by_key(|voter| voter.answer_time);
+        others.sort_by_key(|voter| voter.response_time);
         let are_enough = |count: &usize| {
-            leading.is_quorum(|node| {
-                is_known(node) || others[..*count].iter().any(|it| it.node == *node)
+            leader_state.is_quorum(|node| {
+                is_known(node) || others[..*count].iter().any(|voter| voter.node == *node)
             })
         };
         let needed = (1..others.len()).find(are_enough).unwrap_or(others.len());
@@ -144,19 +154,19 @@ impl Reads {
 
     /// Queries whether a voter has no newer vote, and retries until it responds. The result is
     /// `None` if its release lacks vote queries.
-    async fn ask(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
+    async fn query_vote(&self, vote: &Vote, voter: &Voter<'_>) -> (NodeId, Option<bool>) {
         loop {
             let sent = Instant::now();
-            match self.replica.peers().upholds(voter.node, voter.member, vote).await {
-                Ok(upholds) => {
-                    self.replica.answer_times().answered(voter.node, sent.elapsed());
-                    return (voter.node, upholds);
+            match self.replica.peers().confirms_vote(voter.node, voter.member, vote).await {
+                Ok(confirms) => {
+                    self.replica.response_times().record_response(voter.node, sent.elapsed());
+                    return (voter.node, confirms);
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a voter was not asked to confirm the leader")
                 }
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(VOTE_QUERY_BACKOFF).await;
         }
     }
 }

@@ -32,9 +32,9 @@ use crate::replica::Replica;
 use crate::types::NodeId;
 
 /// How long after sending a read-index round a node may serve checks locally.
-const FRESH_FOR: Duration = Duration::from_secs(1);
+const LOCAL_CHECK_WINDOW: Duration = Duration::from_secs(1);
 /// Interval of read-index rounds. Several may be late or lost before local checks stop.
-const ROUND_EVERY: Duration = Duration::from_millis(200);
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Decides when this node may serve checks locally, and how long revocations wait for other nodes.
 pub struct LocalChecks {
@@ -43,9 +43,9 @@ pub struct LocalChecks {
     /// The uptime at which the newest applied round was sent, and the cluster's time in it.
     round: Mutex<Option<(Duration, UnixMs)>>,
     /// The highest position that a revocation has waited for.
-    wanted: watch::Sender<Position>,
+    awaited_position: watch::Sender<Position>,
     /// The highest position that the local checks of all nodes are guaranteed to see.
-    everywhere: watch::Sender<Position>,
+    visible_position: watch::Sender<Position>,
     answered_locally: AtomicU64,
     answered_by_round: AtomicU64,
     waits: Mutex<MemberWaits>,
@@ -77,15 +77,15 @@ pub struct MemberWaits {
 impl LocalChecks {
     /// Anything that expires within this margin needs a read-index round, because the cluster time
     /// may be ahead of a local read point.
-    pub const NEAR_END: DurationMs = DurationMs::from_secs(2);
+    pub const EXPIRY_MARGIN: DurationMs = DurationMs::from_secs(2);
 
     pub(crate) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>) -> Arc<Self> {
         Arc::new(Self {
             replica: Arc::clone(replica),
             reads: Arc::clone(reads),
             round: Mutex::default(),
-            wanted: watch::Sender::default(),
-            everywhere: watch::Sender::default(),
+            awaited_position: watch::Sender::default(),
+            visible_position: watch::Sender::default(),
             answered_locally: AtomicU64::default(),
             answered_by_round: AtomicU64::default(),
             waits: Mutex::default(),
@@ -93,8 +93,8 @@ impl LocalChecks {
     }
 
     /// Calls `read` with the setting that this node has applied.
-    pub fn setting<T>(&self, look: impl FnOnce(&LocalCheckSetting) -> T) -> T {
-        look(&self.replica.progress().checks.borrow().setting)
+    pub fn setting<T>(&self, read: impl FnOnce(&LocalCheckSetting) -> T) -> T {
+        read(&self.replica.progress().checks.borrow().setting)
     }
 
     /// Returns a read point if this node may now report "active" locally: for a record of `kind`,
@@ -104,7 +104,7 @@ impl LocalChecks {
         // Read the round first, so that the setting and the members are at least as new.
         let (sent, stamp) = (*self.round.lock())?;
         let age = self.replica.uptime().saturating_sub(sent);
-        let may_answer = age < FRESH_FOR
+        let may_serve = age < LOCAL_CHECK_WINDOW
             && self.setting(|setting| setting.covers(kind))
             && self
                 .replica
@@ -113,8 +113,8 @@ impl LocalChecks {
                 .membership()
                 .get_node(&self.replica.id())
                 .is_some()
-            && self.replica.not_serving().is_none();
-        may_answer.then(|| self.reads.point(stamp, Some(age)))
+            && self.replica.not_serving_reason().is_none();
+        may_serve.then(|| self.reads.point(stamp, Some(age)))
     }
 
     /// Counts a check that the setting covers.
@@ -144,7 +144,7 @@ impl LocalChecks {
                     Some(()) = rounds.next() => {}
                     () = sleep_until(next) => {
                         rounds.push(self.refresh());
-                        next = Instant::now() + ROUND_EVERY;
+                        next = Instant::now() + ROUND_INTERVAL;
                     }
                 }
             }
@@ -154,7 +154,7 @@ impl LocalChecks {
     async fn refresh(&self) {
         // Unlike `Instant`, the uptime includes a suspension of the machine.
         let sent = self.replica.uptime();
-        if let Ok(round) = self.reads.confirmed_round(Instant::now() + FRESH_FOR).await {
+        if let Ok(round) = self.reads.confirmed_round(Instant::now() + LOCAL_CHECK_WINDOW).await {
             let mut newest = self.round.lock();
             *newest = (*newest).max(Some((sent, round.index.stamp)));
         }

@@ -21,19 +21,19 @@ use crate::types::{Member, NodeId};
 
 /// Number of concurrent rounds within one data centre: the second is sent while the first is in
 /// flight.
-const ROUNDS_MIN: usize = 2;
+const CONCURRENT_ROUNDS_MIN: usize = 2;
 /// Timeout of a round before it is retried. `election_max` applies if it is longer.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 /// Backoff after a failed round: leaders change in milliseconds, not microseconds.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const ROUND_BACKOFF: Duration = Duration::from_millis(10);
 /// Backoff once rounds have failed for a second, which is longer than an election takes.
-const LONG_RETRY_PAUSE: Duration = Duration::from_millis(100);
+const LONG_ROUND_BACKOFF: Duration = Duration::from_millis(100);
 /// After failing to reach a quorum, a follower lets the leader count the votes for this long.
-const UNCOUNTED_FOR: Duration = Duration::from_secs(5);
+const VOTE_COUNT_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The node that counts the votes for a follower's round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Counter {
+pub(super) enum VoteCounter {
     /// The follower, which saves a round trip.
     Reader,
     /// The leader, which also proves that it reaches a quorum and can commit.
@@ -44,12 +44,12 @@ impl Reads {
     /// Waits for a round that was confirmed after this call.
     pub(super) async fn new_round(
         &self,
-        counter: Counter,
+        counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
-        match self.confirmed_alone() {
+        match self.confirm_as_sole_voter() {
             Some(confirmed) => Ok(confirmed),
-            None => self.round(counter, deadline).await,
+            None => self.wait_for_round(counter, deadline).await,
         }
     }
 
@@ -61,48 +61,51 @@ impl Reads {
         deadline: Instant,
     ) -> Result<ConfirmedIndex, ReadError> {
         if let Some(counted) = counted.filter(|_| self.replica.health() != Health::Stopping)
-            && let Some(leading) = self.leading().await.filter(|it| it.id() == counted)
-            && let Some(index) = self.index_of(&leading)
+            && let Some(leader_state) =
+                self.leader_state().await.filter(|state| state.id() == counted)
+            && let Some(index) = self.leader_read_index(&leader_state)
         {
             return Ok(index);
         }
-        Ok(self.round(Counter::Leader, deadline).await?.index)
+        Ok(self.wait_for_round(VoteCounter::Leader, deadline).await?.index)
     }
 
     /// Returns this leader's read index, or `None` while it doesn't know the cluster time. Without
     /// that time, tokens that expired while there was no leader would look active.
-    fn index_of(&self, leading: &LeaderState) -> Option<ConfirmedIndex> {
+    fn leader_read_index(&self, leader_state: &LeaderState) -> Option<ConfirmedIndex> {
         let stamp = self.replica.stamp(Instant::now())?;
-        Some(ConfirmedIndex { index: leading.index, term: leading.term(), stamp })
+        Some(ConfirmedIndex { index: leader_state.index, term: leader_state.term(), stamp })
     }
 
     /// Confirms a read without a round if this node is the only voter and has applied its whole
     /// log.
-    fn confirmed_alone(&self) -> Option<ConfirmedRound> {
+    fn confirm_as_sole_voter(&self) -> Option<ConfirmedRound> {
         if self.replica.has_other_voters() {
             return None;
         }
         let sent = Instant::now();
-        let own = self.replica.id();
-        let leading =
-            self.replica.leading_at_rest().filter(|it| it.is_quorum(|node| *node == own))?;
-        let index = self.index_of(&leading)?;
-        self.confirm(sent);
+        let local_id = self.replica.id();
+        let leader_state = self
+            .replica
+            .idle_leader_state()
+            .filter(|state| state.is_quorum(|node| *node == local_id))?;
+        let index = self.leader_read_index(&leader_state)?;
+        self.record_confirmation(sent);
         Some(ConfirmedRound { index, sent, is_proof: true })
     }
 
     /// Waits for a read index confirmed after this call.
-    async fn round(
+    async fn wait_for_round(
         &self,
-        counter: Counter,
+        counter: VoteCounter,
         deadline: Instant,
     ) -> Result<ConfirmedRound, ReadError> {
         // A leader's readers all share their rounds.
-        let is_shared = counter == Counter::Reader || self.replica.leads();
-        let counter = if is_shared { Counter::Reader } else { counter };
+        let is_shared = counter == VoteCounter::Reader || self.replica.leads();
+        let counter = if is_shared { VoteCounter::Reader } else { counter };
         let (sender, receiver) = oneshot::channel();
-        self.waiting.lock()[counter as usize].push(sender);
-        self.more.notify_one();
+        self.pending.lock()[counter as usize].push(sender);
+        self.read_queued.notify_one();
         match tokio::time::timeout_at(deadline, receiver).await {
             Ok(Ok(confirmed)) => Ok(confirmed),
             Ok(Err(_)) => Err(ReadError::Shutdown),
@@ -116,13 +119,18 @@ impl Reads {
         let mut rounds = FuturesUnordered::new();
         let mut last = Instant::now();
         loop {
-            let room = self.replica.distances().window(ROUNDS_MIN).room(rounds.len(), last);
+            let capacity = self
+                .replica
+                .distances()
+                .window(CONCURRENT_ROUNDS_MIN)
+                .wait_for_capacity(rounds.len(), last);
             tokio::select! {
-                () = async { room.await; self.more.notified().await } => {
-                    let waiting = std::mem::take(&mut *self.waiting.lock());
-                    let groups = [Counter::Reader, Counter::Leader].into_iter().zip(waiting);
-                    for (counter, waiting) in groups.filter(|(_, waiting)| !waiting.is_empty()) {
-                        rounds.push(self.run_round(counter, waiting));
+                () = async { capacity.await; self.read_queued.notified().await } => {
+                    let readers = std::mem::take(&mut *self.pending.lock());
+                    let groups =
+                        [VoteCounter::Reader, VoteCounter::Leader].into_iter().zip(readers);
+                    for (counter, readers) in groups.filter(|(_, readers)| !readers.is_empty()) {
+                        rounds.push(self.run_round(counter, readers));
                         last = Instant::now();
                     }
                 }
@@ -133,92 +141,96 @@ impl Reads {
 
     async fn run_round(
         &self,
-        mut counter: Counter,
-        mut waiting: Vec<oneshot::Sender<ConfirmedRound>>,
+        mut counter: VoteCounter,
+        mut readers: Vec<oneshot::Sender<ConfirmedRound>>,
     ) {
-        let began = Instant::now();
+        let start = Instant::now();
         let mut leadership = self.replica.watch_leadership();
         loop {
             let sent = Instant::now();
-            let now = leadership.borrow_and_update().clone();
-            let until = sent + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
-            let asking = tokio::time::timeout_at(until, self.ask_once(&now, counter, until));
-            let asked = tokio::select! {
+            let current = leadership.borrow_and_update().clone();
+            let deadline = sent + ROUND_TIMEOUT.max(self.replica.config().timers.election_max);
+            let attempt =
+                tokio::time::timeout_at(deadline, self.try_read_index(&current, counter, deadline));
+            let result = tokio::select! {
                 biased;
-                asked = asking => asked,
+                result = attempt => result,
                 // The former leader may never answer.
-                Ok(_) = leadership.wait_for(|new| new.has_other_leader(&now)) => continue,
+                Ok(_) = leadership.wait_for(|new| new.has_leader_changed(&current)) => continue,
             };
-            if let Ok(Some(index)) = asked {
-                let is_proof = now.leads() || counter == Counter::Leader;
+            if let Ok(Some(index)) = result {
+                let is_proof = current.is_leader() || counter == VoteCounter::Leader;
                 self.rounds.fetch_add(1, Ordering::Relaxed);
-                self.replica.stages().read.add(began.elapsed());
+                self.replica.stages().read.add(start.elapsed());
                 if is_proof {
-                    self.confirm(sent);
+                    self.record_confirmation(sent);
                 }
-                for reader in waiting {
+                for reader in readers {
                     // The reader's deadline may have passed meanwhile.
                     let _ = reader.send(ConfirmedRound { index, sent, is_proof });
                 }
                 return;
             }
             // The leader may reach voters that this node doesn't.
-            counter = Counter::Leader;
-            waiting.retain(|reader| !reader.is_closed());
-            if waiting.is_empty() || self.replica.health() == Health::Stopping {
+            counter = VoteCounter::Leader;
+            readers.retain(|reader| !reader.is_closed());
+            if readers.is_empty() || self.replica.health() == Health::Stopping {
                 return;
             }
-            let soon = began.elapsed() < Duration::from_secs(1);
-            let pause = if soon { RETRY_PAUSE } else { LONG_RETRY_PAUSE };
-            let _ = tokio::time::timeout(pause, leadership.changed()).await;
+            let may_be_election = start.elapsed() < Duration::from_secs(1);
+            let backoff = if may_be_election { ROUND_BACKOFF } else { LONG_ROUND_BACKOFF };
+            let _ = tokio::time::timeout(backoff, leadership.changed()).await;
         }
     }
 
     /// Tries once to get a confirmed index: as leader from the voters, else from the leader.
-    async fn ask_once(
+    async fn try_read_index(
         &self,
-        now: &Leadership,
-        counter: Counter,
-        until: Instant,
+        current: &Leadership,
+        counter: VoteCounter,
+        deadline: Instant,
     ) -> Option<ConfirmedIndex> {
-        match &now.role {
+        match &current.role {
             Role::Leader => {
                 // No votes are needed before the time is known.
                 self.replica.stamp(Instant::now())?;
-                self.index_of(&self.confirm_leader(until).await?)
+                self.leader_read_index(&self.confirm_leader(deadline).await?)
             }
             Role::Follower { leader, member } => {
                 // Each attempt must read this node's vote again.
-                let following = self.replica.following(*leader);
-                let can_count = self.uncounted.lock().is_none_or(|at| at.elapsed() > UNCOUNTED_FOR);
-                let counted = following.filter(|_| counter == Counter::Reader && can_count);
+                let following = self.replica.followed_leader_state(*leader);
+                let can_count =
+                    self.count_failed_at.lock().is_none_or(|at| at.elapsed() > VOTE_COUNT_BACKOFF);
+                let counted = following.filter(|_| counter == VoteCounter::Reader && can_count);
                 // Boxed, because a leader's round would otherwise copy this large future, too.
-                Box::pin(self.ask_leader(*leader, member, counted, until)).await
+                Box::pin(self.request_read_index(*leader, member, counted, deadline)).await
             }
             Role::Nobody => None,
         }
     }
 
     /// Requests the leader's read index, and concurrently counts the votes for `counted`, if set.
-    async fn ask_leader(
+    async fn request_read_index(
         &self,
         leader: NodeId,
         member: &Member,
         counted: Option<LeaderState>,
-        until: Instant,
+        deadline: Instant,
     ) -> Option<ConfirmedIndex> {
         let id = counted.as_ref().map(LeaderState::id);
         let index = async {
-            let asked = self.replica.peers().read_index(leader, member, id, until).await;
-            asked.map_err(|error| tracing::debug!(%error, "no read index"))
+            let result = self.replica.peers().read_index(leader, member, id, deadline).await;
+            result.map_err(|error| tracing::debug!(%error, "no read index"))
         };
         let votes = async {
-            let Some(leading) = &counted else { return Ok(()) };
+            let Some(leader_state) = &counted else { return Ok(()) };
             // Give up early enough to retry with a round that the leader counts.
-            let until = until.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
-            let upheld = tokio::time::timeout_at(until, self.is_upheld(leading)).await;
-            if upheld != Ok(Some(true)) {
-                *self.uncounted.lock() = Some(Instant::now());
+            let deadline =
+                deadline.min(Instant::now() + self.replica.config().timers.heartbeat * 2);
+            let confirmed =
+                tokio::time::timeout_at(deadline, self.confirm_by_votes(leader_state)).await;
+            if confirmed != Ok(Some(true)) {
+                *self.count_failed_at.lock() = Some(Instant::now());
                 return Err(());
             }
             Ok(())
@@ -227,8 +239,8 @@ impl Reads {
     }
 
     /// Records that the round sent at `sent` was confirmed.
-    fn confirm(&self, sent: Instant) {
-        let mut confirmed = self.confirmed.lock();
+    fn record_confirmation(&self, sent: Instant) {
+        let mut confirmed = self.confirmed_at.lock();
         *confirmed = (*confirmed).max(Some(sent));
     }
 

@@ -17,11 +17,15 @@ use crate::types::errors::ProposeError;
 use crate::types::leadership::Role;
 
 /// Relays a read to the leader. Returns `None` if there is no leader, or it can't serve the read.
-pub(crate) async fn ask_leader(replica: &Replica, read: Bytes, deadline: Instant) -> Option<Bytes> {
+pub(crate) async fn query_leader(
+    replica: &Replica,
+    read: Bytes,
+    deadline: Instant,
+) -> Option<Bytes> {
     let Role::Follower { leader, member } = replica.leadership().role else { return None };
-    let answered = replica.peers().read(leader, &member, read, deadline).await;
-    let answered = answered.inspect_err(|error| tracing::debug!(%error, "not read there"));
-    answered.ok().filter(|result| !result.is_empty())
+    let response = replica.peers().read(leader, &member, read, deadline).await;
+    let response = response.inspect_err(|error| tracing::debug!(%error, "not read there"));
+    response.ok().filter(|result| !result.is_empty())
 }
 
 /// Relays a call that may write to the leader. Returns `None` if it certainly did not run.
@@ -32,14 +36,14 @@ pub(crate) async fn run_at_leader(
 ) -> Result<Option<Bytes>, ProposeError> {
     let Role::Follower { leader, member } = replica.leadership().role else { return Ok(None) };
     match replica.peers().read(leader, &member, call, deadline).await {
-        Ok(answer) => Ok(Some(answer).filter(|answer| !answer.is_empty())),
+        Ok(response) => Ok(Some(response).filter(|response| !response.is_empty())),
         Err(CallError::Closed { .. } | CallError::Refused { .. }) => Ok(None),
         Err(_) => Err(ProposeError::Unknown { why: "the leader did not answer" }),
     }
 }
 
 /// Sends a read to all other members concurrently. Returns each member's response, if any.
-pub(crate) async fn ask_others(
+pub(crate) async fn query_peers(
     replica: &Replica,
     read: Bytes,
     deadline: Instant,
@@ -47,10 +51,10 @@ pub(crate) async fn ask_others(
     let membership = replica.progress().members();
     let others = membership.membership().nodes().filter(|(node, _)| **node != replica.id());
     join_all(others.map(async |(node, member)| {
-        let answered =
+        let response =
             timeout_at(deadline, replica.peers().read(*node, member, read.clone(), deadline));
-        let answered = answered.await.ok().and_then(Result::ok);
-        (*node, answered.filter(|result| !result.is_empty()))
+        let response = response.await.ok().and_then(Result::ok);
+        (*node, response.filter(|result| !result.is_empty()))
     }))
     .await
 }

@@ -11,7 +11,7 @@ use super::Reads;
 use crate::types::{Member, NodeId};
 
 /// Backoff before retrying an unreachable member.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const APPLIED_QUERY_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Reads {
     /// Waits until every member has applied `position`. Returns the members that did not confirm it
@@ -22,15 +22,15 @@ impl Reads {
         deadline: Instant,
     ) -> Vec<(NodeId, Member)> {
         let members = self.replica.leadership().members;
-        let asked = members.iter().map(|(node, member)| async move {
-            let applied = self.applied_at(*node, member, position, deadline).await;
+        let queries = members.iter().map(|(node, member)| async move {
+            let applied = self.wait_for_member(*node, member, position, deadline).await;
             (!applied).then(|| (*node, member.clone()))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(queries).await.into_iter().flatten().collect()
     }
 
     /// Waits until one member has applied `position`. Returns whether it confirmed that in time.
-    pub(super) async fn applied_at(
+    pub(super) async fn wait_for_member(
         &self,
         node: NodeId,
         member: &Member,
@@ -45,7 +45,7 @@ impl Reads {
                 Ok(applied) => return applied,
                 Err(error) => {
                     tracing::debug!(node, %error, "a member did not report what it has applied");
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(APPLIED_QUERY_BACKOFF).await;
                 }
             }
         }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Replica;
-use crate::config::PRIORITY_DEFAULT;
+use crate::config::LEADER_PRIORITY_DEFAULT;
 use crate::peer::handler::Candidacy;
 use crate::types::NodeId;
 
 /// Latency differences below this threshold are ignored.
-const GAIN_MIN: Duration = Duration::from_millis(5);
+const LATENCY_GAIN_MIN: Duration = Duration::from_millis(5);
 
 /// The reachable voters and their reported candidacies.
 pub(crate) struct Candidates {
@@ -35,28 +35,34 @@ impl Candidates {
     /// Returns a sort key that puts the best leader first. Voters in one data centre have equal
     /// latency.
     pub(crate) fn rank(&self, node: NodeId) -> impl Ord + use<> {
-        let call = self.call_under(node).map(|call| call.as_micros() / GAIN_MIN.as_micros());
-        (Reverse(self.priority(node)), call.unwrap_or(u128::MAX))
+        let latency = self
+            .mean_latency(node)
+            .map(|latency| latency.as_micros() / LATENCY_GAIN_MIN.as_micros());
+        (Reverse(self.priority(node)), latency.unwrap_or(u128::MAX))
     }
 
     /// Returns the ready voters that would be clearly better leaders than `leader`.
     pub(crate) fn better_than(&self, leader: NodeId) -> impl Iterator<Item = NodeId> {
-        let ready = self.reports.iter().filter(|(_, it)| it.as_ref().is_some_and(|it| it.ready));
+        let ready = self
+            .reports
+            .iter()
+            .filter(|(_, report)| report.as_ref().is_some_and(|report| report.ready));
         ready.map(|(node, _)| *node).filter(move |node| {
-            let calls = self.call_under(*node).zip(self.call_under(leader));
-            let is_nearer = calls.is_some_and(|(then, now)| then + GAIN_MIN < now);
+            let latencies = self.mean_latency(*node).zip(self.mean_latency(leader));
+            let is_nearer = latencies
+                .is_some_and(|(candidate, current)| candidate + LATENCY_GAIN_MIN < current);
             (self.priority(*node), is_nearer) > (self.priority(leader), false)
         })
     }
 
     fn priority(&self, node: NodeId) -> u32 {
         let report = self.reports.get(&node).and_then(Option::as_ref);
-        report.map_or(PRIORITY_DEFAULT, |report| report.priority)
+        report.map_or(LEADER_PRIORITY_DEFAULT, |report| report.priority)
     }
 
     /// Returns the network latency of a call under `leader`, averaged over all voters.
-    fn call_under(&self, leader: NodeId) -> Option<Duration> {
-        let trips = self.reports.keys().map(|node| self.between(leader, *node));
+    fn mean_latency(&self, leader: NodeId) -> Option<Duration> {
+        let trips = self.reports.keys().map(|node| self.round_trip_between(leader, *node));
         let mut trips = trips.collect::<Option<Vec<Duration>>>()?;
         trips.sort_unstable();
         let majority = *trips.get(self.voters / 2)?;
@@ -65,7 +71,7 @@ impl Candidates {
     }
 
     /// The round trip between two voters, as either of them has measured it.
-    fn between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
+    fn round_trip_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
         let measured = |from: NodeId, to: NodeId| {
             let trips = &self.reports.get(&from)?.as_ref()?.round_trips;
             trips.iter().find(|trip| trip.node_id == to).map(|trip| trip.micros)
@@ -80,12 +86,13 @@ impl Replica {
     /// so they agree on a successor.
     pub(crate) fn candidates(&self) -> Candidates {
         let leadership = self.leadership();
-        let mut reports = if leadership.leads() {
-            self.liveness.recent_reports(Instant::now(), |it| it.candidacy.clone())
+        let mut reports = if leadership.is_leader() {
+            self.liveness.recent_reports(Instant::now(), |report| report.candidacy.clone())
         } else {
-            let members = self.liveness.leader_report().into_iter().flat_map(|it| it.1.members);
-            let answering = members.filter(|member| member.silent_ms.is_none());
-            answering.map(|member| (member.node_id, member.candidacy)).collect()
+            let members =
+                self.liveness.leader_report().into_iter().flat_map(|report| report.1.members);
+            let reachable = members.filter(|member| member.silent_ms.is_none());
+            reachable.map(|member| (member.node_id, member.candidacy)).collect()
         };
         reports.retain(|node, _| leadership.is_voter(*node));
         Candidates { reports, voters: leadership.voters().len() }
@@ -112,37 +119,37 @@ mod tests {
         Candidates { reports, voters: regions.len() }
     }
 
-    const WORLD: [u32; 3] = [65_000, 80_000, 140_000];
+    const GLOBAL_ROUND_TRIPS: [u32; 3] = [65_000, 80_000, 140_000];
 
     fn better(candidates: &Candidates, leader: NodeId) -> Vec<NodeId> {
         candidates.better_than(leader).collect()
     }
 
     #[test]
-    fn the_centre_is_better_than_all_others_and_its_neighbour_is_not() {
-        let three = candidates(&[0, 1, 2], WORLD, &[1; 3]);
-        assert_eq!([1, 2, 3].map(|it| better(&three, it)), [vec![], vec![1], vec![1, 2]]);
-        let five = candidates(&[0, 0, 1, 1, 2], WORLD, &[1; 5]);
-        assert_eq!([1, 2, 3].map(|it| better(&five, it)), [vec![], vec![], vec![1, 2]]);
+    fn central_voter_is_preferred_except_over_its_own_region() {
+        let three = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
+        assert_eq!([1, 2, 3].map(|leader| better(&three, leader)), [vec![], vec![1], vec![1, 2]]);
+        let five = candidates(&[0, 0, 1, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 5]);
+        assert_eq!([1, 2, 3].map(|leader| better(&five, leader)), [vec![], vec![], vec![1, 2]]);
     }
 
     #[test]
     fn in_one_data_centre_only_priorities_count() {
         let equal = candidates(&[0, 1, 2], [200, 900, 3_000], &[1; 3]);
         assert!(better(&equal, 3).is_empty() && equal.rank(1) == equal.rank(3));
-        let chosen = candidates(&[0, 1, 2], WORLD, &[0, 1, 2]);
-        assert_eq!([1, 2, 3].map(|it| better(&chosen, it)), [vec![2, 3], vec![3], vec![]]);
+        let chosen = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[0, 1, 2]);
+        assert_eq!([1, 2, 3].map(|leader| better(&chosen, leader)), [vec![2, 3], vec![3], vec![]]);
     }
 
     #[test]
-    fn without_the_centre_the_other_two_are_equal() {
-        let two = candidates(&[0, 1, 2], WORLD, &[1; 3]).without(1);
+    fn remaining_two_voters_rank_equally_when_centre_is_down() {
+        let two = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]).without(1);
         assert!(better(&two, 3).is_empty() && two.rank(2) == two.rank(3));
     }
 
     #[test]
-    fn a_voter_that_does_not_serve_or_runs_an_older_release_is_not_better() {
-        let mut all = candidates(&[0, 1, 2], WORLD, &[1; 3]);
+    fn unready_or_older_voter_is_never_preferred() {
+        let mut all = candidates(&[0, 1, 2], GLOBAL_ROUND_TRIPS, &[1; 3]);
         all.reports.insert(1, None);
         all.reports.get_mut(&2).unwrap().as_mut().unwrap().ready = false;
         assert!(better(&all, 3).is_empty());

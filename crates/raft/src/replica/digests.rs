@@ -20,40 +20,44 @@ const POSITIONS_MAX: usize = 16;
 /// The voters' reported digests.
 #[derive(Debug, Default)]
 pub(crate) struct ReportedDigests {
-    said: BTreeMap<Position, BTreeMap<NodeId, StateDigest>>,
+    by_position: BTreeMap<Position, BTreeMap<NodeId, StateDigest>>,
 }
 
 impl ReportedDigests {
-    pub(crate) fn note(&mut self, node: NodeId, digests: &[(Position, StateDigest)]) {
+    pub(crate) fn record(&mut self, node: NodeId, digests: &[(Position, StateDigest)]) {
         for (position, digest) in digests {
-            self.said.entry(*position).or_default().insert(node, *digest);
+            self.by_position.entry(*position).or_default().insert(node, *digest);
         }
-        while self.said.len() > POSITIONS_MAX {
-            self.said.pop_first();
+        while self.by_position.len() > POSITIONS_MAX {
+            self.by_position.pop_first();
         }
     }
 
     /// The digests that a majority of each config share, oldest first.
     pub(crate) fn agreed(&self, configs: &[BTreeSet<NodeId>]) -> Vec<(Position, StateDigest)> {
-        let agreed = |said: &BTreeMap<NodeId, StateDigest>| {
-            said.values().copied().find(|digest| {
-                let has_it = |node: &NodeId| said.get(node) == Some(digest);
-                !configs.is_empty() && configs.iter().all(|config| is_majority(config, has_it))
+        let agreed = |reported: &BTreeMap<NodeId, StateDigest>| {
+            reported.values().copied().find(|digest| {
+                let matches = |node: &NodeId| reported.get(node) == Some(digest);
+                !configs.is_empty() && configs.iter().all(|config| is_majority(config, matches))
             })
         };
-        self.said.iter().filter_map(|(at, said)| Some((*at, agreed(said)?))).collect()
+        self.by_position
+            .iter()
+            .filter_map(|(position, reported)| Some((*position, agreed(reported)?)))
+            .collect()
     }
 
     /// A position for which every voter has reported and no majority agrees.
     pub(crate) fn dispute(&self, configs: &[BTreeSet<NodeId>]) -> Option<Position> {
         let agreed: BTreeSet<Position> =
-            self.agreed(configs).into_iter().map(|(at, _)| at).collect();
-        self.said
+            self.agreed(configs).into_iter().map(|(position, _)| position).collect();
+        self.by_position
             .iter()
-            .filter(|(at, said)| {
-                !agreed.contains(at) && configs.iter().flatten().all(|node| said.contains_key(node))
+            .filter(|(position, reported)| {
+                !agreed.contains(position)
+                    && configs.iter().flatten().all(|node| reported.contains_key(node))
             })
-            .map(|(at, _)| *at)
+            .map(|(position, _)| *position)
             .next_back()
     }
 }
@@ -61,30 +65,32 @@ impl ReportedDigests {
 impl Replica {
     /// Records a member's digests. Returns the digests that a majority shares, and any disputed
     /// position.
-    pub(crate) fn note_digests(
+    pub(crate) fn record_digests(
         &self,
         report: &HealthReport,
         configs: &[BTreeSet<NodeId>],
     ) -> (Vec<(Position, StateDigest)>, Option<Position>) {
-        let mut book = self.digests.lock();
-        book.note(report.node, &report.digests);
-        (book.agreed(configs), book.dispute(configs))
+        let mut digests = self.digests.lock();
+        digests.record(report.node, &report.digests);
+        (digests.agreed(configs), digests.dispute(configs))
     }
 
     /// Forgets the digests that members reported in an earlier term.
     pub(crate) fn forget_digests(&self) {
-        self.digests.lock().said.clear();
+        self.digests.lock().by_position.clear();
     }
 }
 
 /// The first position at which `ours` differs from the agreed digest.
-pub(crate) fn differs(
+pub(crate) fn first_mismatch(
     ours: impl IntoIterator<Item = (Position, StateDigest)>,
     agreed: &[(Position, StateDigest)],
 ) -> Option<Position> {
     ours.into_iter()
-        .find(|(at, digest)| agreed.iter().any(|(other, theirs)| other == at && theirs != digest))
-        .map(|(at, _)| at)
+        .find(|(position, digest)| {
+            agreed.iter().any(|(other, theirs)| other == position && theirs != digest)
+        })
+        .map(|(position, _)| position)
 }
 
 #[cfg(test)]
@@ -95,39 +101,39 @@ mod tests {
     const B: StateDigest = StateDigest(2);
     const C: StateDigest = StateDigest(3);
 
-    fn three() -> Vec<BTreeSet<NodeId>> {
+    fn three_voters() -> Vec<BTreeSet<NodeId>> {
         vec![[1, 2, 3].into_iter().collect()]
     }
 
     #[test]
-    fn a_minority_is_found_out_and_a_majority_is_not() {
-        let mut book = ReportedDigests::default();
-        book.note(1, &[(Position(10), A)]);
-        assert!(book.agreed(&three()).is_empty(), "one voter is not a majority");
-        book.note(2, &[(Position(10), A)]);
-        book.note(3, &[(Position(10), B)]);
-        let agreed = book.agreed(&three());
+    fn only_minority_digest_is_reported_as_mismatch() {
+        let mut digests = ReportedDigests::default();
+        digests.record(1, &[(Position(10), A)]);
+        assert!(digests.agreed(&three_voters()).is_empty(), "one voter is not a majority");
+        digests.record(2, &[(Position(10), A)]);
+        digests.record(3, &[(Position(10), B)]);
+        let agreed = digests.agreed(&three_voters());
         assert_eq!(agreed, [(Position(10), A)]);
-        assert_eq!(differs([(Position(10), B)], &agreed), Some(Position(10)));
-        assert_eq!(differs([(Position(10), A), (Position(11), B)], &agreed), None);
-        assert_eq!(book.dispute(&three()), None);
+        assert_eq!(first_mismatch([(Position(10), B)], &agreed), Some(Position(10)));
+        assert_eq!(first_mismatch([(Position(10), A), (Position(11), B)], &agreed), None);
+        assert_eq!(digests.dispute(&three_voters()), None);
     }
 
     #[test]
-    fn three_opinions_are_a_dispute() {
-        let mut book = ReportedDigests::default();
-        book.note(1, &[(Position(10), A)]);
-        book.note(2, &[(Position(10), B)]);
-        assert_eq!(book.dispute(&three()), None, "the third may still decide it");
-        book.note(3, &[(Position(10), C)]);
-        assert_eq!(book.dispute(&three()), Some(Position(10)));
+    fn three_different_digests_are_a_dispute() {
+        let mut digests = ReportedDigests::default();
+        digests.record(1, &[(Position(10), A)]);
+        digests.record(2, &[(Position(10), B)]);
+        assert_eq!(digests.dispute(&three_voters()), None, "the third may still decide it");
+        digests.record(3, &[(Position(10), C)]);
+        assert_eq!(digests.dispute(&three_voters()), Some(Position(10)));
     }
 
     #[test]
-    fn a_learner_has_no_say() {
-        let mut book = ReportedDigests::default();
-        book.note(1, &[(Position(10), A)]);
-        book.note(9, &[(Position(10), A)]);
-        assert!(book.agreed(&three()).is_empty());
+    fn learner_digest_does_not_count_towards_majority() {
+        let mut digests = ReportedDigests::default();
+        digests.record(1, &[(Position(10), A)]);
+        digests.record(9, &[(Position(10), A)]);
+        assert!(digests.agreed(&three_voters()).is_empty());
     }
 }

@@ -16,12 +16,12 @@ use crate::types::trouble::Trouble;
 use crate::types::{Member, NodeId};
 
 /// How long a member counts as reachable after its last contact, and how long reports stay valid.
-const FRESH: Duration = Duration::from_secs(3);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The last contact time and the last health report of each member.
 pub(crate) struct Liveness {
     /// When this node started.
-    began: Instant,
+    started_at: Instant,
     inner: Mutex<Inner>,
 }
 
@@ -30,12 +30,12 @@ struct Inner {
     /// Last contact with each member, seen by this node or reported by a leader.
     last_seen: BTreeMap<NodeId, Instant>,
     /// Last report of each member to this node, and its time.
-    said: BTreeMap<NodeId, (Instant, HealthReport)>,
+    reports: BTreeMap<NodeId, (Instant, HealthReport)>,
     /// When this node first saw each member in the membership.
-    known: BTreeMap<NodeId, Instant>,
+    member_since: BTreeMap<NodeId, Instant>,
     /// When a leader last responded, even a leader of an older release that sends no cluster
     /// health.
-    answered: Option<Instant>,
+    leader_responded_at: Option<Instant>,
     /// The last information from a leader, and its time.
     leader_report: Option<(Instant, ClusterHealth)>,
     /// Whether the leader is reachable again after this node considered it down.
@@ -44,26 +44,26 @@ struct Inner {
 
 impl Default for Liveness {
     fn default() -> Self {
-        Self { began: Instant::now(), inner: Mutex::default() }
+        Self { started_at: Instant::now(), inner: Mutex::default() }
     }
 }
 
 impl Liveness {
     /// How long this node has been running.
-    pub(crate) fn up(&self) -> Duration {
-        self.began.elapsed()
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started_at.elapsed()
     }
 
     /// Records contact with a member.
-    pub(crate) fn note_contact(&self, node: NodeId, now: Instant) {
+    pub(crate) fn record_contact(&self, node: NodeId, now: Instant) {
         self.inner.lock().last_seen.insert(node, now);
     }
 
     /// Records a health report that this node received as leader.
-    pub(crate) fn note(&self, report: HealthReport, now: Instant) {
+    pub(crate) fn record_report(&self, report: HealthReport, now: Instant) {
         let mut inner = self.inner.lock();
         inner.last_seen.insert(report.node, now);
-        inner.said.insert(report.node, (now, report));
+        inner.reports.insert(report.node, (now, report));
     }
 
     /// Applies `select` to the last report of a member.
@@ -72,7 +72,7 @@ impl Liveness {
         node: NodeId,
         select: impl Fn(&HealthReport) -> T,
     ) -> Option<T> {
-        self.inner.lock().said.get(&node).map(|(_, report)| select(report))
+        self.inner.lock().reports.get(&node).map(|(_, report)| select(report))
     }
 
     /// Applies `select` to all recent reports: older ones may be out of date.
@@ -82,8 +82,8 @@ impl Liveness {
         select: impl Fn(&HealthReport) -> T,
     ) -> BTreeMap<NodeId, T> {
         let inner = self.inner.lock();
-        let lately = |at: &Instant| now.saturating_duration_since(*at) < FRESH;
-        let reports = inner.said.iter().filter(|(_, (at, _))| lately(at));
+        let is_recent = |at: &Instant| now.saturating_duration_since(*at) < LIVENESS_TIMEOUT;
+        let reports = inner.reports.iter().filter(|(_, (at, _))| is_recent(at));
         reports.map(|(node, (_, report))| (*node, select(report))).collect()
     }
 
@@ -94,21 +94,28 @@ impl Liveness {
 
     /// Returns the problems in the members' recent health reports.
     pub(crate) fn troubles(&self) -> Vec<(NodeId, Trouble)> {
-        let said =
+        let reports =
             self.recent_reports(Instant::now(), |report| report.troubles.clone()).into_iter();
-        said.flat_map(|(node, all)| all.into_iter().map(move |it| (node, it))).collect()
+        reports
+            .flat_map(|(node, all)| all.into_iter().map(move |trouble| (node, trouble)))
+            .collect()
     }
 
     /// Records a leader's response. `cluster` is `None` if the leader runs an older release.
-    pub(crate) fn note_leader(&self, leader: NodeId, cluster: Option<ClusterHealth>, now: Instant) {
+    pub(crate) fn record_leader_response(
+        &self,
+        leader: NodeId,
+        cluster: Option<ClusterHealth>,
+        now: Instant,
+    ) {
         let mut inner = self.inner.lock();
         inner.last_seen.insert(leader, now);
-        inner.answered = Some(now);
+        inner.leader_responded_at = Some(now);
         let Some(cluster) = cluster else { return };
-        for seen in &cluster.members {
-            let silent = Duration::from_millis(seen.silent_ms.unwrap_or_default());
+        for member in &cluster.members {
+            let silent = Duration::from_millis(member.silent_ms.unwrap_or_default());
             let seen_at = now.checked_sub(silent);
-            inner.last_seen.insert(seen.node_id, seen_at.unwrap_or(self.began));
+            inner.last_seen.insert(member.node_id, seen_at.unwrap_or(self.started_at));
         }
         inner.leader_report = Some((now, cluster));
     }
@@ -123,27 +130,29 @@ impl Liveness {
     }
 
     /// Returns the time since a leader last responded.
-    pub(crate) fn answered_ago(&self) -> Option<Duration> {
-        self.inner.lock().answered.map(|at| at.elapsed())
+    pub(crate) fn leader_response_age(&self) -> Option<Duration> {
+        self.inner.lock().leader_responded_at.map(|at| at.elapsed())
     }
 
     /// The leader's recent information, and its age.
     pub(crate) fn leader_report(&self) -> Option<(Duration, ClusterHealth)> {
         let inner = self.inner.lock();
         let report = inner.leader_report.as_ref().map(|(at, cluster)| (at.elapsed(), cluster));
-        report.filter(|(ago, _)| *ago < FRESH).map(|(ago, cluster)| (ago, cluster.clone()))
+        report
+            .filter(|(age, _)| *age < LIVENESS_TIMEOUT)
+            .map(|(age, cluster)| (age, cluster.clone()))
     }
 
     /// Replaces the list of members.
-    pub(crate) fn enrol(&self, members: &[(NodeId, Member)], now: Instant) {
+    pub(crate) fn set_members(&self, members: &[(NodeId, Member)], now: Instant) {
         let mut inner = self.inner.lock();
-        let Inner { last_seen, known, said, .. } = &mut *inner;
+        let Inner { last_seen, member_since, reports, .. } = &mut *inner;
         let is_member = |node: &NodeId| members.iter().any(|(id, _)| id == node);
         last_seen.retain(|node, _| is_member(node));
-        known.retain(|node, _| is_member(node));
-        said.retain(|node, _| is_member(node));
+        member_since.retain(|node, _| is_member(node));
+        reports.retain(|node, _| is_member(node));
         for (node, _) in members {
-            known.entry(*node).or_insert(now);
+            member_since.entry(*node).or_insert(now);
         }
     }
 
@@ -156,13 +165,13 @@ impl Liveness {
     ) -> (Option<bool>, Option<Duration>) {
         let inner = self.inner.lock();
         let last_seen = inner.last_seen.get(&node);
-        let since = last_seen.or_else(|| inner.known.get(&node));
+        let since = last_seen.or_else(|| inner.member_since.get(&node));
         let silent = since.map(|since| now.saturating_duration_since(*since));
-        let lately = |at: Instant| now.saturating_duration_since(at) < FRESH;
+        let is_recent = |at: Instant| now.saturating_duration_since(at) < LIVENESS_TIMEOUT;
         // A leader of an older release answers, but sends no information about the others.
-        let leader_is_old = inner.answered.is_some_and(lately)
-            && !inner.leader_report.as_ref().is_some_and(|(at, _)| lately(*at));
-        match silent.filter(|silent| *silent >= FRESH) {
+        let leader_is_old = inner.leader_responded_at.is_some_and(is_recent)
+            && !inner.leader_report.as_ref().is_some_and(|(at, _)| is_recent(*at));
+        match silent.filter(|silent| *silent >= LIVENESS_TIMEOUT) {
             Some(_) if leader_is_old => (None, None),
             Some(silent) => (Some(false), Some(silent)),
             None => (last_seen.map(|_| true), None),
@@ -175,12 +184,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_on_which_an_old_leader_reports_nothing_is_not_unreachable() {
+    fn reachability_is_unknown_under_leader_of_older_release() {
         let liveness = Liveness::default();
-        let began = Instant::now();
-        liveness.enrol(&[(1, Member::default()), (2, Member::default())], began);
-        let later = began + FRESH * 9;
-        liveness.note_leader(1, None, later);
+        let started_at = Instant::now();
+        liveness.set_members(&[(1, Member::default()), (2, Member::default())], started_at);
+        let later = started_at + LIVENESS_TIMEOUT * 9;
+        liveness.record_leader_response(1, None, later);
         assert_eq!(liveness.reachability(1, later), (Some(true), None));
         assert_eq!(
             liveness.reachability(2, later),
@@ -188,7 +197,7 @@ mod tests {
             "the leader is of an older release"
         );
         // Once that leader is silent, too, the member counts as unreachable.
-        let end = later + FRESH;
-        assert_eq!(liveness.reachability(2, end), (Some(false), Some(FRESH * 10)));
+        let end = later + LIVENESS_TIMEOUT;
+        assert_eq!(liveness.reachability(2, end), (Some(false), Some(LIVENESS_TIMEOUT * 10)));
     }
 }

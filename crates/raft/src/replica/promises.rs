@@ -29,14 +29,14 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::Replica;
-use super::distances::FAR;
+use super::distances::REMOTE_ROUND_TRIP_MIN;
 use crate::types::leadership::{Role, is_majority};
 use crate::types::{AppendRequest, LogId, Member, NodeId, TypeConfig, Vote};
 
 /// A voter that lags by more entries gets no promise, since reads might have to wait for it.
-const LAG_MAX: u64 = 256;
+const PROMISE_LAG_MAX: u64 = 256;
 /// Interval at which a follower resubscribes to promises, or rechecks whether it needs them.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const RESUBSCRIBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The commit promises that this node has made as leader.
 #[derive(Default)]
@@ -50,7 +50,7 @@ impl Promises {
     /// The index of the newest entry that the leader of this vote has promised.
     pub(super) fn index(&self, vote: &Vote) -> Option<u64> {
         let newest = self.newest.lock().filter(|_| !Fault::IgnoredPromise.is_planted());
-        newest.filter(|id| is_made_by(id, vote)).map(|id| id.index())
+        newest.filter(|id| is_proposed_by(id, vote)).map(|id| id.index())
     }
 
     /// Whether a follower may apply entries before this node does.
@@ -58,56 +58,60 @@ impl Promises {
         Arc::strong_count(&self.listeners) > 1
     }
 
-    fn note(&self, promised: LogId) {
+    fn record(&self, promised: LogId) {
         let mut newest = self.newest.lock();
         *newest = (*newest).max(Some(promised));
     }
 }
 
-fn is_made_by(entry: &LogId, leader: &Vote) -> bool {
+fn is_proposed_by(entry: &LogId, leader: &Vote) -> bool {
     entry.committed_leader_id() == leader.leader_id()
 }
 
 /// The newest entry that a leader with these metrics can promise to a node.
-fn promisable(now: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
-    let [voters] = &now.membership_config.membership().get_joint_config()[..] else { return None };
-    if *now.membership_config.log_id() > now.local_committed || !voters.contains(&node) {
+fn newest_promisable(metrics: &RaftMetrics<TypeConfig>, node: NodeId) -> Option<LogId> {
+    let [voters] = &metrics.membership_config.membership().get_joint_config()[..] else {
+        return None;
+    };
+    if *metrics.membership_config.log_id() > metrics.local_committed || !voters.contains(&node) {
         return None;
     }
     // For the leader itself, this map holds the last fsynced entry.
-    let synced = now.replication.as_ref()?;
+    let synced = metrics.replication.as_ref()?;
     let makes_quorum = |entry: &LogId| {
-        let has = synced.iter().filter(|(_, last)| **last >= Some(*entry)).map(|(node, _)| *node);
-        let has: BTreeSet<NodeId> = has.chain([node]).collect();
-        is_majority(voters, |voter| has.contains(voter))
+        let holders =
+            synced.iter().filter(|(_, last)| **last >= Some(*entry)).map(|(node, _)| *node);
+        let holders: BTreeSet<NodeId> = holders.chain([node]).collect();
+        is_majority(voters, |voter| holders.contains(voter))
     };
-    let own = synced.values().flatten().filter(|entry| is_made_by(entry, &now.vote));
-    let newest = own.copied().filter(makes_quorum).max()?;
-    let keeps_up = newest.index() <= synced.get(&node)?.as_ref()?.index() + LAG_MAX;
-    (keeps_up && Some(newest) > now.local_committed).then_some(newest)
+    let current_term_entries =
+        synced.values().flatten().filter(|entry| is_proposed_by(entry, &metrics.vote));
+    let newest = current_term_entries.copied().filter(makes_quorum).max()?;
+    let keeps_up = newest.index() <= synced.get(&node)?.as_ref()?.index() + PROMISE_LAG_MAX;
+    (keeps_up && Some(newest) > metrics.local_committed).then_some(newest)
 }
 
 impl Replica {
     /// Streams commit promises to a follower for as long as this node leads.
     pub(crate) fn promises_to(self: &Arc<Self>, node: NodeId) -> BoxStream<'static, LogId> {
         let listening = Arc::clone(&self.promises.listeners);
-        let begin = (Arc::clone(self), self.raft.metrics(), None, listening);
+        let initial = (Arc::clone(self), self.raft.metrics(), None, listening);
         let promises =
-            stream::unfold(begin, move |(replica, mut metrics, last, listening)| async move {
+            stream::unfold(initial, move |(replica, mut metrics, last, listening)| async move {
                 loop {
                     let next = {
-                        let now = metrics.borrow_watched();
-                        if now.state != ServerState::Leader {
+                        let current = metrics.borrow_watched();
+                        if current.state != ServerState::Leader {
                             return None;
                         }
-                        promisable(&now, node).filter(|next| Some(*next) > last)
+                        newest_promisable(&current, node).filter(|next| Some(*next) > last)
                     };
                     // Promise nothing to a voter that is unresponsive or out of disk space: reads
                     // would wait for it.
                     if let Some(next) =
                         next.filter(|_| replica.liveness.disk_full(node) == Some(false))
                     {
-                        replica.promises.note(next);
+                        replica.promises.record(next);
                         return Some((next, (replica, metrics, Some(next), listening)));
                     }
                     metrics.changed().await.ok()?;
@@ -117,17 +121,19 @@ impl Replica {
     }
 
     /// While this node follows a distant leader, commits what that leader promises.
-    pub(crate) async fn run_promised(&self) {
+    pub(crate) async fn run_promise_subscriber(&self) {
         let mut leadership = self.watch_leadership();
         loop {
-            let now = leadership.borrow_and_update().clone();
+            let current = leadership.borrow_and_update().clone();
             let listening = async {
-                match &now.role {
-                    Role::Follower { leader, member } => self.listen(*leader, member).await,
+                match &current.role {
+                    Role::Follower { leader, member } => {
+                        self.subscribe_to_promises(*leader, member).await
+                    }
                     Role::Leader | Role::Nobody => std::future::pending().await,
                 }
             };
-            let replaced = leadership.wait_for(|new| new.has_other_leader(&now));
+            let replaced = leadership.wait_for(|new| new.has_leader_changed(&current));
             tokio::select! {
                 biased;
                 changed = replaced => if changed.is_err() { return },
@@ -136,15 +142,15 @@ impl Replica {
         }
     }
 
-    async fn listen(&self, leader: NodeId, member: &Member) {
+    async fn subscribe_to_promises(&self, leader: NodeId, member: &Member) {
         loop {
-            if self.distances.to(leader) >= Some(FAR) {
+            if self.distances.round_trip_to(leader) >= Some(REMOTE_ROUND_TRIP_MIN) {
                 match self.peers.promises(leader, member).await {
                     Ok(promises) => drop(self.commit_promised(promises).await),
                     Err(error) => tracing::debug!(%error, "the leader promises nothing"),
                 }
             }
-            sleep(ASK_AGAIN).await;
+            sleep(RESUBSCRIBE_INTERVAL).await;
         }
     }
 
@@ -160,9 +166,11 @@ impl Replica {
             let synced = if Fault::UnsyncedPromise.is_planted() {
                 Some(promised)
             } else {
-                log.get().filter(|it| it.vote == vote).and_then(|it| it.last_log_id)
+                log.get()
+                    .filter(|progress| progress.vote == vote)
+                    .and_then(|progress| progress.last_log_id)
             };
-            let leader_commit = synced.min(Some(promised)).filter(|id| is_made_by(id, &vote));
+            let leader_commit = synced.min(Some(promised)).filter(|id| is_proposed_by(id, &vote));
             if leader_commit > committed {
                 committed = leader_commit;
                 // Without a previous entry, an append can't truncate the log.
@@ -187,45 +195,53 @@ mod tests {
 
     /// Returns the metrics of node 1, which leads in term 2 from entry 10 on. `synced` holds each
     /// voter's last fsynced index.
-    fn leading(
+    fn leader_metrics(
         synced: &[u64],
         configs: Vec<BTreeSet<NodeId>>,
-        set_at: u64,
+        membership_index: u64,
     ) -> RaftMetrics<TypeConfig> {
         let id = |index| if index < 10 { log_id(1, 3, index) } else { log_id(2, 1, index) };
         let membership = RaftMembership::new_with_defaults(configs, []);
         let mut metrics = RaftMetrics::new_initial(1);
         metrics.vote = vote(2, 1, true);
         metrics.local_committed = Some(id(5));
-        metrics.membership_config = Arc::new(StoredMembership::new(Some(id(set_at)), membership));
-        metrics.replication = Some((1..).zip(synced.iter().map(|at| Some(id(*at)))).collect());
+        metrics.membership_config =
+            Arc::new(StoredMembership::new(Some(id(membership_index)), membership));
+        metrics.replication =
+            Some((1..).zip(synced.iter().map(|index| Some(id(*index)))).collect());
         metrics
     }
 
     fn promised(synced: &[u64], node: NodeId) -> Option<u64> {
         let voters = (1..=synced.len() as NodeId).collect();
-        promisable(&leading(synced, vec![voters], 0), node).map(|id| id.index())
+        newest_promisable(&leader_metrics(synced, vec![voters], 0), node).map(|id| id.index())
     }
 
     #[test]
-    fn a_voter_is_promised_what_would_have_a_quorum_with_its_copy() {
+    fn voter_is_promised_newest_entry_for_which_it_completes_a_quorum() {
         assert_eq!(promised(&[20, 12, 11], 3), Some(20));
         assert_eq!(promised(&[20, 18, 12, 11, 10], 5), Some(18));
         assert_eq!(promised(&[20, 18, 12, 11, 10], 2), Some(12));
     }
 
     #[test]
-    fn entries_of_earlier_leaders_learners_and_laggards_get_no_promise() {
+    fn no_promise_for_earlier_terms_learners_or_lagging_voters() {
         assert_eq!(promised(&[9, 5, 5], 2), None);
-        assert_eq!(promised(&[11 + LAG_MAX, 10, 10], 2), None);
-        assert_eq!(promisable(&leading(&[20, 12, 12, 12], vec![[1, 2, 3].into()], 0), 4), None);
+        assert_eq!(promised(&[11 + PROMISE_LAG_MAX, 10, 10], 2), None);
+        assert_eq!(
+            newest_promisable(&leader_metrics(&[20, 12, 12, 12], vec![[1, 2, 3].into()], 0), 4),
+            None
+        );
     }
 
     #[test]
     fn nothing_is_promised_while_the_members_change() {
         let old = BTreeSet::from([1, 2, 3]);
         let new = BTreeSet::from([1, 2]);
-        assert_eq!(promisable(&leading(&[20, 12, 12], vec![old.clone()], 15), 2), None);
-        assert_eq!(promisable(&leading(&[20, 12, 12], vec![old, new], 0), 2), None);
+        assert_eq!(
+            newest_promisable(&leader_metrics(&[20, 12, 12], vec![old.clone()], 15), 2),
+            None
+        );
+        assert_eq!(newest_promisable(&leader_metrics(&[20, 12, 12], vec![old, new], 0), 2), None);
     }
 }

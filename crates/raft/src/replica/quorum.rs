@@ -28,18 +28,20 @@ use crate::types::leadership::{Leadership, LeadershipId, is_majority};
 use crate::types::{Member, NodeId, StoredMembership, TypeConfig, Vote};
 
 /// Maximum number of concurrent leadership queries to one member.
-const QUESTIONS_MAX: usize = 2;
+const QUERIES_IN_FLIGHT_MAX: usize = 2;
 /// Backoff after a failed leadership query.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const QUERY_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Limits the leadership queries in flight to each member.
 #[derive(Default)]
-pub(crate) struct Questions(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
+pub(crate) struct QueryLimiter(Mutex<BTreeMap<NodeId, Arc<Semaphore>>>);
 
-impl Questions {
-    fn to(&self, node: NodeId) -> Arc<Semaphore> {
+impl QueryLimiter {
+    fn permits_for(&self, node: NodeId) -> Arc<Semaphore> {
         let mut all = self.0.lock();
-        Arc::clone(all.entry(node).or_insert_with(|| Arc::new(Semaphore::new(QUESTIONS_MAX))))
+        Arc::clone(
+            all.entry(node).or_insert_with(|| Arc::new(Semaphore::new(QUERIES_IN_FLIGHT_MAX))),
+        )
     }
 }
 
@@ -50,11 +52,11 @@ pub(crate) struct LeaderState {
     /// A node that has applied this index knows everything acknowledged before.
     pub(crate) index: u64,
     /// Time since this leader was elected, if known.
-    pub(crate) elected: Option<Duration>,
+    pub(crate) since_election: Option<Duration>,
 }
 
 impl LeaderState {
-    fn of(state: &RaftState<TypeConfig>) -> Option<Self> {
+    fn from_raft_state(state: &RaftState<TypeConfig>) -> Option<Self> {
         if state.server_state != ServerState::Leader {
             return None;
         }
@@ -65,8 +67,8 @@ impl LeaderState {
             state.local_committed().filter(|id| id.committed_leader_id() == vote.leader_id());
         let index = committed.or(state.log_ids.last())?.index();
         let membership = Arc::clone(state.membership_state.effective());
-        let elected = state.vote_last_modified().map(|at| at.elapsed());
-        Some(Self { vote, membership, index, elected })
+        let since_election = state.vote_last_modified().map(|at| at.elapsed());
+        Some(Self { vote, membership, index, since_election })
     }
 
     pub(crate) fn id(&self) -> LeadershipId {
@@ -102,70 +104,74 @@ impl Replica {
 
     /// Returns the leader state without waking the Raft task. Returns `None` unless this node leads
     /// and has applied its whole log, so that the applied membership is current.
-    pub(crate) fn leading_at_rest(&self) -> Option<LeaderState> {
-        let vote = self.log_store.held_vote()?;
+    pub(crate) fn idle_leader_state(&self) -> Option<LeaderState> {
+        let vote = self.log_store.persisted_vote()?;
         let leads = {
             let leadership = self.leadership.borrow();
-            leadership.leads() && leadership.term == vote.leader_id().term
+            leadership.is_leader() && leadership.term == vote.leader_id().term
         };
         if !leads || !vote.is_committed() || vote.leader_id().node_id != self.id() {
             return None;
         }
         // Read the log before the applied index: an entry is in the log before it is committed.
         let last = self.log.state().last?;
-        let index = self.applied_now();
+        let index = self.applied_index();
         let membership = Arc::clone(&self.progress.membership.lock());
-        (index >= last).then_some(LeaderState { vote, membership, index, elected: None })
+        (index >= last).then_some(LeaderState { vote, membership, index, since_election: None })
     }
 
     /// Returns the leader state, or `None` if this node is not the leader.
-    pub(crate) async fn leading(&self) -> Option<LeaderState> {
-        let mut leading = self.raft.with_raft_state(LeaderState::of).await.ok()??;
+    pub(crate) async fn leader_state(&self) -> Option<LeaderState> {
+        let mut leader_state =
+            self.raft.with_raft_state(LeaderState::from_raft_state).await.ok()??;
         // A follower may already have acknowledged a promised entry to its caller.
-        leading.index = leading.index.max(self.promises.index(&leading.vote).unwrap_or(0));
-        Some(leading)
+        leader_state.index =
+            leader_state.index.max(self.promises.index(&leader_state.vote).unwrap_or(0));
+        Some(leader_state)
     }
 
     /// Returns the state of `leader` from this node's persisted vote, or `None` if it has voted
     /// since.
-    pub(crate) fn following(&self, leader: NodeId) -> Option<LeaderState> {
-        let vote = self.log_store.held_vote()?;
+    pub(crate) fn followed_leader_state(&self, leader: NodeId) -> Option<LeaderState> {
+        let vote = self.log_store.persisted_vote()?;
         let membership = Arc::clone(&self.progress.membership.lock());
         let follows = vote.is_committed() && vote.leader_id().node_id == leader;
-        follows.then_some(LeaderState { vote, membership, index: 0, elected: None })
+        follows.then_some(LeaderState { vote, membership, index: 0, since_election: None })
     }
 
     /// Returns whether a quorum of `voters` has acknowledged this leader within `max_age`.
-    pub(crate) fn has_quorum(&self, voters: &[BTreeSet<NodeId>], within: Duration) -> bool {
+    pub(crate) fn has_quorum(&self, voters: &[BTreeSet<NodeId>], max_age: Duration) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
         voters.iter().flatten().all(|voter| *voter == self.id())
-            || acked.is_some_and(|acked| acked.elapsed() < within)
+            || acked.is_some_and(|acked| acked.elapsed() < max_age)
     }
 
     /// Returns whether a quorum has followed this leader recently enough that its lease may still
     /// be valid.
-    pub(crate) fn has_lease(&self, leading: &LeaderState) -> bool {
-        let lasting = self.config.timers.election_max;
-        self.has_quorum(leading.voters(), lasting)
-            || leading.elected.is_some_and(|elected| elected < lasting)
+    pub(crate) fn has_lease(&self, leader_state: &LeaderState) -> bool {
+        let lease_duration = self.config.timers.election_max;
+        self.has_quorum(leader_state.voters(), lease_duration)
+            || leader_state
+                .since_election
+                .is_some_and(|since_election| since_election < lease_duration)
     }
 
     /// Returns the members that respond to new requests, including this node. Waits until `enough`
     /// is satisfied or `timeout` elapses.
-    pub(crate) async fn answering(
+    pub(crate) async fn responsive_members(
         &self,
-        patience: Duration,
+        timeout: Duration,
         enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
-        let until = Instant::now() + patience;
-        while let Some(leading) = self.leading().await {
-            if self.has_lease(&leading) {
-                return self.followers(&leading, |_| true, until, enough).await;
+        let deadline = Instant::now() + timeout;
+        while let Some(leader_state) = self.leader_state().await {
+            if self.has_lease(&leader_state) {
+                return self.followers(&leader_state, |_| true, deadline, enough).await;
             }
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 break;
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(QUERY_BACKOFF).await;
         }
         BTreeSet::from([self.id()])
     }
@@ -173,28 +179,28 @@ impl Replica {
     /// Queries the members selected by `should_query`. Returns this node and those that follow it.
     pub(crate) async fn followers(
         &self,
-        leading: &LeaderState,
-        asked: impl Fn(NodeId) -> bool,
-        until: Instant,
+        leader_state: &LeaderState,
+        should_query: impl Fn(NodeId) -> bool,
+        deadline: Instant,
         enough: impl Fn(&BTreeSet<NodeId>) -> bool,
     ) -> BTreeSet<NodeId> {
         let mut followers = BTreeSet::from([self.id()]);
-        let (sender, mut answers) = mpsc::unbounded_channel();
-        for (node, member) in leading.membership.membership().nodes() {
-            if *node != self.id() && asked(*node) {
-                let question = Question {
+        let (sender, mut responses) = mpsc::unbounded_channel();
+        for (node, member) in leader_state.membership.membership().nodes() {
+            if *node != self.id() && should_query(*node) {
+                let query = LeadershipQuery {
                     peers: Arc::clone(&self.peers),
-                    under_way: self.questions.to(*node),
+                    permits: self.leader_queries.permits_for(*node),
                     to: (*node, member.clone()),
-                    vote: leading.vote,
-                    until,
+                    vote: leader_state.vote,
+                    deadline,
                 };
-                tokio::spawn(question.ask(sender.clone()));
+                tokio::spawn(query.run(sender.clone()));
             }
         }
         drop(sender);
         while !enough(&followers) {
-            let Ok(Some(node)) = timeout_at(until, answers.recv()).await else { break };
+            let Ok(Some(node)) = timeout_at(deadline, responses.recv()).await else { break };
             followers.insert(node);
         }
         followers
@@ -204,52 +210,60 @@ impl Replica {
     /// cluster as soon as it is in the leader's log, and reverting it would need the same quorum.
     pub(crate) async fn check_quorum(
         &self,
-        now: &Leadership,
-        then: &BTreeSet<NodeId>,
+        leadership: &Leadership,
+        new_voters: &BTreeSet<NodeId>,
     ) -> MembersResult<()> {
-        let has_majority = |voters: &BTreeSet<NodeId>, answering: &BTreeSet<NodeId>| {
-            is_majority(voters, |node| answering.contains(node))
+        let has_majority = |voters: &BTreeSet<NodeId>, responders: &BTreeSet<NodeId>| {
+            is_majority(voters, |node| responders.contains(node))
         };
-        let can_write = |answering: &BTreeSet<NodeId>| {
-            now.configs.iter().chain([then]).all(|voters| has_majority(voters, answering))
+        let can_write = |responders: &BTreeSet<NodeId>| {
+            leadership
+                .configs
+                .iter()
+                .chain([new_voters])
+                .all(|voters| has_majority(voters, responders))
         };
         // Use a long timeout, so that a busy voter isn't mistaken for unreachable.
-        let answering = self.answering(self.config.timers.election_max * 2, can_write).await;
-        if can_write(&answering) {
+        let responders =
+            self.responsive_members(self.config.timers.election_max * 2, can_write).await;
+        if can_write(&responders) {
             return Ok(());
         }
-        let silent = |voters: &BTreeSet<NodeId>| voters.difference(&answering).copied().collect();
-        match now.configs.iter().find(|voters| !has_majority(voters, &answering)) {
+        let silent = |voters: &BTreeSet<NodeId>| voters.difference(&responders).copied().collect();
+        match leadership.configs.iter().find(|voters| !has_majority(voters, &responders)) {
             Some(voters) => Err(MembersError::NoMajority { silent: silent(voters) }),
-            None => Err(MembersError::WouldStop { silent: silent(then), voters: then.len() }),
+            None => Err(MembersError::WouldStop {
+                silent: silent(new_voters),
+                voters: new_voters.len(),
+            }),
         }
     }
 }
 
 /// A query to one member about whether it follows the leader of `vote`.
-struct Question {
+struct LeadershipQuery {
     peers: Arc<Peers>,
-    under_way: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     to: (NodeId, Member),
     vote: Vote,
-    until: Instant,
+    deadline: Instant,
 }
 
-impl Question {
+impl LeadershipQuery {
     /// Retries the query until it gets a response or the receiver is dropped. Never cancels a
     /// request in flight: each cancellation resets a stream, and too many resets close the
     /// connection.
-    async fn ask(self, sender: mpsc::UnboundedSender<NodeId>) {
+    async fn run(self, sender: mpsc::UnboundedSender<NodeId>) {
         let (node, member) = &self.to;
         loop {
-            let turn = tokio::select! {
+            let permit = tokio::select! {
                 biased;
                 () = sender.closed() => return,
-                turn = self.under_way.acquire() => turn,
+                permit = self.permits.acquire() => permit,
             };
-            let answer = self.peers.follows(*node, member, &self.vote, self.until).await;
-            drop(turn);
-            match answer {
+            let response = self.peers.follows(*node, member, &self.vote, self.deadline).await;
+            drop(permit);
+            match response {
                 Ok(true) => {
                     // The receiver may already have enough responses.
                     let _ = sender.send(*node);
@@ -260,7 +274,7 @@ impl Question {
             }
             tokio::select! {
                 () = sender.closed() => return,
-                () = sleep(RETRY_PAUSE) => {}
+                () = sleep(QUERY_BACKOFF) => {}
             }
         }
     }

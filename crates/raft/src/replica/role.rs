@@ -24,12 +24,12 @@ impl Replica {
     }
 
     pub(crate) fn leads(&self) -> bool {
-        self.leadership.borrow().leads()
+        self.leadership.borrow().is_leader()
     }
 
     /// Whether this node leads, and may serve.
     pub(crate) fn leads_and_serves(&self) -> bool {
-        self.leads() && self.not_serving().is_none()
+        self.leads() && self.not_serving_reason().is_none()
     }
 
     /// Returns the error for an admin request that needs the leader.
@@ -40,8 +40,8 @@ impl Replica {
 
     /// Returns the leadership, or the error for an operator if this node does not lead.
     pub(crate) fn require_leader(&self) -> MembersResult<Leadership> {
-        let now = self.leadership();
-        if now.leads() { Ok(now) } else { Err(self.not_leader()) }
+        let current = self.leadership();
+        if current.is_leader() { Ok(current) } else { Err(self.not_leader()) }
     }
 
     /// Number of entries that `node` lacks, if this node leads and knows it.
@@ -56,13 +56,13 @@ impl Replica {
     /// Publishes the role until consensus stops. The node has then failed, unless it is stopping or
     /// was removed.
     pub(crate) async fn follow_consensus(&self, join_handler: &JoinHandler) {
-        let why = self.follow_metrics(join_handler).await;
-        let why = self.progress.levels.beyond().map_or(why, |beyond| beyond.to_string());
+        let reason = self.follow_metrics(join_handler).await;
+        let reason = self.progress.levels.unsupported().map_or(reason, |beyond| beyond.to_string());
         if matches!(self.health(), Health::Removed(_)) {
             // This node has no leader any more to report to.
             self.leadership.send_modify(|leadership| leadership.role = Role::Nobody);
         } else {
-            self.note_consensus_stopped(&why);
+            self.record_consensus_stopped(&reason);
         }
     }
 
@@ -71,51 +71,57 @@ impl Replica {
         let raft = &self.raft;
         let id = self.id();
         let addresses = self.peers.addresses();
-        let recipients = self.peers.admitted();
-        let place = |id, logged: &Member| addresses.of(id).unwrap_or_else(|| logged.clone());
+        let recipients = self.peers.recipients();
+        let current_address =
+            |id, logged: &Member| addresses.get(id).unwrap_or_else(|| logged.clone());
         let mut metrics = raft.server_metrics();
         loop {
-            let now = {
-                let seen = metrics.borrow_watched();
-                recipients.take_over(&seen.membership_config, &seen.committed_membership_config);
-                let membership = seen.membership_config.membership();
+            let current = {
+                let latest = metrics.borrow_watched();
+                recipients.update(&latest.membership_config, &latest.committed_membership_config);
+                let membership = latest.membership_config.membership();
 
-                addresses.log_says(membership.nodes());
-                addresses.moved(id, join_handler.own());
-                let members = membership.nodes().map(|(id, logged)| (*id, place(*id, logged)));
-                let role = match seen.current_leader {
-                    Some(leader) if leader == id && seen.state == ServerState::Leader => {
+                addresses.update_from_log(membership.nodes());
+                addresses.record_move(id, join_handler.member());
+                let members =
+                    membership.nodes().map(|(id, logged)| (*id, current_address(*id, logged)));
+                let role = match latest.current_leader {
+                    Some(leader) if leader == id && latest.state == ServerState::Leader => {
                         Role::Leader
                     }
                     Some(leader) if leader != id => match membership.get_node(&leader) {
-                        Some(member) => Role::Follower { leader, member: place(leader, member) },
+                        Some(member) => {
+                            Role::Follower { leader, member: current_address(leader, member) }
+                        }
                         None => Role::Nobody,
                     },
                     _ => Role::Nobody,
                 };
                 Leadership {
                     role,
-                    term: seen.vote.leader_id().term,
+                    term: latest.vote.leader_id().term,
                     configs: Arc::new(membership.get_joint_config().clone()),
                     members: Arc::new(members.collect()),
                 }
             };
-            if now.role != Role::Nobody {
+            if current.role != Role::Nobody {
                 join_handler.set_formed();
             }
             self.leadership.send_if_modified(|old| {
-                let changed = *old != now;
+                let changed = *old != current;
                 if changed {
-                    if (old.role.leader(id), old.term) != (now.role.leader(id), now.term) {
-                        now.log(id);
+                    if (old.role.leader(id), old.term) != (current.role.leader(id), current.term) {
+                        current.log(id);
                     }
-                    *old = now;
+                    *old = current;
                 }
                 changed
             });
             if metrics.changed().await.is_err() {
-                let why = raft.metrics().borrow_watched().running_state.clone();
-                return why.err().map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
+                let reason = raft.metrics().borrow_watched().running_state.clone();
+                return reason
+                    .err()
+                    .map_or_else(|| "stopped".to_owned(), |fatal| fatal.to_string());
             }
         }
     }

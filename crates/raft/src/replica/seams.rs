@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jeton_core::level::Level;
 use jeton_storage::disk::{Disk, RealDisk};
-use jeton_tls::{Accepted, Port};
+use jeton_tls::{IncomingConnection, Port};
 use tokio::sync::mpsc;
 
 use crate::peer::resolver::{Resolver, SystemResolver};
@@ -13,7 +13,7 @@ use crate::store::state_machine::EventSink;
 use crate::time::clock::{Clock, SystemClock};
 
 /// The incoming peer connections of a simulated node.
-pub type Incoming = mpsc::Receiver<std::io::Result<Accepted>>;
+pub type Incoming = mpsc::Receiver<std::io::Result<IncomingConnection>>;
 
 /// The interfaces to the outside world, replaced in tests and simulation.
 pub struct Seams {

@@ -18,7 +18,7 @@ impl Replica {
     }
 
     /// Returns the reason why this node must not serve, or `None` if it may.
-    pub(crate) fn not_serving(&self) -> Option<Arc<str>> {
+    pub(crate) fn not_serving_reason(&self) -> Option<Arc<str>> {
         match &*self.health.borrow() {
             Health::Serving | Health::ClockSkewed { .. } | Health::Stopping => None,
             Health::Removed(why) | Health::Fenced(why) | Health::Failed(why) => {
@@ -28,17 +28,17 @@ impl Replica {
     }
 
     /// Marks this node as shutting down gracefully.
-    pub(crate) fn begin_to_stop(&self) {
+    pub(crate) fn begin_shutdown(&self) {
         self.health.send_replace(Health::Stopping);
     }
 
     /// Stops serving until this node is restarted or replaced.
-    pub(crate) fn fail(&self, why: impl Into<Arc<str>>) {
-        self.health.send_replace(Health::Failed(why.into()));
+    pub(crate) fn fail(&self, reason: impl Into<Arc<str>>) {
+        self.health.send_replace(Health::Failed(reason.into()));
     }
 
     /// Marks this node as failed, unless it is stopping or has already failed.
-    pub(super) fn note_consensus_stopped(&self, why: &str) {
+    pub(super) fn record_consensus_stopped(&self, why: &str) {
         self.health.send_if_modified(|health| {
             let failed = !matches!(health, Health::Stopping | Health::Failed(_));
             if failed {
@@ -51,7 +51,7 @@ impl Replica {
 
     /// Records this node's clock skew from the voters' median. A node with excessive skew may not
     /// lead.
-    pub(crate) fn note_clock_skew(&self, skew_ms: i64) {
+    pub(crate) fn record_clock_skew(&self, skew_ms: i64) {
         let skewed = skew_ms.unsigned_abs() > millis(self.config.clock_skew_max);
         self.health.send_if_modified(|health| {
             let new = match (&*health, skewed) {
@@ -80,16 +80,17 @@ impl Replica {
     }
 
     /// Stops consensus, since this node was removed from its cluster.
-    pub(crate) async fn retire(&self, why: String) {
-        let news = self.health.send_if_modified(|health| {
-            let news = !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));
-            if news {
-                tracing::warn!("{why}");
-                *health = Health::Removed(why.into());
+    pub(crate) async fn retire(&self, reason: String) {
+        let changed = self.health.send_if_modified(|health| {
+            let changed =
+                !matches!(health, Health::Stopping | Health::Failed(_) | Health::Removed(_));
+            if changed {
+                tracing::warn!("{reason}");
+                *health = Health::Removed(reason.into());
             }
-            news
+            changed
         });
-        if news && let Err(error) = self.raft.shutdown().await {
+        if changed && let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }
     }

@@ -21,20 +21,20 @@ use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::apply_watch::ApplyWatch;
+use super::apply_watch::ApplyWatchdog;
 use super::progress::Progress;
 use super::snapshot::SnapshotFile;
-use super::state_machine::{EventSink, MarkerForm, parts};
+use super::state_machine::{EventSink, MarkerForm, log_id_to_parts};
 use crate::time::work::timed_work;
 use crate::types::encoding::encode_membership;
 use crate::types::{Applied, Entry, LogId, Payload, Proposal, StoredMembership, TypeConfig};
 
 /// Maximum number of commands in a short entry, which the Raft task applies inline.
-const SHORT_COMMANDS: usize = 4;
-const SHORT_BYTES: usize = 4 * 1024;
+const SHORT_ENTRY_COMMANDS_MAX: usize = 4;
+const SHORT_ENTRY_BYTES_MAX: usize = 4 * 1024;
 /// Number of entries that go to the apply thread after an inline apply was aborted, since they are
 /// likely to block, too.
-const LONG_ENTRIES: u32 = 64;
+const INLINE_BACKOFF_ENTRIES: u32 = 64;
 /// Number of recent state digests to keep.
 const DIGESTS_MAX: usize = 64;
 
@@ -54,19 +54,19 @@ pub(crate) struct Applier {
     applied: Option<LogId>,
     membership: StoredMembership,
     membership_bytes: Bytes,
-    leased_in: Option<u64>,
+    lease_term: Option<u64>,
     state: State,
     progress: Arc<Progress>,
     events: Option<Arc<dyn EventSink>>,
     /// The last log entry at startup. Events up to it count as reported; an entry that replaces it
     /// has a higher id.
-    reported: Option<LogId>,
+    reported_up_to: Option<LogId>,
     /// Whether an inline apply was aborted, which leaves the fields above ahead of the state.
     is_ahead: bool,
     /// The number of upcoming entries that must not be applied inline.
-    long: u32,
+    inline_backoff: u32,
     /// `None` in offline tools and simulations.
-    watch: Option<Arc<ApplyWatch>>,
+    watchdog: Option<Arc<ApplyWatchdog>>,
 }
 
 /// Applies entries outside of consensus, as a node would, but reports no events.
@@ -74,31 +74,31 @@ pub(crate) fn replay(
     state: &State,
     entries: impl IntoIterator<Item = io::Result<Entry>>,
 ) -> io::Result<()> {
-    let mut applier = Applier::over(state.clone(), Arc::default(), None, None)?;
+    let mut applier = Applier::new(state.clone(), Arc::default(), None, None)?;
     entries.into_iter().try_for_each(|entry| applier.apply(entry?, false).map(drop))
 }
 
 impl Applier {
     /// Creates an applier that resumes at the state's marker.
-    pub(crate) fn over(
+    pub(crate) fn new(
         state: State,
         progress: Arc<Progress>,
         events: Option<Arc<dyn EventSink>>,
-        reported: Option<LogId>,
+        reported_up_to: Option<LogId>,
     ) -> io::Result<Self> {
         let mut applier = Self {
             machine: Machine::new(),
             applied: None,
             membership: StoredMembership::default(),
             membership_bytes: Bytes::new(),
-            leased_in: None,
+            lease_term: None,
             state,
             progress,
             events,
-            reported,
+            reported_up_to,
             is_ahead: false,
-            long: 0,
-            watch: None,
+            inline_backoff: 0,
+            watchdog: None,
         };
         applier.restore()?;
         Ok(applier)
@@ -106,14 +106,15 @@ impl Applier {
 
     /// Attaches a watchdog. Replayed entries are then never applied inline, since only the apply
     /// thread is monitored.
-    pub(crate) fn watched_by(self, watch: Option<Arc<ApplyWatch>>) -> Self {
+    pub(crate) fn with_watchdog(self, watchdog: Option<Arc<ApplyWatchdog>>) -> Self {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index() + 1);
-        let replayed = index(self.reported).saturating_sub(index(self.applied));
-        let long = watch.as_ref().map_or(0, |_| u32::try_from(replayed).unwrap_or(u32::MAX));
-        Self { long, watch, ..self }
+        let replayed = index(self.reported_up_to).saturating_sub(index(self.applied));
+        let inline_backoff =
+            watchdog.as_ref().map_or(0, |_| u32::try_from(replayed).unwrap_or(u32::MAX));
+        Self { inline_backoff, watchdog, ..self }
     }
 
-    pub(crate) fn work(&mut self, job: Job) {
+    pub(crate) fn run_job(&mut self, job: Job) {
         let ready = if std::mem::take(&mut self.is_ahead) { self.restore() } else { Ok(()) };
         // A caller that no longer waits is shutting down, so its result can be dropped.
         match job {
@@ -133,24 +134,24 @@ impl Applier {
     fn restore(&mut self) -> io::Result<()> {
         let form = {
             let view = self.state.view();
-            MarkerForm::of(view.marker()).map_err(io::Error::other)?
+            MarkerForm::from_marker(view.marker()).map_err(io::Error::other)?
         };
         let known = self.progress.levels.known;
-        form.level.admit(known).map_err(io::Error::other)?;
-        self.machine = Machine::restore(form.meta()).knowing(known);
-        self.progress.levels.applied(form.level);
+        form.level.check_supported(known).map_err(io::Error::other)?;
+        self.machine = Machine::restore(form.meta()).with_supported_level(known);
+        self.progress.levels.set_in_force(form.level);
         self.applied = form.applied();
         self.membership = form.membership().map_err(io::Error::other)?;
         self.membership_bytes = form.membership;
-        self.leased_in = form.leased_in;
+        self.lease_term = form.leased_in;
         self.publish_members(self.membership.log_id() != self.progress.members().log_id());
         self.publish_checks()?;
         self.publish(self.applied.map_or(0, |id| id.index()));
         Ok(())
     }
 
-    fn publish_members(&self, may_lack_one: bool) {
-        if may_lack_one {
+    fn publish_members(&self, may_have_removed_member: bool) {
+        if may_have_removed_member {
             self.progress.checks.send_modify(|checks| checks.removed_at = Some(Instant::now()));
         }
         *self.progress.membership.lock() = Arc::new(self.membership.clone());
@@ -158,10 +159,12 @@ impl Applier {
 
     /// Publishes the local check setting from the visible rows.
     fn publish_checks(&self) -> io::Result<()> {
-        let setting = LocalCheckSetting::of(&self.state.view()).map_err(io::Error::other)?;
+        let setting = LocalCheckSetting::load(&self.state.view()).map_err(io::Error::other)?;
         if setting != self.progress.checks.borrow().setting {
             let now = Some(Instant::now());
-            self.progress.checks.send_modify(|it| (it.setting, it.changed_at) = (setting, now));
+            self.progress
+                .checks
+                .send_modify(|checks| (checks.setting, checks.changed_at) = (setting, now));
         }
         Ok(())
     }
@@ -177,7 +180,7 @@ impl Applier {
         self.progress.lease_clock.store(meta.lease_clock.0, Ordering::Release);
         self.progress.position.store(meta.position.0, Ordering::Release);
         if let Some(level) = self.machine.level() {
-            self.progress.levels.applied(level);
+            self.progress.levels.set_in_force(level);
         }
         let term = self.applied.map_or(0, |id| id.committed_leader_id().term);
         self.progress.term.store(term, Ordering::Release);
@@ -185,7 +188,7 @@ impl Applier {
     }
 
     fn apply_chunk(&mut self, chunk: Chunk) -> io::Result<()> {
-        self.long = self.long.saturating_sub(chunk.len() as u32);
+        self.inline_backoff = self.inline_backoff.saturating_sub(chunk.len() as u32);
         for (entry, responder) in chunk {
             let applied = self.apply(entry, responder.is_some())?;
             if let Some(responder) = responder {
@@ -195,16 +198,16 @@ impl Applier {
         Ok(())
     }
 
-    fn apply(&mut self, mut entry: Entry, wanted: bool) -> io::Result<Applied> {
+    fn apply(&mut self, mut entry: Entry, wants_replies: bool) -> io::Result<Applied> {
         let mut changes = self.state.begin().map_err(io::Error::other)?;
-        let mut out = EntryOutput::new(self.events.clone(), wanted, false);
-        if let (Some(watch), Payload::Normal(proposal)) = (&self.watch, &mut entry.payload) {
-            watch.begin_entry(entry.log_id, decoded(proposal)?);
-            out.watch = Some(Arc::clone(watch));
+        let mut out = EntryOutput::new(self.events.clone(), wants_replies, false);
+        if let (Some(watchdog), Payload::Normal(proposal)) = (&self.watchdog, &mut entry.payload) {
+            watchdog.begin_entry(entry.log_id, decode_cached(proposal)?);
+            out.watchdog = Some(Arc::clone(watchdog));
         }
         let marker = self.evaluate(&mut changes, &mut entry, &mut out)?;
-        if let Some(watch) = &self.watch {
-            watch.end_entry(entry.log_id.index());
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.end_entry(entry.log_id.index());
         }
         changes.commit(marker);
         if out.sets_checks {
@@ -227,18 +230,18 @@ impl Applier {
         Ok(())
     }
 
-    fn try_apply(&mut self, entry: &mut Entry, wanted: bool) -> io::Result<Option<Applied>> {
-        if self.is_ahead || self.long > 0 || !is_short(entry)? {
+    fn try_apply(&mut self, entry: &mut Entry, wants_replies: bool) -> io::Result<Option<Applied>> {
+        if self.is_ahead || self.inline_backoff > 0 || !is_short(entry)? {
             return Ok(None);
         }
         let Some(mut changes) = self.state.try_begin() else { return Ok(None) };
-        let mut out = EntryOutput::new(self.events.clone(), wanted, true);
+        let mut out = EntryOutput::new(self.events.clone(), wants_replies, true);
         let marker = self.evaluate(&mut changes, entry, &mut out);
-        if !changes.takes_long() && !out.raised && changes.try_commit(marker?) {
+        if !changes.would_block() && !out.has_events && changes.try_commit(marker?) {
             return Ok(Some(self.publish_entry(entry.log_id, out)));
         }
         self.is_ahead = true;
-        self.long = LONG_ENTRIES;
+        self.inline_backoff = INLINE_BACKOFF_ENTRIES;
         Ok(None)
     }
 
@@ -250,37 +253,38 @@ impl Applier {
         out: &mut EntryOutput,
     ) -> io::Result<Marker> {
         let id = entry.log_id;
-        out.reported = Some(id) <= self.reported;
-        out.began = self.progress.timeline.is_some().then(Instant::now);
+        out.reported = Some(id) <= self.reported_up_to;
+        out.start = self.progress.timeline.is_some().then(Instant::now);
         match &mut entry.payload {
             Payload::Blank => {}
             Payload::Membership(membership) => {
                 self.membership_bytes = encode_membership(membership);
-                let removes = self.membership.nodes().any(|it| membership.get_node(it.0).is_none());
+                let removes =
+                    self.membership.nodes().any(|node| membership.get_node(node.0).is_none());
                 self.membership = StoredMembership::new(Some(id), membership.clone());
                 self.publish_members(removes);
             }
             Payload::Normal(proposal) => {
-                let mut core = decoded(proposal)?;
+                let mut core = decode_cached(proposal)?;
                 // The lease time since an entry of an earlier term belongs partly to another
                 // leader. It does not count, however this leader came to propose it.
                 let term = id.committed_leader_id().term;
-                if self.leased_in.replace(term) != Some(term) && core.lease_advance.0 > 0 {
+                if self.lease_term.replace(term) != Some(term) && core.lease_advance.0 > 0 {
                     Arc::make_mut(&mut core).lease_advance = DurationMs(0);
                 }
-                if Fault::DivergentReplica.is_planted() && out.wanted {
+                if Fault::DivergentReplica.is_planted() && out.wants_replies {
                     Arc::make_mut(&mut core).stamp.0 += 1;
                 }
-                if self.progress.awaited.has(id) {
-                    (out.wanted, out.awaited) = (true, Some(Arc::clone(&core)));
+                if self.progress.awaited_replies.contains(id) {
+                    (out.wants_replies, out.awaited) = (true, Some(Arc::clone(&core)));
                 }
                 let apply = || self.machine.apply(changes, LogIndex(id.index()), &core, out);
                 match catch_unwind(AssertUnwindSafe(apply)) {
                     Ok(Ok(())) => {}
                     // The inline apply is aborted. This is not a failure of the command.
-                    Ok(Err(error)) if changes.takes_long() => return Err(io::Error::other(error)),
-                    Ok(Err(ApplyError::Beyond(beyond))) => {
-                        self.progress.levels.stop(beyond);
+                    Ok(Err(error)) if changes.would_block() => return Err(io::Error::other(error)),
+                    Ok(Err(ApplyError::UnsupportedLevel(beyond))) => {
+                        self.progress.levels.record_unsupported(beyond);
                         return Err(io::Error::other(beyond));
                     }
                     Ok(Err(error)) => return Err(self.failure(id, &core, &error_chain(&error))),
@@ -288,7 +292,8 @@ impl Applier {
                 }
                 out.commands = core.commands.len();
                 let mut operations = core.commands.iter().map(|command| &command.operation);
-                out.sets_checks = operations.any(|it| matches!(it, Operation::SetLocalChecks(_)));
+                out.sets_checks =
+                    operations.any(|operation| matches!(operation, Operation::SetLocalChecks(_)));
             }
         }
         self.applied = Some(id);
@@ -297,46 +302,48 @@ impl Applier {
 
     /// Logs the command at which the state machine failed, and returns the error.
     #[cold]
-    fn failure(&self, id: LogId, core: &CoreEntry, why: &str) -> io::Error {
+    fn failure(&self, id: LogId, core: &CoreEntry, reason: &str) -> io::Error {
         let meta = self.machine.meta();
         let first = Position::new(meta.base, LogIndex(id.index()), 0);
-        let place = meta.position.0.checked_sub(first.0).map(|place| place as usize);
-        let named = self.watch.as_ref().zip(place);
-        let named = named.and_then(|(watch, at)| watch.name(id, core, at, format_args!("{why}")));
-        io::Error::other(match named {
-            Some(command) => format!("command {command} can't be applied: {why}"),
-            None => format!("entry {} can't be applied: {why}", id.index()),
+        let offset = meta.position.0.checked_sub(first.0).map(|offset| offset as usize);
+        let suspect = self.watchdog.as_ref().zip(offset);
+        let suspect = suspect.and_then(|(watchdog, offset)| {
+            watchdog.log_suspect(id, core, offset, format_args!("{reason}"))
+        });
+        io::Error::other(match suspect {
+            Some(command) => format!("command {command} can't be applied: {reason}"),
+            None => format!("entry {} can't be applied: {reason}", id.index()),
         })
     }
 
     /// Publishes the results of an entry whose rows are now visible. Returns the replies.
     fn publish_entry(&self, id: LogId, out: EntryOutput) -> Applied {
-        let EntryOutput { replies, costly, digest, notices, lease_due, raised, .. } = out;
-        if let Some(watch) = &self.watch {
-            watch.note_applied(id.index());
+        let EntryOutput { replies, costly, digest, notices, lease_due, has_events, .. } = out;
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.record_applied(id.index());
         }
         self.progress.commands.fetch_add(out.commands as u64, Ordering::Relaxed);
-        if raised && let Some(events) = &self.events {
+        if has_events && let Some(events) = &self.events {
             events.visible();
         }
         if let Some(digest) = digest {
             self.remember_digest(digest);
         }
-        if let (Some(timeline), Some(began)) = (&self.progress.timeline, out.began) {
-            let applied = Some((began, Instant::now()));
-            timeline.note(id.index()..id.index() + 1, |times| times.applied = applied);
+        if let (Some(timeline), Some(start)) = (&self.progress.timeline, out.start) {
+            let applied = Some((start, Instant::now()));
+            timeline.record(id.index()..id.index() + 1, |times| times.applied = applied);
         }
         if let Some(sink) = &self.events {
             out.key_notices
                 .into_iter()
-                .for_each(|(tenant, db, it)| sink.key_notice(&tenant, db, it));
+                .for_each(|(tenant, db, notice)| sink.key_notice(&tenant, db, notice));
         }
         self.publish(id.index());
         if let Some(due) = lease_due {
-            self.progress.note_lease_due(due);
+            self.progress.record_lease_due(due);
         }
-        if raised || !notices.is_empty() {
-            self.progress.waited.begin();
+        if has_events || !notices.is_empty() {
+            self.progress.follower_waiters.record_waiter();
         }
         if let Some(sink) = &self.events {
             notices.into_iter().for_each(|notice| sink.lease(notice));
@@ -345,19 +352,19 @@ impl Applier {
             }
         }
         if let Some(entry) = &out.awaited {
-            self.progress.awaited.deliver(id, entry, &replies);
+            self.progress.awaited_replies.deliver(id, entry, &replies);
         }
-        let took = out.first_began.map(|began| began.elapsed()).unwrap_or_default();
-        Applied { replies, costly, took }
+        let elapsed = out.first_command_start.map(|start| start.elapsed()).unwrap_or_default();
+        Applied { replies, costly, elapsed }
     }
 
     fn marker(&self, id: &LogId) -> Marker {
         let form = MarkerForm {
             meta: self.machine.meta().clone(),
-            applied: Some(parts(id)),
-            membership_at: self.membership.log_id().as_ref().map(parts),
+            applied: Some(log_id_to_parts(id)),
+            membership_at: self.membership.log_id().as_ref().map(log_id_to_parts),
             membership: self.membership_bytes.clone(),
-            leased_in: self.leased_in,
+            leased_in: self.lease_term,
             level: self.machine.level().unwrap_or(self.progress.levels.in_force()),
         };
         Marker { index: id.index(), rows: self.machine.meta().rows, opaque: form.encode() }
@@ -386,14 +393,14 @@ impl Applier {
         self.progress.digests.lock().clear();
         self.restore()?;
         if jumped && let Some(sink) = &self.events {
-            sink.jumped();
+            sink.snapshot_installed();
         }
         Ok(())
     }
 }
 
 /// Decodes a proposal's entry, and caches it in the proposal.
-fn decoded(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
+fn decode_cached(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
     if let Some(entry) = &proposal.entry {
         return Ok(Arc::clone(entry));
     }
@@ -406,10 +413,11 @@ fn decoded(proposal: &mut Proposal) -> io::Result<Arc<CoreEntry>> {
 fn is_short(entry: &mut Entry) -> io::Result<bool> {
     match &mut entry.payload {
         Payload::Blank => Ok(true),
-        Payload::Normal(proposal) if proposal.bytes.len() <= SHORT_BYTES => {
-            let entry = decoded(proposal)?;
+        Payload::Normal(proposal) if proposal.bytes.len() <= SHORT_ENTRY_BYTES_MAX => {
+            let entry = decode_cached(proposal)?;
             let is_short = |command: &Arc<Command>| command.operation.is_short();
-            Ok(entry.commands.len() <= SHORT_COMMANDS && entry.commands.iter().all(is_short))
+            Ok(entry.commands.len() <= SHORT_ENTRY_COMMANDS_MAX
+                && entry.commands.iter().all(is_short))
         }
         Payload::Normal(_) | Payload::Membership(_) => Ok(false),
     }
@@ -418,60 +426,60 @@ fn is_short(entry: &mut Entry) -> io::Result<bool> {
 /// Collects an entry's replies for its proposer, and forwards events.
 #[derive(Default)]
 struct EntryOutput {
-    wanted: bool,
+    wants_replies: bool,
     /// The entry, if callers of this follower wait for its replies.
     awaited: Option<Arc<CoreEntry>>,
     replies: Vec<Reply>,
     costly: Vec<(usize, Work)>,
     /// When the first and the latest command began, if replies are wanted.
-    first_began: Option<Instant>,
-    command_began: Option<Instant>,
+    first_command_start: Option<Instant>,
+    command_start: Option<Instant>,
     commands: usize,
     digest: Option<(Position, StateDigest)>,
     notices: Vec<LeaseNotice>,
     key_notices: Vec<(TenantId, u8, KeyNotice)>,
     logins: Vec<(TenantId, SubjectId, LoginEvent)>,
     lease_due: Option<LeaseMs>,
-    began: Option<Instant>,
+    start: Option<Instant>,
     /// Whether the entry may have changed the local check setting. Never true for a short entry.
     sets_checks: bool,
     /// Whether the entry raised any events.
-    raised: bool,
+    has_events: bool,
     /// Whether the events were reported before.
     reported: bool,
     /// Whether the entry is applied inline. It may then be aborted, so events are not forwarded.
-    short: bool,
+    is_inline: bool,
     events: Option<Arc<dyn EventSink>>,
-    watch: Option<Arc<ApplyWatch>>,
+    watchdog: Option<Arc<ApplyWatchdog>>,
 }
 
 impl EntryOutput {
-    fn new(events: Option<Arc<dyn EventSink>>, wanted: bool, short: bool) -> Self {
-        Self { events, wanted, short, ..Self::default() }
+    fn new(events: Option<Arc<dyn EventSink>>, wants_replies: bool, is_inline: bool) -> Self {
+        Self { events, wants_replies, is_inline, ..Self::default() }
     }
 }
 
 impl Replies for EntryOutput {
-    fn wanted(&self) -> bool {
-        self.wanted
+    fn wants_replies(&self) -> bool {
+        self.wants_replies
     }
 
-    fn begin_command(&mut self, place: usize) {
-        if let Some(watch) = &self.watch {
-            watch.begin_command(place);
+    fn begin_command(&mut self, offset: usize) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.begin_command(offset);
         }
-        self.command_began = self.wanted.then(Instant::now);
-        self.first_began = self.first_began.or(self.command_began);
+        self.command_start = self.wants_replies.then(Instant::now);
+        self.first_command_start = self.first_command_start.or(self.command_start);
     }
 
-    fn reply(&mut self, place: usize, reply: Reply) {
-        debug_assert_eq!(place, self.replies.len(), "replies come in the order of the commands");
+    fn reply(&mut self, offset: usize, reply: Reply) {
+        debug_assert_eq!(offset, self.replies.len(), "replies come in the order of the commands");
         self.replies.push(reply);
     }
 
-    fn costly(&mut self, place: usize, work: Work) {
-        let took = self.command_began.map(|began| began.elapsed()).unwrap_or_default();
-        self.costly.push((place, timed_work(work, took)));
+    fn report_work(&mut self, offset: usize, work: Work) {
+        let took = self.command_start.map(|start| start.elapsed()).unwrap_or_default();
+        self.costly.push((offset, timed_work(work, took)));
     }
 
     fn digest(&mut self, position: Position, digest: StateDigest) {
@@ -479,9 +487,9 @@ impl Replies for EntryOutput {
     }
 
     fn event(&mut self, event: Event) {
-        self.raised = true;
+        self.has_events = true;
         // An erasure must not be missed, and may be repeated.
-        let sink = self.events.as_ref().filter(|_| !self.short);
+        let sink = self.events.as_ref().filter(|_| !self.is_inline);
         if let Some(sink) = sink.filter(|_| !self.reported || event.erases) {
             sink.event(event);
         }
@@ -490,7 +498,7 @@ impl Replies for EntryOutput {
     fn login(&mut self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         let sink = self.events.as_ref().filter(|_| !self.reported);
         match sink {
-            Some(_) if self.short => {
+            Some(_) if self.is_inline => {
                 self.logins.push((tenant.clone(), subject.clone(), event));
             }
             Some(sink) => sink.login(tenant, subject, event),

@@ -31,43 +31,43 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk::{Disk, DiskFile};
 use parking_lot::Mutex;
 
-use super::applied_note::AppliedNote;
+use super::applied_file::AppliedFile;
 use super::skipped_commands::is_placeholder;
 use crate::types::LogId;
 use crate::types::command_id::{CommandId, CommandSummary};
 
-const APPLYING: &str = "APPLYING";
+const APPLYING_FILE_NAME: &str = "APPLYING";
 
 /// Interval at which the watchdog polls the current command.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Poll interval during a replay. A command can exhaust memory within a tenth of a second.
-const REPLAY_LOOK_EVERY: Duration = Duration::from_millis(5);
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A command is logged if the process grows by this much while it runs.
-const GROWTH_MIB: u64 = 64;
+const MEMORY_GROWTH_THRESHOLD_MIB: u64 = 64;
 /// A command is logged if it runs for this long.
-const LONG: Duration = Duration::from_secs(5);
+const SLOW_COMMAND_THRESHOLD: Duration = Duration::from_secs(5);
 /// Interval at which a command that is still running is logged again.
-const REPEAT_AFTER: Duration = Duration::from_secs(60);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks the command that the apply thread is running, and logs it if it may stop the node.
-pub(crate) struct ApplyWatch {
+pub(crate) struct ApplyWatchdog {
     cluster: ClusterId,
     entry: Mutex<Option<WatchedEntry>>,
-    place: AtomicUsize,
+    offset: AtomicUsize,
     /// Whether `replay` is set. Reading this takes no lock.
     is_replaying: AtomicBool,
-    replay: Mutex<Option<ReplayNote>>,
-    applied: AppliedNote,
+    replay: Mutex<Option<ReplayCursor>>,
+    applied: AppliedFile,
 }
 
 struct WatchedEntry {
     id: LogId,
     core: Arc<CoreEntry>,
     /// Whether one of the entry's commands has been logged as a suspect.
-    is_named: bool,
+    is_logged: bool,
 }
 
-impl ApplyWatch {
+impl ApplyWatchdog {
     /// Starts the watchdog thread, which exits when the watchdog is dropped. `replay_upto` is the
     /// last log index, if the state hasn't applied it.
     pub(crate) fn start(
@@ -82,35 +82,35 @@ impl ApplyWatch {
     }
 
     fn new(dir: &DataDir, cluster: ClusterId, replay_upto: Option<u64>) -> Self {
-        let replay = ReplayNote::open(dir, replay_upto);
+        let replay = ReplayCursor::open(dir, replay_upto);
         Self {
             cluster,
             entry: Mutex::default(),
-            place: AtomicUsize::new(0),
+            offset: AtomicUsize::new(0),
             is_replaying: AtomicBool::new(replay.is_some()),
-            applied: AppliedNote::open(dir, replay.is_some()),
+            applied: AppliedFile::open(dir, replay.is_some()),
             replay: Mutex::new(replay),
         }
     }
 
     pub(crate) fn begin_entry(&self, id: LogId, core: Arc<CoreEntry>) {
         let mut entry = self.entry.lock();
-        self.place.store(0, Ordering::Relaxed);
-        *entry = Some(WatchedEntry { id, core, is_named: false });
+        self.offset.store(0, Ordering::Relaxed);
+        *entry = Some(WatchedEntry { id, core, is_logged: false });
     }
 
     #[inline]
-    pub(crate) fn begin_command(&self, place: usize) {
-        self.place.store(place, Ordering::Relaxed);
+    pub(crate) fn begin_command(&self, offset: usize) {
+        self.offset.store(offset, Ordering::Relaxed);
         if self.is_replaying.load(Ordering::Relaxed) {
-            self.note_command(place);
+            self.record_command(offset);
         }
     }
 
     /// Records that the state machine has finished the entry at `index`.
     pub(crate) fn end_entry(&self, index: u64) {
         let ended = self.entry.lock().take();
-        if ended.is_some_and(|entry| entry.is_named) {
+        if ended.is_some_and(|entry| entry.is_logged) {
             tracing::warn!(
                 index,
                 "this node has applied the entry of that command: if the node keeps running, \
@@ -119,17 +119,17 @@ impl ApplyWatch {
         }
         if self.is_replaying.load(Ordering::Relaxed) {
             let mut replay = self.replay.lock();
-            replay.iter_mut().for_each(|note| note.write(None));
-            if let Some(note) = replay.take_if(|note| index >= note.upto) {
+            replay.iter_mut().for_each(|cursor| cursor.write(None));
+            if let Some(cursor) = replay.take_if(|cursor| index >= cursor.last_index) {
                 self.is_replaying.store(false, Ordering::Relaxed);
                 // If the removal fails, the next start only makes a few extra writes.
-                let _ = note.disk.remove(&note.path);
+                let _ = cursor.disk.remove(&cursor.path);
             }
         }
     }
 
     /// Records that the entry at `index` has taken effect. Call this before sending its replies.
-    pub(crate) fn note_applied(&self, index: u64) {
+    pub(crate) fn record_applied(&self, index: u64) {
         self.applied.advance(index, self.is_replaying.load(Ordering::Relaxed));
     }
 
@@ -139,44 +139,46 @@ impl ApplyWatch {
     }
 
     #[cold]
-    fn note_command(&self, place: usize) {
+    fn record_command(&self, offset: usize) {
         let mut replay = self.replay.lock();
         let entry = self.entry.lock();
-        let (Some(note), Some(watched)) = (&mut *replay, &*entry) else { return };
-        let Some(command) = watched.core.commands.get(place) else { return };
+        let (Some(cursor), Some(watched)) = (&mut *replay, &*entry) else { return };
+        let Some(command) = watched.core.commands.get(offset) else { return };
         let id = watched.id;
-        let at = (watched.id.index(), place as u64);
-        note.write((note.is_of_all || !command.operation.is_short()).then_some(at));
-        if note.earlier == Some(at) && !is_placeholder(command) {
+        let location = (watched.id.index(), offset as u64);
+        cursor.write(
+            (cursor.records_short_commands || !command.operation.is_short()).then_some(location),
+        );
+        if cursor.previous_stop == Some(location) && !is_placeholder(command) {
             drop(entry);
-            self.name_running(id, place, format_args!("the previous start ended while it ran"));
+            self.log_if_running(id, offset, format_args!("the previous start ended while it ran"));
         }
     }
 
     fn running(&self) -> Option<(LogId, usize)> {
         let entry = self.entry.lock();
-        entry.as_ref().map(|entry| (entry.id, self.place.load(Ordering::Relaxed)))
+        entry.as_ref().map(|entry| (entry.id, self.offset.load(Ordering::Relaxed)))
     }
 
     /// Logs a command, unless its entry has been applied meanwhile.
-    fn name_running(&self, id: LogId, place: usize, why: fmt::Arguments<'_>) {
+    fn log_if_running(&self, id: LogId, offset: usize, reason: fmt::Arguments<'_>) {
         if let Some(entry) = self.entry.lock().as_mut().filter(|entry| entry.id == id) {
-            entry.is_named = true;
-            self.name(id, &entry.core, place, why);
+            entry.is_logged = true;
+            self.log_suspect(id, &entry.core, offset, reason);
         }
     }
 
     /// Logs a command that may stop this node, and returns its id.
-    pub(crate) fn name(
+    pub(crate) fn log_suspect(
         &self,
         entry: LogId,
         core: &CoreEntry,
-        place: usize,
-        why: fmt::Arguments<'_>,
+        offset: usize,
+        reason: fmt::Arguments<'_>,
     ) -> Option<CommandId> {
-        let id = CommandId::new(self.cluster, entry, place);
-        CommandSummary::of(id, core.commands.get(place)?).log(format_args!(
-            "a command may stop this node: {why}. If the other nodes stop at it too, see \
+        let id = CommandId::new(self.cluster, entry, offset);
+        CommandSummary::new(id, core.commands.get(offset)?).log(format_args!(
+            "a command may stop this node: {reason}. If the other nodes stop at it too, see \
              docs/operate/skip-a-command.md"
         ));
         self.applied.stop_at(entry.index(), self.is_replaying.load(Ordering::Relaxed));
@@ -185,46 +187,56 @@ impl ApplyWatch {
 }
 
 /// The `APPLYING` file, which holds the current command's log index and offset, or zeros.
-struct ReplayNote {
+struct ReplayCursor {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
     /// The last entry of the replay.
-    upto: u64,
+    last_index: u64,
     /// The command at which the previous start ended.
-    earlier: Option<(u64, u64)>,
+    previous_stop: Option<(u64, u64)>,
     /// The command in the file.
-    noted: Option<(u64, u64)>,
+    stored: Option<(u64, u64)>,
     /// Whether short commands are recorded, too.
-    is_of_all: bool,
+    records_short_commands: bool,
 }
 
-impl ReplayNote {
-    fn open(dir: &DataDir, upto: Option<u64>) -> Option<Self> {
+impl ReplayCursor {
+    fn open(dir: &DataDir, last_index: Option<u64>) -> Option<Self> {
         let disk = Arc::clone(dir.disk());
-        let path = dir.path().join(APPLYING);
-        let Some(upto) = upto else {
+        let path = dir.path().join(APPLYING_FILE_NAME);
+        let Some(last_index) = last_index else {
             // The file usually doesn't exist.
             let _ = disk.remove(&path);
             return None;
         };
-        let is_of_all = disk.exists(&path).unwrap_or(false);
+        let records_short_commands = disk.exists(&path).unwrap_or(false);
         let file = disk.open_or_create(&path).ok();
         let bytes = file.as_ref().and_then(|file| file.read_all().ok()).unwrap_or_default();
-        let earlier = match bytes.as_chunks::<8>() {
-            ([index, place], []) => Some((u64::from_be_bytes(*index), u64::from_be_bytes(*place))),
+        let previous_stop = match bytes.as_chunks::<8>() {
+            ([index, offset], []) => {
+                Some((u64::from_be_bytes(*index), u64::from_be_bytes(*offset)))
+            }
             _ => None,
         };
-        Some(Self { disk, path, file, upto, earlier, noted: earlier, is_of_all })
+        Some(Self {
+            disk,
+            path,
+            file,
+            last_index,
+            previous_stop,
+            stored: previous_stop,
+            records_short_commands,
+        })
     }
 
-    fn write(&mut self, at: Option<(u64, u64)>) {
-        let changed = std::mem::replace(&mut self.noted, at) != at;
+    fn write(&mut self, location: Option<(u64, u64)>) {
+        let changed = std::mem::replace(&mut self.stored, location) != location;
         if changed && let Some(file) = &self.file {
             // The entry at index 0 has no commands.
-            let (index, place) = at.unwrap_or_default();
+            let (index, offset) = location.unwrap_or_default();
             // A full disk must not stop the replay.
-            let _ = file.write_at([index, place].map(u64::to_be_bytes).as_flattened(), 0);
+            let _ = file.write_at([index, offset].map(u64::to_be_bytes).as_flattened(), 0);
         }
     }
 }
@@ -232,53 +244,54 @@ impl ReplayNote {
 /// The time and memory that a command has used since the watchdog first saw it.
 struct CommandCost {
     command: (LogId, usize),
-    first_mib: u64,
+    baseline_mib: u64,
     /// The sum of the poll intervals, which excludes time when the process was suspended.
     time: Duration,
-    named_at: Option<Duration>,
+    logged_at: Option<Duration>,
 }
 
 impl CommandCost {
     /// Adds one poll interval. Returns the memory growth in MiB if the command must be logged now.
-    fn add(&mut self, pause: Duration, resident_mib: u64) -> Option<u64> {
-        self.time += pause;
-        let grown = resident_mib.saturating_sub(self.first_mib);
-        let is_due = match self.named_at {
-            Some(named_at) => self.time >= named_at + REPEAT_AFTER,
-            None => self.time >= LONG || grown >= GROWTH_MIB,
+    fn add(&mut self, interval: Duration, resident_mib: u64) -> Option<u64> {
+        self.time += interval;
+        let growth = resident_mib.saturating_sub(self.baseline_mib);
+        let is_due = match self.logged_at {
+            Some(logged_at) => self.time >= logged_at + LOG_REPEAT_INTERVAL,
+            None => self.time >= SLOW_COMMAND_THRESHOLD || growth >= MEMORY_GROWTH_THRESHOLD_MIB,
         };
         is_due.then(|| {
-            self.named_at = Some(self.time);
-            grown
+            self.logged_at = Some(self.time);
+            growth
         })
     }
 }
 
-fn watch_until_dropped(watch: &Weak<ApplyWatch>) {
+fn watch_until_dropped(watch: &Weak<ApplyWatchdog>) {
     let mut cost = None::<CommandCost>;
-    let mut pause = Duration::ZERO;
+    let mut interval = Duration::ZERO;
     while let Some(watch) = watch.upgrade() {
         match (watch.running(), &mut cost) {
             (Some(command), Some(cost)) if cost.command == command => {
-                if let Some(mib) = cost.add(pause, resident_mib()) {
+                if let Some(mib) = cost.add(interval, resident_mib()) {
                     let ms = cost.time.as_millis();
-                    let why = format_args!("it has taken {ms} ms and {mib} MiB of memory so far");
-                    watch.name_running(command.0, command.1, why);
+                    let reason =
+                        format_args!("it has taken {ms} ms and {mib} MiB of memory so far");
+                    watch.log_if_running(command.0, command.1, reason);
                 }
             }
             (running, _) => {
                 cost = running.map(|command| {
-                    let first_mib = resident_mib();
+                    let baseline_mib = resident_mib();
                     let time = Duration::ZERO;
-                    CommandCost { command, first_mib, time, named_at: None }
+                    CommandCost { command, baseline_mib, time, logged_at: None }
                 });
             }
         }
         watch.applied.write();
         let is_replaying = watch.is_replaying.load(Ordering::Relaxed);
-        pause = if is_replaying { REPLAY_LOOK_EVERY } else { CHECK_EVERY };
+        interval = if is_replaying { REPLAY_POLL_INTERVAL } else { POLL_INTERVAL };
         drop(watch);
-        std::thread::sleep(pause);
+        std::thread::sleep(interval);
     }
 }
 
@@ -295,13 +308,13 @@ mod tests {
 
     use jeton_core::command::{Command, Operation, Presented, Touch};
     use jeton_core::ids::{DurationMs, SecretDigest, UnixMs};
-    use jeton_storage::data_dir::Expect;
+    use jeton_storage::data_dir::ExpectedOwner;
     use jeton_storage::disk::MemDisk;
 
     use super::*;
     use crate::types::log_id;
 
-    const LAST: u64 = 9;
+    const LAST_INDEX: u64 = 9;
 
     /// Replays entries with one short and one long command each, and simulates a crash at `end`.
     /// Returns the first logged suspect of each entry.
@@ -310,40 +323,40 @@ mod tests {
         let command = |operation| Arc::new(Command { tenant: None, request: None, operation });
         let commands = vec![command(short), command(Operation::DigestAt)];
         let core = Arc::new(CoreEntry { stamp: UnixMs(1), lease_advance: DurationMs(0), commands });
-        let watch = ApplyWatch::new(dir, ClusterId([1; 16]), Some(LAST));
-        let mut named = Vec::new();
-        for index in 1..=LAST + 1 {
+        let watch = ApplyWatchdog::new(dir, ClusterId([1; 16]), Some(LAST_INDEX));
+        let mut logged = Vec::new();
+        for index in 1..=LAST_INDEX + 1 {
             watch.begin_entry(log_id(1, 1, index), Arc::clone(&core));
-            let is_named = || watch.entry.lock().as_ref().unwrap().is_named;
-            for place in 0..2 {
-                let before = is_named();
-                watch.begin_command(place);
-                named.extend((is_named() && !before).then_some((index, place)));
-                if end == Some((index, place)) {
-                    return named;
+            let is_logged = || watch.entry.lock().as_ref().unwrap().is_logged;
+            for offset in 0..2 {
+                let before = is_logged();
+                watch.begin_command(offset);
+                logged.extend((is_logged() && !before).then_some((index, offset)));
+                if end == Some((index, offset)) {
+                    return logged;
                 }
             }
             watch.end_entry(index);
         }
-        named
+        logged
     }
 
     fn dir(disk: &MemDisk) -> DataDir {
-        DataDir::open(Arc::new(disk.clone()), Path::new("/data"), Expect::default()).unwrap()
+        DataDir::open(Arc::new(disk.clone()), Path::new("/data"), ExpectedOwner::default()).unwrap()
     }
 
     #[test]
-    fn a_command_that_ends_the_process_is_named_by_the_next_start_and_no_other() {
+    fn next_start_logs_only_the_command_that_crashed() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((7, 1))), []);
         assert_eq!(replay(&dir, Some((7, 1))), [(7, 1)]);
         assert_eq!(replay(&dir, None), [(7, 1)]);
-        assert!(!dir.disk().exists(&dir.path().join(APPLYING)).unwrap());
+        assert!(!dir.disk().exists(&dir.path().join(APPLYING_FILE_NAME)).unwrap());
         assert_eq!(replay(&dir, None), []);
     }
 
     #[test]
-    fn a_short_command_is_named_one_start_later_and_not_the_command_before_it() {
+    fn crashing_short_command_is_logged_one_start_later() {
         let dir = dir(&MemDisk::new());
         assert_eq!(replay(&dir, Some((7, 0))), []);
         assert_eq!(replay(&dir, Some((7, 0))), []);
@@ -351,14 +364,14 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_after_the_replay_accuses_no_command() {
+    fn kill_after_replay_logs_no_suspect() {
         let dir = dir(&MemDisk::new());
-        assert_eq!(replay(&dir, Some((LAST + 1, 1))), []);
+        assert_eq!(replay(&dir, Some((LAST_INDEX + 1, 1))), []);
         assert_eq!(replay(&dir, None), []);
     }
 
     #[test]
-    fn a_replay_needs_no_room_on_the_disk() {
+    fn replay_succeeds_on_full_disk() {
         let disk = MemDisk::new();
         let dir = dir(&disk);
         disk.limit(Some(0));
@@ -366,16 +379,16 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_named_for_its_time_or_its_memory_and_then_once_a_minute() {
-        let named_after = |mib_a_second: u64| {
+    fn slow_or_memory_heavy_command_is_logged_once_a_minute() {
+        let logged_after = |mib_per_second: u64| {
             let command = (log_id(1, 1, 1), 0);
             let mut cost =
-                CommandCost { command, first_mib: 500, time: Duration::ZERO, named_at: None };
+                CommandCost { command, baseline_mib: 500, time: Duration::ZERO, logged_at: None };
             let second = Duration::from_secs(1);
-            let named = (1..130).filter(|s| cost.add(second, 500 + s * mib_a_second).is_some());
-            named.collect::<Vec<u64>>()
+            let logged = (1..130).filter(|s| cost.add(second, 500 + s * mib_per_second).is_some());
+            logged.collect::<Vec<u64>>()
         };
-        assert_eq!(named_after(0), [5, 65, 125]);
-        assert_eq!(named_after(32), [2, 62, 122]);
+        assert_eq!(logged_after(0), [5, 65, 125]);
+        assert_eq!(logged_after(32), [2, 62, 122]);
     }
 }

@@ -12,33 +12,38 @@ use jeton_core::reply::Reply;
 use parking_lot::Mutex;
 
 use crate::types::LogId;
-use crate::types::reply_sink::CommandPlace;
+use crate::types::reply_sink::CommandLocation;
 
 /// Maximum number of awaited entries. A node that lags further won't apply before its leader.
-const ENTRIES_MAX: usize = 256;
+const AWAITED_ENTRIES_MAX: usize = 256;
 
 /// Receives a reply on the apply thread. Must not block.
-pub(crate) type Deliver = Box<dyn FnOnce(Reply) + Send>;
+pub(crate) type ReplyCallback = Box<dyn FnOnce(Reply) + Send>;
 
 /// A command's offset in its entry, its request id, and its reply callback.
-type Awaited = (usize, RequestId, Deliver);
+type ReplyWaiter = (usize, RequestId, ReplyCallback);
 
 /// The callers that wait for commands of entries that this node has not applied yet.
 #[derive(Default)]
-pub(crate) struct AwaitedReplies(Mutex<BTreeMap<LogId, Vec<Awaited>>>);
+pub(crate) struct AwaitedReplies(Mutex<BTreeMap<LogId, Vec<ReplyWaiter>>>);
 
 impl AwaitedReplies {
     /// Registers a callback for the reply to the command at `location`, if its request id matches.
-    pub(crate) fn expect(&self, at: CommandPlace, request: RequestId, deliver: Deliver) {
+    pub(crate) fn register(
+        &self,
+        location: CommandLocation,
+        request: RequestId,
+        deliver: ReplyCallback,
+    ) {
         let mut awaited = self.0.lock();
-        awaited.entry(at.entry).or_default().push((at.place, request, deliver));
-        if awaited.len() > ENTRIES_MAX {
+        awaited.entry(location.entry).or_default().push((location.offset, request, deliver));
+        if awaited.len() > AWAITED_ENTRIES_MAX {
             awaited.pop_first();
         }
     }
 
     /// Whether a caller waits for a reply of this entry.
-    pub(crate) fn has(&self, id: LogId) -> bool {
+    pub(crate) fn contains(&self, id: LogId) -> bool {
         self.0.lock().contains_key(&id)
     }
 
@@ -49,11 +54,11 @@ impl AwaitedReplies {
             *awaited = awaited.split_off(&id);
             awaited.remove(&id).unwrap_or_default()
         };
-        for (place, request, deliver) in callers {
+        for (offset, request, deliver) in callers {
             // This node may skip a command that the leader doesn't.
-            let found = entry.commands.get(place).and_then(|command| command.request.as_ref());
+            let found = entry.commands.get(offset).and_then(|command| command.request.as_ref());
             // Commands beyond the entry's budget have no reply: the leader proposes them again.
-            if let Some(reply) = replies.get(place)
+            if let Some(reply) = replies.get(offset)
                 && found.is_some_and(|found| found.id == request)
             {
                 deliver(reply.clone());

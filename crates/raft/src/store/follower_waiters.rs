@@ -8,37 +8,38 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Maximum delay of a commit notice or a throttled append.
-pub(crate) const HOLD: Duration = Duration::from_millis(2);
+pub(crate) const APPEND_DELAY: Duration = Duration::from_millis(2);
 
 /// Tracks whether any request is waiting for this node's followers to apply.
 #[derive(Default)]
-pub(crate) struct FollowerWaiters(Mutex<WaitersNow>);
+pub(crate) struct FollowerWaiters(Mutex<WaiterState>);
 
 #[derive(Default)]
-struct WaitersNow {
+struct WaiterState {
     /// No notice is delayed before this time, because the awaited entry may not be committed yet.
-    until: Option<Instant>,
+    active_until: Option<Instant>,
     /// Replication streams that delay a notice.
-    holding: Vec<Waker>,
+    wakers: Vec<Waker>,
 }
 
 impl FollowerWaiters {
     /// Records that a request has started waiting, and wakes the delayed streams.
-    pub(crate) fn begin(&self) {
-        let mut now = self.0.lock();
-        now.until = Some(Instant::now() + HOLD);
-        let holding = std::mem::take(&mut now.holding);
-        drop(now);
-        holding.into_iter().for_each(Waker::wake);
+    pub(crate) fn record_waiter(&self) {
+        let mut state = self.0.lock();
+        state.active_until = Some(Instant::now() + APPEND_DELAY);
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
     }
 
     /// Returns whether any request is waiting. If not, `stream` is woken when that changes.
-    pub(crate) fn now(&self, stream: &Waker) -> bool {
-        let mut now = self.0.lock();
-        let waited = now.until.is_some_and(|until| Instant::now() < until);
-        if !waited && !now.holding.iter().any(|held| held.will_wake(stream)) {
-            now.holding.push(stream.clone());
+    pub(crate) fn has_waiters(&self, stream: &Waker) -> bool {
+        let mut state = self.0.lock();
+        let is_active =
+            state.active_until.is_some_and(|active_until| Instant::now() < active_until);
+        if !is_active && !state.wakers.iter().any(|waker| waker.will_wake(stream)) {
+            state.wakers.push(stream.clone());
         }
-        waited
+        is_active
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use jeton_core::level::{BeyondLevel, Level};
+use jeton_core::level::{Level, UnsupportedLevel};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -14,7 +14,7 @@ pub(crate) struct Levels {
     /// Notified when a member has reported which level it knows.
     pub(crate) reported: Notify,
     /// Set if this node had to stop because it doesn't know the level in force.
-    beyond: Mutex<Option<BeyondLevel>>,
+    unsupported: Mutex<Option<UnsupportedLevel>>,
 }
 
 impl Default for Levels {
@@ -30,7 +30,7 @@ impl Levels {
             known,
             in_force: AtomicU32::new(0),
             reported: Notify::new(),
-            beyond: Mutex::default(),
+            unsupported: Mutex::default(),
         }
     }
 
@@ -40,17 +40,17 @@ impl Levels {
     }
 
     /// Sets the level in force after an entry or a state was applied.
-    pub(crate) fn applied(&self, level: Level) {
+    pub(crate) fn set_in_force(&self, level: Level) {
         self.in_force.store(level.0, Ordering::Release);
     }
 
     /// Records why this node can't continue: consensus only reports that it stopped.
-    pub(crate) fn stop(&self, beyond: BeyondLevel) {
-        *self.beyond.lock() = Some(beyond);
+    pub(crate) fn record_unsupported(&self, unsupported: UnsupportedLevel) {
+        *self.unsupported.lock() = Some(unsupported);
     }
 
     /// Returns the error if this node stopped because it doesn't support the level in force.
-    pub(crate) fn beyond(&self) -> Option<BeyondLevel> {
-        *self.beyond.lock()
+    pub(crate) fn unsupported(&self) -> Option<UnsupportedLevel> {
+        *self.unsupported.lock()
     }
 }

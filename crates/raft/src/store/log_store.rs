@@ -30,7 +30,7 @@ use tokio::time::Instant;
 
 use super::skipped_commands::SkippedCommands;
 use super::timeline::Timeline;
-use crate::types::durations::Durations;
+use crate::types::durations::DurationHistogram;
 use crate::types::encoding::{
     decode_log_id, decode_record, decode_record_header, decode_vote, encode_log_id, encode_record,
     encode_vote,
@@ -41,7 +41,7 @@ use crate::types::{Entry, LogId, Payload, TypeConfig, Vote};
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Capacity of the cache of decoded entries. Evicted entries are decoded again when applied.
-const DECODED_MAX: usize = 4_096;
+const DECODED_CACHE_CAPACITY: usize = 4_096;
 
 /// openraft's log storage. Clones share the same log.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ pub struct LogStore {
     log: RaftLog,
     shared: Arc<Mutex<Shared>>,
     /// The latency of appends, including the fsync.
-    pub(crate) durations: Arc<Durations>,
+    pub(crate) durations: Arc<DurationHistogram>,
     /// The write times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<Timeline>>,
     /// The commands that this node skips, if there are any.
@@ -101,7 +101,7 @@ impl LogStore {
             let found = shared.decoded.binary_search_by_key(&index, |(id, _)| id.index());
             proposal.entry = found
                 .ok()
-                .and_then(|at| shared.decoded.get(at))
+                .and_then(|slot| shared.decoded.get(slot))
                 .filter(|(id, _)| *id == entry.log_id)
                 .map(|(_, decoded)| Arc::clone(decoded));
         }
@@ -109,14 +109,15 @@ impl LogStore {
     }
 
     /// Returns the persisted vote. openraft sends no vote before it is visible here.
-    pub(crate) fn held_vote(&self) -> Option<Vote> {
+    pub(crate) fn persisted_vote(&self) -> Option<Vote> {
         self.shared.lock().vote
     }
 
     /// Returns the id of the entry `distance` entries before the last, if it can be read.
-    pub(crate) fn id_before_last(&self, entries: u64) -> Option<LogId> {
+    pub(crate) fn id_before_last(&self, distance: u64) -> Option<LogId> {
         let state = self.log.state();
-        let index = state.last?.checked_sub(entries).filter(|index| Some(*index) >= state.first)?;
+        let index =
+            state.last?.checked_sub(distance).filter(|index| Some(*index) >= state.first)?;
         let records = self.log.read(index, index + 1, READ_BYTES_MAX).ok()?;
         let (index, record) = records.first()?;
         decode_record_header(*index, record).ok().map(|(_, id)| id)
@@ -160,10 +161,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let (mut from, to) = bounds(&range);
         let mut all = Vec::new();
         while from < to {
-            let some = self.entries(from, to)?;
-            let Some(last) = some.last() else { break };
+            let batch = self.entries(from, to)?;
+            let Some(last) = batch.last() else { break };
             from = last.log_id.index() + 1;
-            all.extend(some);
+            all.extend(batch);
         }
         Ok(all)
     }
@@ -190,14 +191,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
             }
             match store.entries(from, to) {
                 Err(error) => Some((vec![Err(error)], None)),
-                Ok(some) => {
-                    let next = some.last()?.log_id.index() + 1;
+                Ok(batch) => {
+                    let next = batch.last()?.log_id.index() + 1;
                     let mut shared = store.shared.lock();
                     while shared.decoded.front().is_some_and(|(id, _)| id.index() < next) {
                         shared.decoded.pop_front();
                     }
                     drop(shared);
-                    Some((some.into_iter().map(Ok).collect(), Some((store, next, to))))
+                    Some((batch.into_iter().map(Ok).collect(), Some((store, next, to))))
                 }
             }
         });
@@ -262,7 +263,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             if let Some(decoded) = proposal.entry {
                 let mut shared = self.shared.lock();
-                if shared.decoded.len() >= DECODED_MAX {
+                if shared.decoded.len() >= DECODED_CACHE_CAPACITY {
                     shared.decoded.pop_front();
                 }
                 shared.decoded.push_back((entry.log_id, decoded));
@@ -277,15 +278,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.log.append(first, records, Box::new(|_| {}));
             return Ok(());
         }
-        let asked = Instant::now();
+        let start = Instant::now();
         let durations = Arc::clone(&self.durations);
         let timeline = self.timeline.clone();
         let indexes = first..first + records.len() as u64;
         let done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
-            durations.add(asked.elapsed());
+            durations.add(start.elapsed());
             if let Some(timeline) = timeline {
-                let written = Some((asked, Instant::now()));
-                timeline.note(indexes, |times| times.written = written);
+                let written = Some((start, Instant::now()));
+                timeline.record(indexes, |times| times.written = written);
             }
             callback.io_completed(result.map_err(io::Error::other));
         });
@@ -319,7 +320,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 /// A completion callback for the log, and the future that waits for it.
-fn completion() -> (jeton_storage::log::Done, impl Future<Output = io::Result<()>> + Send) {
+fn completion() -> (jeton_storage::log::WriteCallback, impl Future<Output = io::Result<()>> + Send)
+{
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |result: Result<(), jeton_storage::log::LogError>| {
         // The receiver is gone if the node is stopping.

@@ -50,9 +50,9 @@ pub(crate) struct Progress {
     /// The state for local checks. Updated before `membership` and `applied`.
     pub(crate) checks: watch::Sender<AppliedChecks>,
     /// Tracks whether any request is waiting for followers to apply.
-    pub(crate) waited: Arc<FollowerWaiters>,
+    pub(crate) follower_waiters: Arc<FollowerWaiters>,
     /// The replies that callers of this node wait for, while another node leads.
-    pub(crate) awaited: AwaitedReplies,
+    pub(crate) awaited_replies: AwaitedReplies,
     /// The write and apply times of entries, if tracing is enabled.
     pub(crate) timeline: Option<Arc<Timeline>>,
 }
@@ -61,9 +61,9 @@ impl Progress {
     /// Returns whether a node that has applied up to `applied` may serve a read at `target`. An
     /// entry of a later term also suffices: a new leader's read index is its last entry, which the
     /// next leader may lack, but the next leader's entries follow every acknowledged write.
-    pub(crate) fn has(&self, wanted: ConfirmedIndex, applied: u64) -> bool {
-        let replaced = || wanted.term > 0 && self.term.load(Ordering::Acquire) > wanted.term;
-        applied >= wanted.index || replaced()
+    pub(crate) fn has_reached(&self, target: ConfirmedIndex, applied: u64) -> bool {
+        let replaced = || target.term > 0 && self.term.load(Ordering::Acquire) > target.term;
+        applied >= target.index || replaced()
     }
 
     /// The members as of the last applied entry.
@@ -72,7 +72,7 @@ impl Progress {
     }
 
     /// Records an expiry at `due`, and wakes the expiry task if it is the earliest.
-    pub(crate) fn note_lease_due(&self, due: LeaseMs) {
+    pub(crate) fn record_lease_due(&self, due: LeaseMs) {
         if self.lease_due.fetch_min(due.0, Ordering::AcqRel) > due.0 {
             self.lease_due_earlier.notify_one();
         }
@@ -86,13 +86,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_of_a_later_leader_stands_for_one_that_it_replaced() {
+    fn entry_of_later_term_satisfies_read_index() {
         let progress = Progress::default();
         progress.term.store(3, Ordering::Release);
         let confirmed = |term| ConfirmedIndex { index: 9, term, stamp: UnixMs(0) };
-        assert!(progress.has(confirmed(2), 5));
-        assert!(!progress.has(confirmed(3), 5));
-        assert!(!progress.has(confirmed(0), 5), "an older release sends no term");
-        assert!(progress.has(confirmed(3), 9));
+        assert!(progress.has_reached(confirmed(2), 5));
+        assert!(!progress.has_reached(confirmed(3), 5));
+        assert!(!progress.has_reached(confirmed(0), 5), "an older release sends no term");
+        assert!(progress.has_reached(confirmed(3), 9));
     }
 }

@@ -31,13 +31,13 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk;
 use jeton_storage::log::RaftLog;
 
-use super::applied_note::AppliedIndex;
+use super::applied_file::AppliedIndex;
 use crate::types::command_id::{CommandId, CommandSummary, CommandToSkip};
 use crate::types::encoding::decode_record;
 use crate::types::errors::{StartError, boxed};
 use crate::types::{Entry, Payload, Proposal};
 
-const SKIPPED: &str = "SKIPPED";
+const SKIPPED_FILE_NAME: &str = "SKIPPED";
 
 /// The no-op that replaces a skipped command. Levels only rise, so it changes nothing, and no
 /// leader proposes it.
@@ -56,7 +56,7 @@ pub(crate) struct SkippedCommands(BTreeSet<CommandId>);
 impl SkippedCommands {
     /// Reads the skipped commands from a data directory.
     pub(crate) fn read(dir: &DataDir) -> io::Result<Self> {
-        let file = dir.path().join(SKIPPED);
+        let file = dir.path().join(SKIPPED_FILE_NAME);
         let Some(stamp) = dir.stamped() else { return Ok(Self::default()) };
         if !dir.disk().exists(&file)? {
             return Ok(Self::default());
@@ -66,11 +66,11 @@ impl SkippedCommands {
             |line: &str| line.parse().ok().filter(|id: &CommandId| id.belongs_to(stamp.cluster));
         let ids: Option<_> = String::from_utf8_lossy(&bytes).lines().map(id).collect();
         ids.map(Self).ok_or_else(|| {
-            let words = format!(
+            let message = format!(
                 "{} is damaged: copy it from another node of this cluster, or replace this node",
                 file.display()
             );
-            io::Error::new(io::ErrorKind::InvalidData, words)
+            io::Error::new(io::ErrorKind::InvalidData, message)
         })
     }
 
@@ -79,13 +79,13 @@ impl SkippedCommands {
     pub(crate) fn open(
         dir: &DataDir,
         cluster: ClusterId,
-        wanted: &[CommandToSkip],
+        requested: &[CommandToSkip],
         log: &RaftLog,
         applied: Option<u64>,
     ) -> Result<Self, StartError> {
         let mut skipped = Self::read(dir).map_err(boxed(StartError::DataDir))?;
         let mut added = Vec::new();
-        for CommandToSkip { id, is_forced } in wanted {
+        for CommandToSkip { id, is_forced } in requested {
             if !skipped.0.insert(*id) {
                 continue;
             }
@@ -106,14 +106,18 @@ impl SkippedCommands {
                 )));
             }
             if !is_forced && command.as_deref().is_some_and(|command| !is_placeholder(command)) {
-                check_unanswered(id, AppliedIndex::read(dir))?;
+                check_unacknowledged(id, AppliedIndex::read(dir))?;
             }
             added.push((*id, command));
         }
         if !added.is_empty() {
             let lines: String = skipped.0.iter().map(|id| format!("{id}\n")).collect();
-            disk::replace(dir.disk().as_ref(), &dir.path().join(SKIPPED), lines.as_bytes())
-                .map_err(boxed(StartError::DataDir))?;
+            disk::replace(
+                dir.disk().as_ref(),
+                &dir.path().join(SKIPPED_FILE_NAME),
+                lines.as_bytes(),
+            )
+            .map_err(boxed(StartError::DataDir))?;
         }
         for (id, command) in added {
             log_skipping(id, command.as_deref());
@@ -147,10 +151,10 @@ impl SkippedCommands {
 }
 
 /// Fails if this node may have replied to the command's caller.
-fn check_unanswered(id: &CommandId, noted: AppliedIndex) -> Result<(), StartError> {
-    let problem = if noted.index >= id.index {
+fn check_unacknowledged(id: &CommandId, applied: AppliedIndex) -> Result<(), StartError> {
+    let problem = if applied.index >= id.index {
         "has already applied it, and its caller may have been told so. Check the id"
-    } else if !noted.is_exact && noted.stopped_at != id.index {
+    } else if !applied.is_exact && applied.stopped_at != id.index {
         "did not stop at a command, and may have applied this one and answered its caller. Start \
          the node without the id, until it serves or its log names the command"
     } else {
@@ -164,8 +168,8 @@ fn check_unanswered(id: &CommandId, noted: AppliedIndex) -> Result<(), StartErro
 
 /// The command with this id, if its entry is in the log.
 fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Command>>> {
-    let held = log.state();
-    if held.first.is_none_or(|first| id.index < first) || Some(id.index) > held.last {
+    let log_state = log.state();
+    if log_state.first.is_none_or(|first| id.index < first) || Some(id.index) > log_state.last {
         return Ok(None);
     }
     let mut records = log.read(id.index, id.index + 1, usize::MAX).map_err(io::Error::other)?;
@@ -181,17 +185,17 @@ fn logged_command(log: &RaftLog, id: &CommandId) -> io::Result<Option<Arc<Comman
 }
 
 fn log_skipping(id: CommandId, command: Option<&Command>) {
-    const SKIPS: &str = "this node skips a command for good";
+    const MESSAGE: &str = "this node skips a command for good";
     let Some(command) = command.filter(|command| !is_placeholder(command)) else {
-        return tracing::info!(command = %id, "{SKIPS}, which is not in its log");
+        return tracing::info!(command = %id, "{MESSAGE}, which is not in its log");
     };
-    let summary = CommandSummary::of(id, command);
+    let summary = CommandSummary::new(id, command);
     let repeat = if summary.may_revoke {
         ". What it would have revoked, deleted or used up is still valid: repeat that"
     } else {
         ""
     };
     summary.log(format_args!(
-        "{SKIPS}: none of its changes are made, even if a node has answered its caller{repeat}"
+        "{MESSAGE}: none of its changes are made, even if a node has answered its caller{repeat}"
     ));
 }

@@ -19,7 +19,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use jeton_storage::state::Received;
+use jeton_storage::state::ReceivedBase;
 use openraft::storage::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
@@ -34,7 +34,7 @@ pub struct SnapshotFile {
     /// The file's length in bytes.
     pub bytes: u64,
     /// The preloaded content of a received file, which makes the install fast.
-    pub(crate) received: Mutex<Option<Box<Received>>>,
+    pub(crate) received: Mutex<Option<Box<ReceivedBase>>>,
 }
 
 impl SnapshotFile {
@@ -69,8 +69,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if self.machine.state().marker().is_none() {
             // Nothing was ever applied, so there is nothing to send. A node with a purged log and
             // an empty state is refused before it gets here.
-            let nothing = SnapshotFile::new(PathBuf::new(), 0);
-            return Ok(Snapshot { meta: SnapshotMeta::default(), snapshot: nothing });
+            let empty = SnapshotFile::new(PathBuf::new(), 0);
+            return Ok(Snapshot { meta: SnapshotMeta::default(), snapshot: empty });
         }
         if self.force {
             self.machine.build_base().await?;

@@ -20,7 +20,7 @@ use jeton_core::ids::{SubjectId, TenantId};
 use jeton_core::level::Level;
 use jeton_core::machine::Meta;
 use jeton_core::reply::{Event, KeyNotice, LeaseNotice, LoginEvent};
-use jeton_storage::background::{self, let_others_first};
+use jeton_storage::background::{self, lower_priority};
 use jeton_storage::state::{Marker, OVERDUE_PERCENT, State, StateError, SyncLog};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
@@ -35,9 +35,9 @@ use crate::types::encoding::{FormError, decode_membership, encode_membership};
 use crate::types::{LogId, RaftMembership, SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
 /// Maximum number of entries in one job of the apply thread.
-const CHUNK_ENTRIES: usize = 64;
+const CHUNK_ENTRIES_MAX: usize = 64;
 /// Maximum size of a chunk that may be applied inline: see [`Applier::apply_short`].
-const SHORT_ENTRIES: usize = 12;
+const INLINE_CHUNK_ENTRIES_MAX: usize = 12;
 /// Size limit for decoding a marker, which holds only counters and a few dozen members.
 const MARKER_BYTES_MAX: usize = 1024 * 1024;
 
@@ -71,12 +71,12 @@ pub trait EventSink: Send + Sync {
     }
 
     /// Called when a snapshot has replaced the state. The skipped entries' events are not reported.
-    fn jumped(&self) {}
+    fn snapshot_installed(&self) {}
 }
 
 /// First byte of a marker while a level is in force, followed by that level. Releases without
 /// levels refuse such a marker, and with it a state that they could misread.
-const MARKER_OF_LEVEL: u8 = 2;
+const LEVEL_MARKER_TAG: u8 = 2;
 
 /// The content of a state's marker beside its index. Stored with every checkpoint and base.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -100,7 +100,7 @@ impl MarkerForm {
     /// [`FormError`] if another program version wrote it.
     pub fn decode(opaque: &[u8]) -> Result<Self, FormError> {
         let (level, rest) = match opaque {
-            [MARKER_OF_LEVEL, a, b, c, d, rest @ ..] => {
+            [LEVEL_MARKER_TAG, a, b, c, d, rest @ ..] => {
                 (Level(u32::from_be_bytes([*a, *b, *c, *d])), rest)
             }
             _ => (Level::FIRST, opaque),
@@ -108,7 +108,7 @@ impl MarkerForm {
         match codec::decode::<Self>(rest, MARKER_BYTES_MAX) {
             Ok(form) => Ok(Self { level, ..form }),
             Err(source) => {
-                level.admit(Level::KNOWN)?;
+                level.check_supported(Level::KNOWN)?;
                 Err(FormError::Decode { what: "a marker of the state", source })
             }
         }
@@ -121,7 +121,7 @@ impl MarkerForm {
     }
 
     /// Decodes a marker, or returns the default for an empty state, which has none.
-    pub fn of(marker: Option<&Marker>) -> Result<Self, FormError> {
+    pub fn from_marker(marker: Option<&Marker>) -> Result<Self, FormError> {
         marker.map_or_else(|| Ok(Self::default()), |marker| Self::decode(&marker.opaque))
     }
 
@@ -133,7 +133,7 @@ impl MarkerForm {
         membership: &RaftMembership,
     ) -> (u128, Self) {
         let rows = meta.rows;
-        let at = Some(parts(&at));
+        let at = Some(log_id_to_parts(&at));
         let membership = encode_membership(membership);
         (rows, Self { meta, applied: at, membership_at: at, membership, leased_in: None, level })
     }
@@ -144,7 +144,7 @@ impl MarkerForm {
         if self.level == Level::FIRST {
             return form.into();
         }
-        let head = [&[MARKER_OF_LEVEL][..], &self.level.0.to_be_bytes()];
+        let head = [&[LEVEL_MARKER_TAG][..], &self.level.0.to_be_bytes()];
         [head[0], head[1], &form].concat().into()
     }
 
@@ -157,7 +157,7 @@ impl MarkerForm {
     /// The last entry applied.
     #[must_use]
     pub fn applied(&self) -> Option<LogId> {
-        self.applied.map(from_parts)
+        self.applied.map(log_id_from_parts)
     }
 
     /// The last membership applied.
@@ -170,37 +170,37 @@ impl MarkerForm {
         } else {
             decode_membership(&self.membership)?
         };
-        Ok(StoredMembership::new(self.membership_at.map(from_parts), membership))
+        Ok(StoredMembership::new(self.membership_at.map(log_id_from_parts), membership))
     }
 }
 
-pub(crate) fn parts(id: &LogId) -> (u64, u64, u64) {
+pub(crate) fn log_id_to_parts(id: &LogId) -> (u64, u64, u64) {
     (id.committed_leader_id().term, id.committed_leader_id().node_id, id.index())
 }
 
-fn from_parts(parts: (u64, u64, u64)) -> LogId {
+fn log_id_from_parts(parts: (u64, u64, u64)) -> LogId {
     log_id(parts.0, parts.1, parts.2)
 }
 
 /// The applier and the job queue of its thread.
 #[derive(Clone)]
-struct Jobs {
+struct ApplyWorker {
     applier: Arc<Mutex<Applier>>,
     /// The apply thread's queue. `None` in a simulation, which schedules each job separately.
     thread: Option<mpsc::Sender<Job>>,
 }
 
-impl Jobs {
+impl ApplyWorker {
     fn start(applier: Applier) -> io::Result<Self> {
         let applier = Arc::new(Mutex::new(applier));
         if background::is_simulated() {
             return Ok(Self { applier, thread: None });
         }
         let (jobs, inbox) = mpsc::channel();
-        let of_thread = Arc::clone(&applier);
+        let thread_applier = Arc::clone(&applier);
         background::thread("jeton-apply", move || {
             while let Ok(job) = inbox.recv() {
-                of_thread.lock().work(job);
+                thread_applier.lock().run_job(job);
             }
         })?;
         Ok(Self { applier, thread: Some(jobs) })
@@ -208,16 +208,16 @@ impl Jobs {
 
     fn send(&self, job: Job) -> io::Result<()> {
         if let Some(thread) = &self.thread {
-            return thread.send(job).map_err(|_| gone());
+            return thread.send(job).map_err(|_| thread_ended_error());
         }
         let applier = Arc::clone(&self.applier);
-        background::start("jeton-apply", move || applier.lock().work(job))
+        background::start("jeton-apply", move || applier.lock().run_job(job))
     }
 
     /// Applies the first entries of `chunk` at once, as long as they are short. Never waits.
     fn apply_short(&self, chunk: &mut Chunk) -> io::Result<()> {
         match self.applier.try_lock() {
-            Some(mut applier) if chunk.len() <= SHORT_ENTRIES => {
+            Some(mut applier) if chunk.len() <= INLINE_CHUNK_ENTRIES_MAX => {
                 // openraft would notice a panic only at the next entry.
                 let applied = AssertUnwindSafe(|| applier.apply_short(chunk));
                 catch_unwind(applied).unwrap_or_else(|_| Err(io::Error::other("a rule panicked")))
@@ -227,12 +227,12 @@ impl Jobs {
     }
 }
 
-fn gone() -> io::Error {
+fn thread_ended_error() -> io::Error {
     io::Error::other("the applying thread has ended")
 }
 
 /// Converts an error so that callers without access to the storage can recognise a full disk.
-fn failed(error: StateError) -> io::Error {
+fn to_io_error(error: StateError) -> io::Error {
     let kind = if error.is_disk_full() { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
     io::Error::new(kind, error)
 }
@@ -240,9 +240,9 @@ fn failed(error: StateError) -> io::Error {
 /// Handle on the applying thread. The thread ends when the last handle is dropped.
 #[derive(Clone)]
 pub struct StateMachine {
-    jobs: Jobs,
+    jobs: ApplyWorker,
     state: State,
-    synced: SyncLog,
+    sync_log: SyncLog,
 }
 
 impl StateMachine {
@@ -251,29 +251,31 @@ impl StateMachine {
     ///
     /// # Errors
     /// If no thread can be started.
-    pub(crate) fn start(state: State, synced: SyncLog, applier: Applier) -> io::Result<Self> {
-        Ok(Self { jobs: Jobs::start(applier)?, state, synced })
+    pub(crate) fn start(state: State, sync_log: SyncLog, applier: Applier) -> io::Result<Self> {
+        Ok(Self { jobs: ApplyWorker::start(applier)?, state, sync_log })
     }
 
     pub(crate) fn state(&self) -> &State {
         &self.state
     }
 
-    async fn ask<T>(
+    async fn run_job<T>(
         &self,
         job: impl FnOnce(oneshot::Sender<io::Result<T>>) -> Job,
     ) -> io::Result<T> {
         let (sender, receiver) = oneshot::channel();
         self.jobs.send(job(sender))?;
-        receiver.await.map_err(|_| gone())?
+        receiver.await.map_err(|_| thread_ended_error())?
     }
 
     /// Makes everything applied so far durable in the state, without a new base.
     pub(crate) async fn checkpoint(&self) -> io::Result<Option<Marker>> {
         let state = self.state.clone();
-        let synced = Arc::clone(&self.synced);
-        worker::run("jeton-checkpoint", move || state.checkpoint(synced.as_ref()).map_err(failed))
-            .await?
+        let sync_log = Arc::clone(&self.sync_log);
+        worker::run("jeton-checkpoint", move || {
+            state.checkpoint(sync_log.as_ref()).map_err(to_io_error)
+        })
+        .await?
     }
 
     /// Builds a base file of everything applied so far. Returns `false` if the build was aborted
@@ -289,12 +291,12 @@ impl StateMachine {
         let build = move || {
             // An overdue build doesn't yield: under constant load, the changes would outrun it.
             if state.base_due_percent() < OVERDUE_PERCENT {
-                let_others_first();
+                lower_priority();
             }
             state.build_base()
         };
         let base = worker::run("jeton-base", build).await?;
-        Ok(base.map_err(failed)?.is_some())
+        Ok(base.map_err(to_io_error)?.is_some())
     }
 }
 
@@ -303,7 +305,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        self.ask(Job::Applied).await
+        self.run_job(Job::Applied).await
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
@@ -311,12 +313,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
         // All but the oldest entries are in memory, so a chunk fills at once.
-        let mut chunks = entries.ready_chunks(CHUNK_ENTRIES);
+        let mut chunks = entries.ready_chunks(CHUNK_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk.into_iter().collect::<io::Result<Chunk>>()?;
             self.jobs.apply_short(&mut chunk)?;
             if !chunk.is_empty() {
-                self.ask(|done| Job::Apply(chunk, done)).await?;
+                self.run_job(|done| Job::Apply(chunk, done)).await?;
             }
         }
         Ok(())
@@ -336,7 +338,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
-        self.ask(|done| Job::Install(snapshot, done)).await
+        self.run_job(|done| Job::Install(snapshot, done)).await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {

@@ -11,12 +11,12 @@ use jeton_storage::background;
 use jeton_storage::data_dir::{DataDir, Incarnation};
 use jeton_storage::disk::Disk;
 use jeton_storage::log::{LogOptions, LogState, RaftLog};
-use jeton_storage::ownership::Parts;
+use jeton_storage::ownership::NodeDirs;
 use jeton_storage::state::{State, StateOptions};
 
-use super::apply_watch::ApplyWatch;
+use super::apply_watch::ApplyWatchdog;
 use super::skipped_commands::SkippedCommands;
-use super::yielded::Yielded;
+use super::yielded::YieldState;
 use crate::config::{LARGE_BASE_BYTES, NodeConfig};
 use crate::host::random::random;
 use crate::host::worker;
@@ -32,9 +32,9 @@ pub(crate) struct Stores {
 pub(crate) struct ClaimedStores {
     pub(crate) stores: Stores,
     pub(crate) skipped: SkippedCommands,
-    pub(crate) yielded: Yielded,
+    pub(crate) yielded: YieldState,
     /// `None` in a simulation, which has no threads.
-    pub(crate) watch: Option<Arc<ApplyWatch>>,
+    pub(crate) watch: Option<Arc<ApplyWatchdog>>,
 }
 
 /// Opens the log and the state. Fails if they don't belong to this node.
@@ -49,7 +49,7 @@ pub(crate) async fn open(
     let open = move || {
         let log_dir = log_dir(&config);
         let state_dir = state_dir(&config);
-        let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
+        let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
         parts.check_log_exists().map_err(boxed(StartError::Ownership))?;
         for dir in [&log_dir, &state_dir] {
             disk.create_dir_all(dir).map_err(boxed(StartError::State))?;
@@ -59,9 +59,10 @@ pub(crate) async fn open(
         if disk.exists(&incoming).is_ok_and(|exists| exists) {
             disk.remove_dir_all(&incoming).map_err(boxed(StartError::State))?;
         }
-        let usual = LogOptions::default();
-        let cache_bytes = usual.cache_bytes.min(config.state_memory_bytes / 8);
-        let log_options = LogOptions { segment_bytes: config.segment_bytes, cache_bytes, ..usual };
+        let defaults = LogOptions::default();
+        let cache_bytes = defaults.cache_bytes.min(config.state_memory_bytes / 8);
+        let log_options =
+            LogOptions { segment_bytes: config.segment_bytes, cache_bytes, ..defaults };
         let (log, _) = RaftLog::open(Arc::clone(&disk), &log_dir, log_options)
             .map_err(boxed(StartError::Log))?;
         let options = StateOptions {
@@ -69,7 +70,9 @@ pub(crate) async fn open(
             memory_bytes: config.state_memory_bytes,
             overlay_bytes_max: config.overlay_bytes_max,
             checkpoint_bytes: config.checkpoint_bytes,
-            earlier_percent: dir.stamped().map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
+            checkpoint_stagger_percent: dir
+                .stamped()
+                .map_or(0, |stamp| (stamp.node % 7 * 4) as usize),
             indexed_bytes_min: Some(LARGE_BASE_BYTES),
         };
         let (state, report) =
@@ -77,12 +80,12 @@ pub(crate) async fn open(
         if report.rebuilt || !report.findings.is_empty() {
             tracing::warn!(rebuilt = report.rebuilt, findings = ?report.findings, "state repaired");
         }
-        log.leave_free(state.left_free());
+        log.reserve_disk_space(state.reserved_disk_bytes());
         let base = state.base().map(|base| base.marker.index);
         let applied = report.applied.as_ref().map(|marker| marker.index);
-        let holds = applied.is_some() || base.is_some();
-        parts.check(&log, holds).map_err(boxed(StartError::Ownership))?;
-        meet(&log.state(), applied, base)?;
+        let has_state = applied.is_some() || base.is_some();
+        parts.check(&log, has_state).map_err(boxed(StartError::Ownership))?;
+        check_continuity(&log.state(), applied, base)?;
         // After a repair from the older base file, there is a gap between it and the log. Lagging
         // members need a base file from which the log continues.
         if log.state().purged.map(|(index, _)| index) > base
@@ -104,21 +107,23 @@ impl Stores {
         dir: &Arc<DataDir>,
         cluster: ClusterId,
     ) -> Result<ClaimedStores, StartError> {
-        let fresh = random().map_err(StartError::Thread)?;
+        let incarnation = random().map_err(StartError::Thread)?;
         let dir = Arc::clone(dir);
-        let wanted = config.skip_commands.clone();
+        let to_skip = config.skip_commands.clone();
         let accepted = config.other_clusters.clone();
         let is_watched = !background::is_simulated();
         let log_dir = log_dir(config);
         let state_dir = state_dir(config);
         let claim = move || {
-            let parts = Parts { dir: &dir, log: &log_dir, state: &state_dir };
-            parts.claim(&self.log, Incarnation(fresh)).map_err(boxed(StartError::Ownership))?;
+            let parts = NodeDirs { dir: &dir, log: &log_dir, state: &state_dir };
+            parts
+                .claim(&self.log, Incarnation(incarnation))
+                .map_err(boxed(StartError::Ownership))?;
             let applied = self.state.marker().map(|marker| marker.index);
-            let skipped = SkippedCommands::open(&dir, cluster, &wanted, &self.log, applied)?;
-            let yielded = Yielded::open(&dir, &accepted).map_err(boxed(StartError::DataDir))?;
+            let skipped = SkippedCommands::open(&dir, cluster, &to_skip, &self.log, applied)?;
+            let yielded = YieldState::open(&dir, &accepted).map_err(boxed(StartError::DataDir))?;
             let replay_upto = self.log.state().last.filter(|last| Some(*last) > applied);
-            let watch = is_watched.then(|| ApplyWatch::start(&dir, cluster, replay_upto));
+            let watch = is_watched.then(|| ApplyWatchdog::start(&dir, cluster, replay_upto));
             let watch = watch.transpose().map_err(StartError::Thread)?;
             Ok(ClaimedStores { stores: self, skipped, yielded, watch })
         };
@@ -138,7 +143,7 @@ pub(crate) fn state_dir(config: &NodeConfig) -> PathBuf {
 /// Checks that log and state fit together. Raft never repairs a state, so the log must contain
 /// everything that the state lacks. Nor can a state restore a log, which was ahead of it and held
 /// votes.
-pub(crate) fn meet(
+pub(crate) fn check_continuity(
     log: &LogState,
     applied: Option<u64>,
     base: Option<u64>,
@@ -176,24 +181,39 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_the_state_is_ahead_of_was_lost() {
-        let gone = log(None, None, false);
-        assert!(matches!(meet(&gone, Some(7), None), Err(StartError::LogLost { .. })));
-        assert!(matches!(meet(&gone, Some(7), Some(7)), Err(StartError::LogLost { .. })));
-        assert!(matches!(meet(&gone, Some(0), None), Err(StartError::LogLost { .. })));
-        let cut = log(Some(6), Some(2), true);
-        assert!(matches!(meet(&cut, Some(7), Some(2)), Err(StartError::LogLost { .. })));
-        assert!(meet(&gone, None, None).is_ok(), "nothing was there");
-        assert!(meet(&log(Some(7), Some(2), true), Some(7), Some(2)).is_ok());
-        assert!(meet(&log(None, Some(7), true), Some(7), Some(7)).is_ok(), "purged to its end");
-        assert!(meet(&log(Some(3), None, true), Some(7), Some(7)).is_ok(), "installed, not purged");
+    fn state_ahead_of_log_is_reported_as_lost_log() {
+        let empty = log(None, None, false);
+        assert!(matches!(check_continuity(&empty, Some(7), None), Err(StartError::LogLost { .. })));
+        assert!(matches!(
+            check_continuity(&empty, Some(7), Some(7)),
+            Err(StartError::LogLost { .. })
+        ));
+        assert!(matches!(check_continuity(&empty, Some(0), None), Err(StartError::LogLost { .. })));
+        let truncated = log(Some(6), Some(2), true);
+        assert!(matches!(
+            check_continuity(&truncated, Some(7), Some(2)),
+            Err(StartError::LogLost { .. })
+        ));
+        assert!(check_continuity(&empty, None, None).is_ok(), "nothing was there");
+        assert!(check_continuity(&log(Some(7), Some(2), true), Some(7), Some(2)).is_ok());
+        assert!(
+            check_continuity(&log(None, Some(7), true), Some(7), Some(7)).is_ok(),
+            "purged to its end"
+        );
+        assert!(
+            check_continuity(&log(Some(3), None, true), Some(7), Some(7)).is_ok(),
+            "installed, not purged"
+        );
     }
 
     #[test]
-    fn a_state_that_the_log_does_not_reach_was_lost() {
+    fn state_behind_purged_log_is_reported_as_lost_state() {
         let purged = log(Some(9), Some(4), true);
-        assert!(matches!(meet(&purged, None, None), Err(StartError::StateLost { .. })));
-        assert!(matches!(meet(&purged, Some(3), None), Err(StartError::StateLost { .. })));
-        assert!(meet(&purged, Some(4), None).is_ok());
+        assert!(matches!(check_continuity(&purged, None, None), Err(StartError::StateLost { .. })));
+        assert!(matches!(
+            check_continuity(&purged, Some(3), None),
+            Err(StartError::StateLost { .. })
+        ));
+        assert!(check_continuity(&purged, Some(4), None).is_ok());
     }
 }

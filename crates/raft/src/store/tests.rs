@@ -26,7 +26,7 @@ use crate::types::{Entry, Payload, Proposal, TypeConfig, log_id};
 struct Builder(usize);
 
 /// A memory budget in which all rows fit.
-const LARGE: usize = 1 << 30;
+const LARGE_MEMORY_BYTES: usize = 1 << 30;
 
 /// Objects that must outlive a store.
 type Guard = (Checkpointer, TempDir);
@@ -46,7 +46,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
         let (state, _) = State::open(disk, &state_dir, options).unwrap();
         // The suite applies entries that it never appends, so the state machine can't wait for the
         // log.
-        let applier = Applier::over(state.clone(), Arc::default(), None, None).unwrap();
+        let applier = Applier::new(state.clone(), Arc::default(), None, None).unwrap();
         let machine = StateMachine::start(state.clone(), Arc::new(|_| Ok(())), applier).unwrap();
         let checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
         Ok(((checkpointer, dir), LogStore::new(log).unwrap(), machine))
@@ -54,12 +54,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, Guard> for Builder {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_and_state_machine_keep_openrafts_contract() {
-    Suite::test_all(Builder(LARGE)).await.unwrap();
+async fn stores_pass_openraft_test_suite() {
+    Suite::test_all(Builder(LARGE_MEMORY_BYTES)).await.unwrap();
 }
 
 /// Returns an entry that advances the lease time by `ms`.
-fn counted(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
+fn lease_entry(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
     let entry = CoreEntry {
         stamp: UnixMs(1),
         lease_advance: DurationMs(ms),
@@ -77,10 +77,10 @@ fn counted(term: u64, index: u64, ms: u64) -> EntryResponder<TypeConfig> {
 /// Part of that time belongs to another leader. So lease time counts only within a term.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_time_is_counted_within_a_term() {
-    let (_guard, _log, mut machine) = Builder(LARGE).build().await.unwrap();
+    let (_guard, _log, mut machine) = Builder(LARGE_MEMORY_BYTES).build().await.unwrap();
     let clock = |machine: &StateMachine| {
         let view = machine.state().view();
-        MarkerForm::of(view.marker()).unwrap().meta().lease_clock.0
+        MarkerForm::from_marker(view.marker()).unwrap().meta().lease_clock.0
     };
     // (term, counted, lease time after it)
     let history = [
@@ -93,17 +93,17 @@ async fn lease_time_is_counted_within_a_term() {
         (3, 5, 65),
         (5, 7_000, 65),
     ];
-    for (index, (term, ms, want)) in (1..).zip(history) {
-        let entry = futures::stream::iter([Ok(counted(term, index, ms))]);
+    for (index, (term, ms, expected)) in (1..).zip(history) {
+        let entry = futures::stream::iter([Ok(lease_entry(term, index, ms))]);
         machine.apply(entry).await.unwrap();
-        assert_eq!(clock(&machine), want, "term {term}, {ms} ms");
+        assert_eq!(clock(&machine), expected, "term {term}, {ms} ms");
     }
 }
 
 /// An entry of term 1 with these operations.
 fn entry(index: u64, operations: Vec<Operation>) -> EntryResponder<TypeConfig> {
-    let command = |(place, operation): (u128, Operation)| {
-        let id = RequestId(((u128::from(index) << 64) + place).to_be_bytes());
+    let command = |(offset, operation): (u128, Operation)| {
+        let id = RequestId(((u128::from(index) << 64) + offset).to_be_bytes());
         let request = Some(RequestName { id, age: DurationMs(0) });
         Arc::new(Command { tenant: TenantId::new("t").ok(), request, operation })
     };
@@ -125,25 +125,26 @@ fn proof(number: u64) -> Operation {
 
 /// A single-command entry is applied inline, which is aborted if a row must be read from disk.
 #[tokio::test(flavor = "multi_thread")]
-async fn lone_entries_do_the_same_wherever_their_rows_are() {
+async fn short_entries_give_same_state_with_rows_in_memory_or_on_disk() {
     let mut digests = Vec::new();
-    for memory in [64 << 10, LARGE] {
+    for memory in [64 << 10, LARGE_MEMORY_BYTES] {
         let (_guard, _log, mut machine) = Builder(memory).build().await.unwrap();
         let settings = TenantSettings::default();
         let create = CreateTenant { settings, key: KeyMaterial([7; 32]), reuse_name: false };
         let mut entries = vec![entry(1, vec![Operation::CreateTenant(create)])];
         entries.extend(
-            (2..12).map(|at| entry(at, (0..1_000).map(|n| proof(at * 1_000 + n)).collect())),
+            (2..12)
+                .map(|index| entry(index, (0..1_000).map(|n| proof(index * 1_000 + n)).collect())),
         );
         machine.apply(futures::stream::iter(entries.into_iter().map(Ok))).await.unwrap();
         assert!(machine.build_base().await.unwrap());
         // Consecutive keys are far apart, and half of them are new.
-        for at in 12..412 {
-            let lone = entry(at, vec![proof(2_000 + at * 4_999 % 20_000)]);
-            machine.apply(futures::stream::iter([Ok(lone)])).await.unwrap();
+        for index in 12..412 {
+            let single = entry(index, vec![proof(2_000 + index * 4_999 % 20_000)]);
+            machine.apply(futures::stream::iter([Ok(single)])).await.unwrap();
         }
         let view = machine.state().view();
-        digests.push(MarkerForm::of(view.marker()).unwrap().meta().digest());
+        digests.push(MarkerForm::from_marker(view.marker()).unwrap().meta().digest());
     }
     assert_eq!(digests[0], digests[1]);
 }

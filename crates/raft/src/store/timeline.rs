@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Number of recent entries whose times are kept.
-const ENTRIES_MAX: usize = 8_192;
+const TIMELINE_ENTRIES_MAX: usize = 8_192;
 
 /// The start and end time of each step in processing a log entry.
 #[derive(Debug, Default, Clone, Copy)]
@@ -24,15 +24,15 @@ pub struct EntryTimes {
 pub(crate) struct Timeline(Mutex<BTreeMap<u64, EntryTimes>>);
 
 impl Timeline {
-    pub(crate) fn note(&self, entries: Range<u64>, set: impl Fn(&mut EntryTimes)) {
+    pub(crate) fn record(&self, entries: Range<u64>, set: impl Fn(&mut EntryTimes)) {
         let mut times = self.0.lock();
         entries.for_each(|index| set(times.entry(index).or_default()));
-        while times.len() > ENTRIES_MAX {
+        while times.len() > TIMELINE_ENTRIES_MAX {
             times.pop_first();
         }
     }
 
-    pub(crate) fn of(&self, index: u64) -> Option<EntryTimes> {
+    pub(crate) fn get(&self, index: u64) -> Option<EntryTimes> {
         self.0.lock().get(&index).copied()
     }
 }

@@ -20,19 +20,19 @@ use jeton_core::planted::Fault;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::cluster_clock::{ClusterClock, signed_ms};
+use super::cluster_clock::{ClusterClock, signed_difference_ms};
 use crate::types::NodeId;
 use crate::types::leadership::is_majority;
 
 /// How long a clock report stays valid.
-const FRESH: Duration = Duration::from_secs(3);
+const CLOCK_REPORT_TTL: Duration = Duration::from_secs(3);
 
 /// How long a new leader waits for the voters' clock reports, which they send as soon as they learn
 /// of the leader.
-const REPORTS_WAIT: Duration = Duration::from_secs(1);
+const CLOCK_REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The longest time between an entry's preceding stamp and its application on a healthy member.
-const APPLIED_WITHIN: DurationMs = DurationMs::from_secs(30);
+const APPLY_LAG_MAX: DurationMs = DurationMs::from_secs(30);
 
 /// The clocks of the machine that the node runs on.
 pub trait Clock: Send + Sync {
@@ -61,12 +61,12 @@ impl Clock for SystemClock {
     fn uptime(&self) -> Duration {
         use rustix::time::{ClockId, clock_gettime};
         #[cfg(any(target_os = "linux", target_os = "android"))]
-        const COUNTS_SLEEP: ClockId = ClockId::Boottime;
+        const UPTIME_CLOCK: ClockId = ClockId::Boottime;
         // On macOS the monotonic clock includes the time asleep.
         #[cfg(not(any(target_os = "linux", target_os = "android")))]
         const UPTIME_CLOCK: ClockId = ClockId::Monotonic;
         // The clock begins at 0 and never runs back.
-        clock_gettime(COUNTS_SLEEP).try_into().unwrap_or_default()
+        clock_gettime(UPTIME_CLOCK).try_into().unwrap_or_default()
     }
 }
 
@@ -78,10 +78,10 @@ pub(crate) struct Stamps {
 
 #[derive(Default)]
 struct Inner {
-    reports: BTreeMap<NodeId, Report>,
+    reports: BTreeMap<NodeId, ClockReport>,
     /// The latest voters' time: computed by this node as leader, received from the leader as
     /// follower.
-    median: Option<Reading>,
+    median: Option<ClockReading>,
     /// The cluster's clock. `None` until this node has received it or issued a stamp.
     cluster: Option<ClusterClock>,
     /// The last stamp issued. Monotonic while this node leads, unless the clock is set back.
@@ -89,34 +89,35 @@ struct Inner {
     /// Whether the clock is being set back, so that applied stamps are ahead of it.
     setting_back: bool,
     /// When this node became leader, or `None` if it is not the leader.
-    begun: Option<Instant>,
+    leader_since: Option<Instant>,
     /// When this node made its previous entry in this leadership.
     last_entry: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
-struct Report {
-    wall: Reading,
+struct ClockReport {
+    wall: ClockReading,
     /// The cluster's clock, if the member knows it.
     cluster: Option<UnixMs>,
-    at: Instant,
+    received_at: Instant,
 }
 
 #[derive(Clone, Copy)]
-struct Reading {
+struct ClockReading {
     time: UnixMs,
     uptime: Duration,
 }
 
-impl Reading {
-    fn carried_to(self, uptime: Duration) -> UnixMs {
+impl ClockReading {
+    fn extrapolate(self, uptime: Duration) -> UnixMs {
         self.time.plus(DurationMs(millis(uptime.saturating_sub(self.uptime))))
     }
 }
 
 impl Inner {
-    fn fresh(&self, node: NodeId, uptime: Duration) -> Option<&Report> {
-        let fresh = |report: &&Report| uptime.saturating_sub(report.wall.uptime) <= FRESH;
+    fn fresh_report(&self, node: NodeId, uptime: Duration) -> Option<&ClockReport> {
+        let fresh =
+            |report: &&ClockReport| uptime.saturating_sub(report.wall.uptime) <= CLOCK_REPORT_TTL;
         self.reports.get(&node).filter(fresh)
     }
 
@@ -126,41 +127,44 @@ impl Inner {
         configs: &[BTreeSet<NodeId>],
         uptime: Duration,
     ) -> Option<UnixMs> {
-        let is_fresh = |node: &NodeId| self.fresh(*node, uptime).is_some();
+        let is_fresh = |node: &NodeId| self.fresh_report(*node, uptime).is_some();
         if configs.is_empty() || !configs.iter().all(|config| is_majority(config, is_fresh)) {
             return None;
         }
         let voters: BTreeSet<NodeId> = configs.iter().flatten().copied().collect();
-        let reports = voters.iter().filter_map(|node| self.fresh(*node, uptime));
-        let median = middle(reports.map(|report| report.wall.carried_to(uptime)))?;
-        self.median = Some(Reading { time: median, uptime });
+        let reports = voters.iter().filter_map(|node| self.fresh_report(*node, uptime));
+        let median = lower_median(reports.map(|report| report.wall.extrapolate(uptime)))?;
+        self.median = Some(ClockReading { time: median, uptime });
         Some(median)
     }
 
     /// Initializes a new leader's cluster clock from the members' recent reports. Falls back to the
     /// voters' time if no member knows the clock, or the remaining voters don't respond.
-    fn begin(
+    fn initial_cluster_clock(
         &self,
         configs: &[BTreeSet<NodeId>],
-        seen: UnixMs,
+        applied: UnixMs,
         uptime: Duration,
-        waited: bool,
+        timed_out: bool,
     ) -> Option<ClusterClock> {
-        let walls = self.median?.time;
-        let fresh = self.reports.keys().filter_map(|node| self.fresh(*node, uptime));
-        let received = middle(fresh.filter_map(|report| {
-            Some(Reading { time: report.cluster?, uptime: report.wall.uptime }.carried_to(uptime))
+        let voter_time = self.median?.time;
+        let fresh = self.reports.keys().filter_map(|node| self.fresh_report(*node, uptime));
+        let received = lower_median(fresh.filter_map(|report| {
+            Some(
+                ClockReading { time: report.cluster?, uptime: report.wall.uptime }
+                    .extrapolate(uptime),
+            )
         }));
         if let Some(received) = received {
-            return Some(ClusterClock::received(received, walls, uptime));
+            return Some(ClusterClock::from_peer(received, voter_time, uptime));
         }
-        let all = configs.iter().flatten().all(|node| self.fresh(*node, uptime).is_some());
-        (all || waited).then(|| ClusterClock::believing(walls, seen, uptime))
+        let all = configs.iter().flatten().all(|node| self.fresh_report(*node, uptime).is_some());
+        (all || timed_out).then(|| ClusterClock::from_wall_time(voter_time, applied, uptime))
     }
 }
 
 /// Returns the median, or the lower median for an even number of times.
-fn middle(times: impl Iterator<Item = UnixMs>) -> Option<UnixMs> {
+fn lower_median(times: impl Iterator<Item = UnixMs>) -> Option<UnixMs> {
     let mut times: Vec<UnixMs> = times.collect();
     times.sort_unstable();
     times.get(times.len().checked_sub(1)? / 2).copied()
@@ -173,38 +177,38 @@ impl Stamps {
 
     /// Records the wall clock of a member or of this node.
     pub(crate) fn report(&self, node: NodeId, wall: UnixMs, now: Instant) {
-        self.report_all(node, wall, None, now);
+        self.report_clocks(node, wall, None, now);
     }
 
     /// Records a member's wall clock, and the cluster's clock if the member knows it.
-    pub(crate) fn report_all(
+    pub(crate) fn report_clocks(
         &self,
         node: NodeId,
         wall: UnixMs,
         cluster: Option<UnixMs>,
         now: Instant,
     ) {
-        let wall = Reading { time: wall, uptime: self.clock.uptime() };
-        self.inner.lock().reports.insert(node, Report { wall, cluster, at: now });
+        let wall = ClockReading { time: wall, uptime: self.clock.uptime() };
+        self.inner.lock().reports.insert(node, ClockReport { wall, cluster, received_at: now });
     }
 
     /// Updates a follower's voters' time and cluster clock from the leader's response. `cluster` is
     /// `None` if the leader runs an older release, or may still correct its clock.
-    pub(crate) fn learn(&self, median: UnixMs, cluster: Option<UnixMs>) {
+    pub(crate) fn update_from_leader(&self, median: UnixMs, cluster: Option<UnixMs>) {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
         // The response may arrive after this node has become leader itself.
-        if inner.begun.is_none() {
-            inner.median = Some(Reading { time: median, uptime });
-            inner.cluster = cluster.map(|time| ClusterClock::received(time, median, uptime));
+        if inner.leader_since.is_none() {
+            inner.median = Some(ClockReading { time: median, uptime });
+            inner.cluster = cluster.map(|time| ClusterClock::from_peer(time, median, uptime));
         }
     }
 
     /// Records that this node gained or lost leadership. Fresh reports stay valid: a voter may have
     /// reported before the leader learned of its own election.
-    pub(crate) fn change_of_leader(&self, begun: Option<Instant>) {
+    pub(crate) fn set_leader_since(&self, leader_since: Option<Instant>) {
         let mut inner = self.inner.lock();
-        inner.begun = begun;
+        inner.leader_since = leader_since;
         inner.last_entry = None;
     }
 
@@ -222,25 +226,28 @@ impl Stamps {
     pub(crate) fn stamp(
         &self,
         configs: &[BTreeSet<NodeId>],
-        seen: UnixMs,
+        applied: UnixMs,
         now: Instant,
     ) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let mut inner = self.inner.lock();
-        let waited = |begun| now.saturating_duration_since(begun) >= REPORTS_WAIT;
-        let waited = inner.begun.is_some_and(waited);
-        let walls = inner.median_of_fresh(configs, uptime);
-        if let Some(walls) = walls {
-            let cluster = inner.cluster.or_else(|| inner.begin(configs, seen, uptime, waited));
-            inner.cluster = cluster.map(|cluster| cluster.looking(walls, uptime));
+        let timed_out =
+            |leader_since| now.saturating_duration_since(leader_since) >= CLOCK_REPORTS_TIMEOUT;
+        let timed_out = inner.leader_since.is_some_and(timed_out);
+        let voter_time = inner.median_of_fresh(configs, uptime);
+        if let Some(voter_time) = voter_time {
+            let cluster = inner
+                .cluster
+                .or_else(|| inner.initial_cluster_clock(configs, applied, uptime, timed_out));
+            inner.cluster = cluster.map(|cluster| cluster.corrected(voter_time, uptime));
         }
-        if !waited && (walls.is_none() || inner.cluster.is_none()) {
+        if !timed_out && (voter_time.is_none() || inner.cluster.is_none()) {
             return None;
         }
-        let seen = if inner.setting_back { UnixMs(0) } else { seen };
-        inner.cluster = inner.cluster.map(|cluster| cluster.reaching(seen, uptime));
+        let applied = if inner.setting_back { UnixMs(0) } else { applied };
+        inner.cluster = inner.cluster.map(|cluster| cluster.advanced_to(applied, uptime));
         let time = inner.cluster.map_or(UnixMs(0), |cluster| cluster.now(uptime));
-        let stamp = time.max(inner.last_stamp).max(seen);
+        let stamp = time.max(inner.last_stamp).max(applied);
         inner.last_stamp = stamp;
         (stamp > UnixMs(0)).then_some(stamp)
     }
@@ -253,8 +260,8 @@ impl Stamps {
         if inner.setting_back {
             return false;
         }
-        let walls = inner.median.map_or(to, |median| median.carried_to(uptime));
-        inner.cluster = Some(ClusterClock::received(to, walls, uptime));
+        let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
+        inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         inner.last_stamp = UnixMs(0);
         inner.setting_back = true;
         true
@@ -267,10 +274,10 @@ impl Stamps {
         let mut inner = self.inner.lock();
         let halfway = to.plus(DurationMs(from.since(to).0 / 2));
         // If this node applies the entry much later, its time is right already.
-        let is_jumped = |time: UnixMs| halfway < time && time <= from.plus(APPLIED_WITHIN);
+        let is_jumped = |time: UnixMs| halfway < time && time <= from.plus(APPLY_LAG_MAX);
         if inner.cluster.is_some_and(|cluster| is_jumped(cluster.now(uptime))) {
-            let walls = inner.median.map_or(to, |median| median.carried_to(uptime));
-            inner.cluster = Some(ClusterClock::received(to, walls, uptime));
+            let voter_time = inner.median.map_or(to, |median| median.extrapolate(uptime));
+            inner.cluster = Some(ClusterClock::from_peer(to, voter_time, uptime));
         }
         if is_jumped(inner.last_stamp) {
             inner.last_stamp = UnixMs(0);
@@ -278,7 +285,7 @@ impl Stamps {
     }
 
     /// Ends [`Self::set_back`], once the state machine's clock has followed or never will.
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn finish_set_back(&self) {
         self.inner.lock().setting_back = false;
     }
 
@@ -290,17 +297,17 @@ impl Stamps {
             inner.last_entry = Some(now);
             return DurationMs(0);
         };
-        let passed = if Fault::WallTimeLease.is_planted() {
+        let elapsed = if Fault::WallTimeLease.is_planted() {
             self.clock.wall().since(inner.last_stamp).0
         } else {
             millis(now.saturating_duration_since(last))
         };
-        inner.last_entry = Some(last + Duration::from_millis(passed));
-        DurationMs(passed)
+        inner.last_entry = Some(last + Duration::from_millis(elapsed));
+        DurationMs(elapsed)
     }
 
     /// Time since this leader last counted lease time; `None` before its first entry.
-    pub(crate) fn lease_uncounted(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn uncounted_lease_time(&self, now: Instant) -> Option<Duration> {
         self.inner.lock().last_entry.map(|last| now.saturating_duration_since(last))
     }
 
@@ -309,11 +316,11 @@ impl Stamps {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
         let cluster = inner.cluster.map(|cluster| cluster.now(uptime));
-        cluster.or_else(|| inner.median.map(|median| median.carried_to(uptime)))
+        cluster.or_else(|| inner.median.map(|median| median.extrapolate(uptime)))
     }
 
     /// The cluster's clock to send to other nodes; `None` if this node isn't certain of it.
-    pub(crate) fn to_send(&self) -> Option<UnixMs> {
+    pub(crate) fn certain_cluster_time(&self) -> Option<UnixMs> {
         let uptime = self.clock.uptime();
         let cluster = self.inner.lock().cluster.filter(ClusterClock::is_certain);
         cluster.map(|cluster| cluster.now(uptime))
@@ -321,36 +328,37 @@ impl Stamps {
 
     /// Returns the offset of the cluster's clock from the voters' time, in milliseconds.
     pub(crate) fn cluster_ahead_ms(&self) -> Option<i64> {
-        self.cluster_and_walls().map(|(cluster, walls)| signed_ms(cluster, walls))
+        self.cluster_and_voter_time()
+            .map(|(cluster, voter_time)| signed_difference_ms(cluster, voter_time))
     }
 
     /// The cluster's clock and the voters' time, now.
-    pub(crate) fn cluster_and_walls(&self) -> Option<(UnixMs, UnixMs)> {
+    pub(crate) fn cluster_and_voter_time(&self) -> Option<(UnixMs, UnixMs)> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
-        Some((inner.cluster?.now(uptime), inner.median?.carried_to(uptime)))
+        Some((inner.cluster?.now(uptime), inner.median?.extrapolate(uptime)))
     }
 
     /// Returns the offset of this node's clock from the voters' time, in milliseconds.
-    pub(crate) fn own_skew(&self) -> Option<i64> {
+    pub(crate) fn local_skew(&self) -> Option<i64> {
         let wall = self.clock.wall();
         let uptime = self.clock.uptime();
-        let median = self.inner.lock().median?.carried_to(uptime);
-        Some(signed_ms(wall, median))
+        let median = self.inner.lock().median?.extrapolate(uptime);
+        Some(signed_difference_ms(wall, median))
     }
 
     /// Returns the offset of a member's reported clock from the voters' time, in milliseconds.
     pub(crate) fn skew(&self, node: NodeId) -> Option<i64> {
         let uptime = self.clock.uptime();
         let inner = self.inner.lock();
-        let median = inner.median?.carried_to(uptime);
-        let wall = inner.reports.get(&node)?.wall.carried_to(uptime);
-        Some(signed_ms(wall, median))
+        let median = inner.median?.extrapolate(uptime);
+        let wall = inner.reports.get(&node)?.wall.extrapolate(uptime);
+        Some(signed_difference_ms(wall, median))
     }
 
     /// When `node` last reported.
     pub(crate) fn reported_at(&self, node: NodeId) -> Option<Instant> {
-        self.inner.lock().reports.get(&node).map(|report| report.at)
+        self.inner.lock().reports.get(&node).map(|report| report.received_at)
     }
 }
 
@@ -377,27 +385,27 @@ mod tests {
     }
 
     /// Simulated nodes whose host clocks a test can skew.
-    struct Group {
-        passed: Arc<TestClock>,
-        began: Instant,
+    struct TestCluster {
+        elapsed: Arc<TestClock>,
+        started_at: Instant,
         nodes: BTreeMap<NodeId, Stamps>,
         /// Each host's clock offset from the true time.
-        off_ms: BTreeMap<NodeId, i64>,
+        skew_ms: BTreeMap<NodeId, i64>,
         leader: NodeId,
         /// The latest stamp, applied on all nodes.
-        seen: UnixMs,
+        applied: UnixMs,
     }
 
-    impl Group {
+    impl TestCluster {
         fn new(nodes: u64) -> Self {
-            let passed = Arc::new(TestClock(AtomicU64::new(5_000)));
+            let elapsed = Arc::new(TestClock(AtomicU64::new(5_000)));
             let mut group = Self {
                 nodes: BTreeMap::new(),
-                off_ms: (1..=nodes).map(|node| (node, 0)).collect(),
-                passed,
-                began: Instant::now(),
+                skew_ms: (1..=nodes).map(|node| (node, 0)).collect(),
+                elapsed,
+                started_at: Instant::now(),
                 leader: 1,
-                seen: UnixMs(0),
+                applied: UnixMs(0),
             };
             for node in 1..=nodes {
                 group.start(node);
@@ -407,12 +415,12 @@ mod tests {
         }
 
         fn start(&mut self, node: NodeId) {
-            self.nodes.insert(node, Stamps::new(Arc::clone(&self.passed) as _));
+            self.nodes.insert(node, Stamps::new(Arc::clone(&self.elapsed) as _));
         }
 
         fn lead(&mut self, leader: NodeId) {
             for (node, stamps) in &self.nodes {
-                stamps.change_of_leader((*node == leader).then(|| self.now()));
+                stamps.set_leader_since((*node == leader).then(|| self.now()));
             }
             self.leader = leader;
             // Members report as soon as they learn of the leader.
@@ -420,15 +428,15 @@ mod tests {
         }
 
         fn now(&self) -> Instant {
-            self.began + self.passed.uptime()
+            self.started_at + self.elapsed.uptime()
         }
 
-        fn right(&self) -> UnixMs {
-            T0.plus(DurationMs(millis(self.passed.uptime())))
+        fn true_time(&self) -> UnixMs {
+            T0.plus(DurationMs(millis(self.elapsed.uptime())))
         }
 
         fn configs(&self) -> Vec<BTreeSet<NodeId>> {
-            vec![self.off_ms.keys().copied().collect()]
+            vec![self.skew_ms.keys().copied().collect()]
         }
 
         /// Exchanges one report and response between each running node and the leader.
@@ -436,125 +444,128 @@ mod tests {
             let leader = &self.nodes[&self.leader];
             let configs = self.configs();
             for (node, stamps) in &self.nodes {
-                let wall = UnixMs(self.right().0.saturating_add_signed(self.off_ms[node]));
-                leader.report_all(*node, wall, stamps.to_send(), self.now());
+                let wall = UnixMs(self.true_time().0.saturating_add_signed(self.skew_ms[node]));
+                leader.report_clocks(*node, wall, stamps.certain_cluster_time(), self.now());
             }
-            leader.stamp(&configs, self.seen, self.now());
+            leader.stamp(&configs, self.applied, self.now());
             let median = leader.median(&configs).expect("a majority runs");
             for stamps in self.nodes.values() {
-                stamps.learn(median, leader.to_send());
+                stamps.update_from_leader(median, leader.certain_cluster_time());
             }
         }
 
         /// The stamp of an entry that is made now.
         fn stamp(&mut self) -> UnixMs {
             let leader = &self.nodes[&self.leader];
-            let stamp = leader.stamp(&self.configs(), self.seen, self.now());
-            self.seen = stamp.expect("the leader knows the time");
-            self.seen
+            let stamp = leader.stamp(&self.configs(), self.applied, self.now());
+            self.applied = stamp.expect("the leader knows the time");
+            self.applied
         }
 
-        fn pass(&self, seconds: u64) {
+        fn advance(&self, seconds: u64) {
             for _ in 0..seconds {
-                self.passed.0.fetch_add(1_000, Ordering::AcqRel);
+                self.elapsed.0.fetch_add(1_000, Ordering::AcqRel);
                 self.report();
             }
         }
 
-        fn put_off(&mut self, nodes: &[NodeId], off_ms: i64) {
+        fn set_skew(&mut self, nodes: &[NodeId], skew_ms: i64) {
             for node in nodes {
-                self.off_ms.insert(*node, off_ms);
+                self.skew_ms.insert(*node, skew_ms);
             }
         }
 
         /// Asserts that three real seconds advance the cluster's clock by 3 s ± 100 ms.
-        fn three_seconds_last(&mut self, when: &str) {
-            let made = self.stamp();
-            self.pass(3);
-            let lived = self.stamp().since(made).0;
-            assert!((2_900..=3_100).contains(&lived), "{when}: 3 s were {lived} ms");
+        fn assert_normal_clock_rate(&mut self, when: &str) {
+            let start = self.stamp();
+            self.advance(3);
+            let advanced = self.stamp().since(start).0;
+            assert!((2_900..=3_100).contains(&advanced), "{when}: 3 s were {advanced} ms");
         }
     }
 
     #[test]
-    fn three_seconds_last_three_seconds_whatever_becomes_of_the_hosts_clocks() {
+    fn cluster_clock_keeps_its_rate_when_host_clocks_jump() {
         let days = i64::try_from(DAYS_40.0).unwrap();
-        for off_ms in [days, -days, 3_600_000, -3_600_000] {
+        for skew_ms in [days, -days, 3_600_000, -3_600_000] {
             for nodes in [&[1][..], &[3], &[1, 2], &[1, 2, 3]] {
-                let mut group = Group::new(3);
-                let began = group.stamp();
-                group.three_seconds_last("before");
-                group.put_off(nodes, off_ms);
-                group.three_seconds_last("during");
+                let mut group = TestCluster::new(3);
+                let started_at = group.stamp();
+                group.assert_normal_clock_rate("before");
+                group.set_skew(nodes, skew_ms);
+                group.assert_normal_clock_rate("during");
                 group.lead(2);
-                group.three_seconds_last("under a new leader");
+                group.assert_normal_clock_rate("under a new leader");
                 // A node that was just started leads next.
                 group.start(3);
                 group.lead(3);
-                group.three_seconds_last("under a leader that was started meanwhile");
-                group.put_off(&[1, 2, 3], 0);
-                group.three_seconds_last("after");
-                let went = group.stamp().since(began).0;
-                let passed = 15_000;
-                assert!(went.abs_diff(passed) < 500, "{off_ms} ms off: it went {went} ms");
+                group.assert_normal_clock_rate("under a leader that was started meanwhile");
+                group.set_skew(&[1, 2, 3], 0);
+                group.assert_normal_clock_rate("after");
+                let advanced = group.stamp().since(started_at).0;
+                let elapsed = 15_000;
+                assert!(
+                    advanced.abs_diff(elapsed) < 500,
+                    "{skew_ms} ms off: it went {advanced} ms"
+                );
             }
         }
     }
 
     #[test]
-    fn after_a_full_stop_the_voters_are_believed() {
-        let mut group = Group::new(3);
+    fn voter_time_is_adopted_after_full_cluster_restart() {
+        let mut group = TestCluster::new(3);
         group.stamp();
-        group.passed.0.fetch_add(DAYS_40.0, Ordering::AcqRel);
+        group.elapsed.0.fetch_add(DAYS_40.0, Ordering::AcqRel);
         (1..=3).for_each(|node| group.start(node));
         group.lead(2);
-        assert_eq!(group.stamp(), group.right());
+        assert_eq!(group.stamp(), group.true_time());
     }
 
     #[test]
-    fn a_leader_that_takes_over_right_after_the_clock_was_set_back_does_not_repeat_the_jump() {
+    fn new_leader_does_not_repeat_reverted_clock_jump() {
         // Node 1 has led and stamped during the jump, and node 3 has only received its time.
         for next in [1, 3] {
-            let mut group = Group::new(3);
-            group.put_off(&[1, 2, 3], i64::try_from(DAYS_40.0).unwrap());
+            let mut group = TestCluster::new(3);
+            group.set_skew(&[1, 2, 3], i64::try_from(DAYS_40.0).unwrap());
             (1..=3).for_each(|node| group.start(node));
             group.lead(1);
             group.lead(2);
             let from = group.stamp();
-            let to = group.right();
+            let to = group.true_time();
             assert!(group.nodes[&2].set_back(to));
-            group.seen = to;
+            group.applied = to;
             group.nodes.values().for_each(|stamps| stamps.follow_set_back(from, to));
-            group.nodes[&2].go_on();
+            group.nodes[&2].finish_set_back();
             group.lead(next);
             assert_eq!(group.stamp(), to, "under node {next}");
         }
     }
 
     #[test]
-    fn a_leader_that_knows_no_time_asks_all_voters_before_it_believes_their_clocks() {
-        let mut group = Group::new(3);
+    fn leader_without_cluster_clock_waits_for_all_voters() {
+        let mut group = TestCluster::new(3);
         let before = group.stamp();
-        group.put_off(&[1, 2, 3], 3_600_000);
+        group.set_skew(&[1, 2, 3], 3_600_000);
         // Two nodes were restarted. The third, which knows the time, has not reported yet.
         let third = group.nodes.remove(&3).unwrap();
         (1..=2).for_each(|node| group.start(node));
         group.lead(1);
-        let ahead = group.right().plus(DurationMs(3_600_000));
+        let ahead = group.true_time().plus(DurationMs(3_600_000));
         let leader = &group.nodes[&1];
         let configs = group.configs();
         let now = group.now();
         leader.report(1, ahead, now);
         leader.report(2, ahead, now);
-        assert_eq!(leader.stamp(&configs, group.seen, now), None);
-        leader.report_all(3, ahead, third.to_send(), now);
-        assert_eq!(leader.stamp(&configs, group.seen, now), Some(before));
+        assert_eq!(leader.stamp(&configs, group.applied, now), None);
+        leader.report_clocks(3, ahead, third.certain_cluster_time(), now);
+        assert_eq!(leader.stamp(&configs, group.applied, now), Some(before));
     }
 
     /// Creates a single node, to which the test reports the other nodes' clocks.
-    fn alone() -> (Arc<TestClock>, Stamps) {
-        let passed = Arc::new(TestClock(AtomicU64::new(5_000)));
-        (Arc::clone(&passed), Stamps::new(passed))
+    fn single_node() -> (Arc<TestClock>, Stamps) {
+        let elapsed = Arc::new(TestClock(AtomicU64::new(5_000)));
+        (Arc::clone(&elapsed), Stamps::new(elapsed))
     }
 
     fn voters(ids: &[NodeId]) -> Vec<BTreeSet<NodeId>> {
@@ -562,8 +573,8 @@ mod tests {
     }
 
     #[test]
-    fn one_broken_clock_moves_nothing() {
-        let (_, stamps) = alone();
+    fn median_ignores_one_faulty_clock() {
+        let (_, stamps) = single_node();
         let now = Instant::now();
         stamps.report(1, UnixMs(1_000_000), now);
         stamps.report(2, UnixMs(1_000_010), now);
@@ -574,8 +585,8 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_ahead_is_outvoted_even_by_two_of_three() {
-        let (_, stamps) = alone();
+    fn earlier_clock_wins_when_only_two_voters_report() {
+        let (_, stamps) = single_node();
         let now = Instant::now();
         stamps.report(1, UnixMs(1_000_000), now);
         stamps.report(2, UnixMs(9_999_999_999), now);
@@ -583,28 +594,28 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_waits_for_clocks_but_not_for_ever() {
-        let (passed, stamps) = alone();
+    fn new_leader_waits_for_clock_reports_until_timeout() {
+        let (elapsed, stamps) = single_node();
         let now = Instant::now();
         let three = voters(&[1, 2, 3]);
-        let seen = UnixMs(5_000);
-        stamps.change_of_leader(Some(now));
+        let applied = UnixMs(5_000);
+        stamps.set_leader_since(Some(now));
         stamps.report(1, UnixMs(6_000), now);
-        assert_eq!(stamps.stamp(&three, seen, now), None);
-        let later = now + REPORTS_WAIT;
+        assert_eq!(stamps.stamp(&three, applied, now), None);
+        let later = now + CLOCK_REPORTS_TIMEOUT;
         assert_eq!(stamps.stamp(&three, UnixMs(0), later), None, "no time is known at all");
-        assert_eq!(stamps.stamp(&three, seen, later), Some(seen), "time stands still");
+        assert_eq!(stamps.stamp(&three, applied, later), Some(applied), "time stands still");
         stamps.report(2, UnixMs(6_000), later);
-        assert_eq!(stamps.stamp(&three, seen, later), Some(UnixMs(6_000)));
+        assert_eq!(stamps.stamp(&three, applied, later), Some(UnixMs(6_000)));
         // The node no longer leads, and its reports are old.
-        stamps.change_of_leader(None);
-        passed.0.fetch_add(10_000, Ordering::AcqRel);
-        assert_eq!(stamps.stamp(&three, seen, later), None);
+        stamps.set_leader_since(None);
+        elapsed.0.fetch_add(10_000, Ordering::AcqRel);
+        assert_eq!(stamps.stamp(&three, applied, later), None);
     }
 
     #[test]
     fn both_configs_of_a_joint_membership_need_a_majority() {
-        let (_, stamps) = alone();
+        let (_, stamps) = single_node();
         let now = Instant::now();
         let joint = vec![[1, 2, 3].into_iter().collect(), [3, 4, 5].into_iter().collect()];
         for node in [1, 2, 3] {
@@ -617,13 +628,13 @@ mod tests {
 
     #[test]
     fn lease_time_starts_at_zero_and_loses_no_fraction() {
-        let (_, stamps) = alone();
+        let (_, stamps) = single_node();
         let start = Instant::now();
         assert_eq!(stamps.lease_advance(start), DurationMs(0));
         let steps =
             (1..=10u32).map(|i| stamps.lease_advance(start + Duration::from_micros(1_500) * i));
         assert_eq!(steps.map(|step| step.0).sum::<u64>(), 15);
-        stamps.change_of_leader(None);
+        stamps.set_leader_since(None);
         assert_eq!(stamps.lease_advance(start + Duration::from_secs(9)), DurationMs(0));
     }
 }

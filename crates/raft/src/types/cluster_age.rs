@@ -28,7 +28,7 @@ pub(crate) struct ClusterAge {
 
 impl ClusterAge {
     /// `base` is where the cluster's positions begin: 0, or the Unix microsecond of its restore.
-    pub(crate) fn of(cluster: ClusterId, base: u64) -> Self {
+    pub(crate) fn new(cluster: ClusterId, base: u64) -> Self {
         let created = match base {
             0 => formed_at(cluster),
             restored => Some(UnixMs(restored / 1_000)),
@@ -49,7 +49,7 @@ pub(crate) fn formed_at(cluster: ClusterId) -> Option<UnixMs> {
 }
 
 /// Embeds the creation time in the id of a new cluster.
-pub(crate) fn dated(mut cluster: ClusterId, now: UnixMs) -> ClusterId {
+pub(crate) fn with_creation_time(mut cluster: ClusterId, now: UnixMs) -> ClusterId {
     cluster.0[TIME_BYTES].copy_from_slice(&now.0.min(TIME_MS_MAX - 1).to_be_bytes());
     cluster
 }
@@ -59,15 +59,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_clusters_only_the_one_that_was_created_later_is_younger() {
+    fn cluster_created_later_is_younger() {
         let id = |byte| ClusterId([byte; 16]);
-        let formed = |byte, ms| ClusterAge::of(dated(id(byte), UnixMs(ms)), 0);
-        let restored = |byte, ms: u64| ClusterAge::of(id(byte), ms * 1_000);
-        let undated = |byte| ClusterAge::of(id(byte), 0);
+        let formed = |byte, ms| ClusterAge::new(with_creation_time(id(byte), UnixMs(ms)), 0);
+        let restored = |byte, ms: u64| ClusterAge::new(id(byte), ms * 1_000);
+        let undated = |byte| ClusterAge::new(id(byte), 0);
         let by_age = [undated(9), formed(8, 5), restored(6, 6), restored(7, 6), formed(1, 7)];
-        for (place, one) in by_age.into_iter().enumerate() {
-            for (other_place, other) in by_age.into_iter().enumerate() {
-                assert_eq!(one.is_younger_than(other), place > other_place, "{one:?}, {other:?}");
+        for (index, age) in by_age.into_iter().enumerate() {
+            for (other_index, other) in by_age.into_iter().enumerate() {
+                assert_eq!(age.is_younger_than(other), index > other_index, "{age:?}, {other:?}");
             }
         }
         assert!(!undated(2).is_younger_than(undated(1)));

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use jeton_core::codec::Needs;
+use jeton_core::codec::CommandRequirements;
 use jeton_core::command::{Command, Operation};
 use jeton_core::ids::{ClusterId, TenantId};
 use jeton_core::tables::digest::row_digest;
@@ -24,7 +24,7 @@ pub struct CommandId {
     /// The term of the command's entry.
     pub term: u64,
     leader: NodeId,
-    check: u32,
+    checksum: u32,
 }
 
 /// The error returned when a string is not a valid [`CommandId`].
@@ -33,7 +33,7 @@ pub struct CommandId {
     "is not the id of a command: copy the value of `command` from a node's log, such as \
      \"4711-3-2-1-9f2c41d0\""
 )]
-pub struct NoCommandId;
+pub struct ParseCommandIdError;
 
 impl CommandId {
     pub(crate) fn new(cluster: ClusterId, entry: LogId, place: usize) -> Self {
@@ -42,7 +42,7 @@ impl CommandId {
         let term = leader.term;
         let leader = leader.node_id;
         let numbers = [index, place as u64, term, leader].map(u64::to_be_bytes).concat();
-        Self { index, place, term, leader, check: row_digest(&cluster.0, &numbers) as u32 }
+        Self { index, place, term, leader, checksum: row_digest(&cluster.0, &numbers) as u32 }
     }
 
     pub(crate) fn entry(&self) -> LogId {
@@ -57,27 +57,29 @@ impl CommandId {
 
 impl fmt::Display for CommandId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { index, place, term, leader, check } = self;
-        write!(f, "{index}-{place}-{term}-{leader}-{check:08x}")
+        let Self { index, place, term, leader, checksum } = self;
+        write!(f, "{index}-{place}-{term}-{leader}-{checksum:08x}")
     }
 }
 
 impl FromStr for CommandId {
-    type Err = NoCommandId;
+    type Err = ParseCommandIdError;
 
-    fn from_str(text: &str) -> Result<Self, NoCommandId> {
+    fn from_str(text: &str) -> Result<Self, ParseCommandIdError> {
         let parts: Vec<&str> = text.trim().split('-').collect();
-        let [index, place, term, leader, check] = parts[..] else { return Err(NoCommandId) };
+        let [index, place, term, leader, checksum] = parts[..] else {
+            return Err(ParseCommandIdError);
+        };
         let parsed = || {
             Some(Self {
                 index: index.parse().ok()?,
                 place: place.parse().ok()?,
                 term: term.parse().ok()?,
                 leader: leader.parse().ok()?,
-                check: u32::from_str_radix(check, 16).ok()?,
+                checksum: u32::from_str_radix(checksum, 16).ok()?,
             })
         };
-        parsed().ok_or(NoCommandId)
+        parsed().ok_or(ParseCommandIdError)
     }
 }
 
@@ -91,9 +93,9 @@ pub struct CommandToSkip {
 }
 
 impl FromStr for CommandToSkip {
-    type Err = NoCommandId;
+    type Err = ParseCommandIdError;
 
-    fn from_str(text: &str) -> Result<Self, NoCommandId> {
+    fn from_str(text: &str) -> Result<Self, ParseCommandIdError> {
         let forced = text.trim().strip_suffix(":force");
         Ok(Self { id: forced.unwrap_or(text).parse()?, is_forced: forced.is_some() })
     }
@@ -115,7 +117,7 @@ pub struct CommandSummary {
 }
 
 impl CommandSummary {
-    pub(crate) fn of(id: CommandId, command: &Command) -> Self {
+    pub(crate) fn new(id: CommandId, command: &Command) -> Self {
         let tenant = match &command.operation {
             Operation::DeleteTenant(deletion) => Some(deletion.tenant.clone()),
             Operation::EraseSubject(erasure) => Some(erasure.tenant.clone()),
@@ -123,7 +125,7 @@ impl CommandSummary {
         };
         let operation = command.operation.name();
         let may_revoke = command.operation.may_revoke();
-        Self { id, operation, tenant, bytes: Needs::of(command).bytes, may_revoke }
+        Self { id, operation, tenant, bytes: CommandRequirements::new(command).bytes, may_revoke }
     }
 
     /// Logs a message about the command.
@@ -145,7 +147,7 @@ mod tests {
 
     /// Ids are kept in data directories and in settings.
     #[test]
-    fn an_id_keeps_its_text() {
+    fn command_id_format_is_stable() {
         let id = CommandId::new(CLUSTER, log_id(2, 1, 4711), 3);
         assert_eq!(id.to_string(), "4711-3-2-1-7128bb47");
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -154,13 +156,13 @@ mod tests {
     }
 
     #[test]
-    fn no_wrong_missing_or_added_character_gives_another_command() {
+    fn single_character_typo_never_matches_another_command() {
         let id = CommandId::new(CLUSTER, log_id(12, 3, 4711), 30);
         let text = id.to_string();
-        for at in 0..text.len() {
-            let before = &text[..at];
-            let from = &text[at..];
-            let after = &text[at + 1..];
+        for index in 0..text.len() {
+            let before = &text[..index];
+            let from = &text[index..];
+            let after = &text[index + 1..];
             let typed = "0123456789abcdef-"
                 .chars()
                 .flat_map(|c| [format!("{before}{c}{after}"), format!("{before}{c}{from}")]);
@@ -170,7 +172,7 @@ mod tests {
             }
         }
         for text in ["", "4711", "4711-3", "1-2-3-4-5-6", "1-2-3-4-xyz"] {
-            assert_eq!(text.parse::<CommandId>(), Err(NoCommandId), "{text}");
+            assert_eq!(text.parse::<CommandId>(), Err(ParseCommandIdError), "{text}");
         }
     }
 }

@@ -12,25 +12,25 @@ const BOUNDS_MICROS: [u64; 16] = [
 
 /// A histogram of durations.
 #[derive(Debug, Default)]
-pub struct Durations {
-    cells: [AtomicU64; BOUNDS_MICROS.len() + 1],
+pub struct DurationHistogram {
+    buckets: [AtomicU64; BOUNDS_MICROS.len() + 1],
     micros: AtomicU64,
 }
 
-impl Durations {
+impl DurationHistogram {
     /// Adds a duration.
-    pub fn add(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let cell = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
-        self.cells[cell].fetch_add(1, Ordering::Relaxed);
+    pub fn add(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS_MICROS.partition_point(|bound| *bound < micros);
+        self.buckets[bucket].fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(micros, Ordering::Relaxed);
     }
 
     /// Returns each bucket's upper bound and cumulative count.
-    pub fn up_to(&self) -> impl Iterator<Item = (Duration, u64)> {
+    pub fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> {
         let bounds = BOUNDS_MICROS.iter().map(|micros| Duration::from_micros(*micros));
-        bounds.zip(&self.cells).scan(0, |sum, (bound, cell)| {
-            *sum += cell.load(Ordering::Relaxed);
+        bounds.zip(&self.buckets).scan(0, |sum, (bound, bucket)| {
+            *sum += bucket.load(Ordering::Relaxed);
             Some((bound, *sum))
         })
     }
@@ -38,7 +38,7 @@ impl Durations {
     /// The number of all durations.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.cells.iter().map(|cell| cell.load(Ordering::Relaxed)).sum()
+        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
     /// The sum of all durations.
@@ -50,13 +50,13 @@ impl Durations {
 
 /// Latency histograms for the stages of an operation. Clones share the same counters.
 #[derive(Debug, Default, Clone)]
-pub struct Stages {
+pub struct StageLatencies {
     /// Time to write and fsync entries to this node's write-ahead log.
-    pub log: Arc<Durations>,
+    pub log: Arc<DurationHistogram>,
     /// Time from this node's proposal of a batch until it is applied here.
-    pub commit: Arc<Durations>,
+    pub commit: Arc<DurationHistogram>,
     /// Time of rounds that confirm a read index.
-    pub read: Arc<Durations>,
+    pub read: Arc<DurationHistogram>,
 }
 
 #[cfg(test)]
@@ -64,12 +64,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_counted_at_its_bound_and_at_all_beyond() {
-        let durations = Durations::default();
+    fn bucket_counts_are_inclusive_and_cumulative() {
+        let durations = DurationHistogram::default();
         for micros in [0, 100, 101, 10_000_000, 10_000_001] {
             durations.add(Duration::from_micros(micros));
         }
-        let counts: Vec<_> = durations.up_to().map(|(_, count)| count).collect();
+        let counts: Vec<_> = durations.cumulative_counts().map(|(_, count)| count).collect();
         assert_eq!((counts[0], counts[1], counts[15]), (2, 3, 4));
         assert_eq!((durations.count(), durations.sum().as_micros()), (5, 20_000_202));
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use jeton_core::codec;
-use jeton_core::level::BeyondLevel;
+use jeton_core::level::UnsupportedLevel;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -28,7 +28,7 @@ pub enum FormError {
     Decode { what: &'static str, source: codec::DecodeError },
     /// A state that this release can't read.
     #[error(transparent)]
-    Beyond(#[from] BeyondLevel),
+    Beyond(#[from] UnsupportedLevel),
     /// A membership that contradicts itself.
     #[error("a membership without nodes for all of its voters")]
     Membership,

@@ -11,7 +11,7 @@ use tokio::time::error::Elapsed;
 use super::Member;
 
 /// Retry delay for commands that were rejected because a disk is full.
-pub const DISK_FULL_PAUSE: Duration = Duration::from_millis(500);
+pub const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a command has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,23 +101,23 @@ pub enum StartError {
     Config(String),
     /// Another process uses the data directory.
     #[error("the data directory can't be used")]
-    InUse(#[source] Boxed),
+    InUse(#[source] BoxError),
     /// The data directory belongs to another cluster or node, or has another format.
     #[error("the data directory can't be used")]
-    DataDir(#[source] Boxed),
+    DataDir(#[source] BoxError),
     /// The data directory is encrypted, and its key is missing, or another one was given.
     #[error("the data directory can't be decrypted")]
-    Key(#[source] Boxed),
+    Key(#[source] BoxError),
     /// The log does not open.
     #[error("the Raft log can't be opened")]
-    Log(#[source] Boxed),
+    Log(#[source] BoxError),
     /// The state does not open.
     #[error("the state can't be opened")]
-    State(#[source] Boxed),
+    State(#[source] BoxError),
     /// Log or state are missing, or belong to another node. A start with them could vote a second
     /// time.
     #[error("this node can't continue with its data directory")]
-    Ownership(#[source] Boxed),
+    Ownership(#[source] BoxError),
     /// The state is gone, and the log does not reach back far enough to rebuild it.
     #[error(
         "the state is at {applied:?}, but the log begins after {purged}: this node's data is \
@@ -135,7 +135,7 @@ pub enum StartError {
     Listen { addr: std::net::SocketAddr, source: std::io::Error },
     /// No cluster was formed or joined.
     #[error("no cluster could be formed or joined")]
-    Bootstrap(#[source] Boxed),
+    Bootstrap(#[source] BoxError),
     /// The consensus module did not start.
     #[error("consensus did not start: {0}")]
     Consensus(String),
@@ -161,14 +161,14 @@ pub enum MembersError {
     #[error("node {0} is not a member")]
     Unknown(u64),
     /// The learner is `lag` entries behind, so it can't vote yet.
-    #[error("node {node} {}: promote it when it has caught up", behind(*lag))]
+    #[error("node {node} {}: promote it when it has caught up", describe_lag(*lag))]
     Lagging { node: u64, lag: u64 },
     /// No quorum is reachable to commit the change. Contains the unreachable voters.
     #[error(
         "{}: without a majority of the voters, members can't change, and nothing was changed. \
          Bring one of them back. If they are lost for good, create a new cluster from this node's \
          data (jeton recover)",
-        silent_nodes(silent)
+        describe_unreachable(silent)
     )]
     NoMajority { silent: Vec<u64> },
     /// No quorum would be reachable after the change. Contains the unreachable voters, and the new
@@ -178,15 +178,15 @@ pub enum MembersError {
          cluster would stop, and the change could not be undone. Nothing was changed. First bring \
          back the unreachable nodes; only if a host is lost for good, remove its node (jeton \
          cluster remove {})",
-        silent_nodes(silent), silent.first().copied().unwrap_or_default()
+        describe_unreachable(silent), silent.first().copied().unwrap_or_default()
     )]
     WouldStop { silent: Vec<u64>, voters: usize },
     /// No other voter can take over.
     #[error("no other voter answers: add one, or wait for one")]
-    NoHeir,
+    NoTransferTarget,
     /// The target of a leadership transfer does not respond.
     #[error("node {0} does not answer: leadership stays where it is. Name another node")]
-    Silent(u64),
+    Unreachable(u64),
     /// The transfer target's disk is full, so it would hand leadership back at once.
     #[error(
         "the disk of node {0} is full: leadership stays where it is. Make room, or name another \
@@ -212,8 +212,8 @@ impl MembersError {
     }
 
     /// Creates a [`Self::Refused`] error with the given reason.
-    pub(crate) fn refused(why: impl fmt::Display) -> Self {
-        Self::Refused(why.to_string())
+    pub(crate) fn refused(reason: impl fmt::Display) -> Self {
+        Self::Refused(reason.to_string())
     }
 }
 
@@ -224,7 +224,7 @@ impl From<Elapsed> for MembersError {
 }
 
 /// Describes a node's lag. `u64::MAX` means that the node has not responded to the leader yet.
-fn behind(lag: u64) -> String {
+fn describe_lag(lag: u64) -> String {
     match lag {
         u64::MAX => "has not answered the leader yet".to_owned(),
         lag => format!("is {lag} entries behind"),
@@ -232,10 +232,10 @@ fn behind(lag: u64) -> String {
 }
 
 /// Formats "node 3 does not answer" or "nodes 2, 3 do not answer".
-fn silent_nodes(silent: &[u64]) -> String {
+fn describe_unreachable(silent: &[u64]) -> String {
     let names: Vec<_> = silent.iter().map(u64::to_string).collect();
     match silent {
-        [one] => format!("node {one} does not answer"),
+        [node] => format!("node {node} does not answer"),
         _ => format!("nodes {} do not answer", names.join(", ")),
     }
 }
@@ -244,10 +244,12 @@ fn silent_nodes(silent: &[u64]) -> String {
 pub(crate) type MembersResult<T> = Result<T, MembersError>;
 
 /// The cause of a [`StartError`].
-pub(crate) type Boxed = Box<dyn Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
 /// For `map_err`: wraps an error in a variant of [`StartError`].
-pub(crate) fn boxed<E: Into<Boxed>>(wrap: fn(Boxed) -> StartError) -> impl FnOnce(E) -> StartError {
+pub(crate) fn boxed<E: Into<BoxError>>(
+    wrap: fn(BoxError) -> StartError,
+) -> impl FnOnce(E) -> StartError {
     move |error| wrap(error.into())
 }
 

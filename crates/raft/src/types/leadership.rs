@@ -32,9 +32,9 @@ pub(crate) struct Leadership {
 
 impl Role {
     /// Returns the leader's id, if known. `local_id` is the id of this node.
-    pub(crate) fn leader(&self, own: NodeId) -> Option<NodeId> {
+    pub(crate) fn leader(&self, local_id: NodeId) -> Option<NodeId> {
         match self {
-            Self::Leader => Some(own),
+            Self::Leader => Some(local_id),
             Self::Follower { leader, .. } => Some(*leader),
             Self::Nobody => None,
         }
@@ -70,21 +70,21 @@ impl Leadership {
     }
 
     /// Logs the leader.
-    pub(crate) fn log(&self, own: NodeId) {
+    pub(crate) fn log(&self, local_id: NodeId) {
         let term = self.term;
-        match self.role.leader(own) {
-            Some(leader) if leader == own => tracing::info!(term, "this node leads"),
+        match self.role.leader(local_id) {
+            Some(leader) if leader == local_id => tracing::info!(term, "this node leads"),
             Some(leader) => tracing::info!(term, leader, "this node follows a leader"),
             None => tracing::info!(term, "there is no leader"),
         }
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
     /// Whether the leader or the term differs from `before`.
-    pub(crate) fn has_other_leader(&self, before: &Self) -> bool {
+    pub(crate) fn has_leader_changed(&self, before: &Self) -> bool {
         (&self.role, self.term) != (&before.role, before.term)
     }
 
@@ -123,6 +123,6 @@ pub struct LeadershipId {
 }
 
 /// Whether `is_counted` holds for a majority of the voters.
-pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counted: impl Fn(&NodeId) -> bool) -> bool {
-    voters.iter().filter(|node| counted(node)).count() > voters.len() / 2
+pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, is_counted: impl Fn(&NodeId) -> bool) -> bool {
+    voters.iter().filter(|node| is_counted(node)).count() > voters.len() / 2
 }

@@ -11,10 +11,10 @@ use super::errors::ProposeError;
 
 /// The location of a command in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CommandPlace {
+pub struct CommandLocation {
     pub(crate) entry: LogId,
     /// The command's zero-based offset in the entry.
-    pub(crate) place: usize,
+    pub(crate) offset: usize,
 }
 
 /// Receives the replies to submitted commands. A connection shares one sink, so that a reply costs
@@ -26,7 +26,7 @@ pub trait ReplySink: Send + Sync {
 
     /// Reports that the leader has appended the command of another node, which may then apply it
     /// before the leader does. Must not block.
-    fn placed(&self, _tag: u64, _place: CommandPlace) {}
+    fn on_appended(&self, _tag: u64, _location: CommandLocation) {}
 
     /// Returns the caller's id for fair queuing, equal on all its connections, or 0 if unknown.
     fn caller(&self) -> u64 {

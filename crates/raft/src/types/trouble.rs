@@ -89,7 +89,7 @@ pub struct Trouble {
     /// The kind.
     pub kind: TroubleKind,
     /// A description of the problem.
-    pub what: String,
+    pub description: String,
     /// The recommended action for the operator.
     pub advice: String,
 }
@@ -97,19 +97,19 @@ pub struct Trouble {
 impl Trouble {
     /// Creates a problem report for this node.
     #[must_use]
-    pub fn new(kind: TroubleKind, what: String, advice: &str) -> Self {
-        Self { kind, what, advice: advice.to_owned() }
+    pub fn new(kind: TroubleKind, description: String, advice: &str) -> Self {
+        Self { kind, description, advice: advice.to_owned() }
     }
 
     /// Parses a problem received from a peer. Returns `None` if this release doesn't know the kind.
-    pub(crate) fn received(kind: &str, what: String, advice: String) -> Option<Self> {
+    pub(crate) fn from_peer(kind: &str, description: String, advice: String) -> Option<Self> {
         let kind = TroubleKind::ALL.into_iter().find(|known| known.name() == kind)?;
-        Some(Self { kind, what, advice })
+        Some(Self { kind, description, advice })
     }
 }
 
 impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
+        f.write_str(&self.description)
     }
 }

@@ -9,7 +9,7 @@ use jeton_core::limits::BATCH_COMMANDS_MAX;
 /// Minimum size of a sampled entry. Smaller entries don't predict the throughput under load.
 const SAMPLE_COMMANDS_MIN: usize = 32;
 /// Initial estimate of the apply time per command.
-const FIRST_NANOS: u64 = 20_000;
+const INITIAL_NANOS_PER_COMMAND: u64 = 20_000;
 /// How long a batch should take to apply while tenants share the cluster.
 const SHARED_BATCH_TIME: Duration = Duration::from_millis(5);
 
@@ -18,16 +18,20 @@ pub(crate) struct ApplySpeed(AtomicU64);
 
 impl Default for ApplySpeed {
     fn default() -> Self {
-        Self(AtomicU64::new(FIRST_NANOS))
+        Self(AtomicU64::new(INITIAL_NANOS_PER_COMMAND))
     }
 }
 
 impl ApplySpeed {
     /// Records an applied entry of ordinary commands.
-    pub(crate) fn note(&self, commands: usize, took: Duration) {
+    pub(crate) fn record(&self, commands: usize, elapsed: Duration) {
         if commands >= SAMPLE_COMMANDS_MIN {
-            let each = u64::try_from(took.as_nanos() / commands as u128).unwrap_or(u64::MAX);
-            self.0.store(each.midpoint(self.0.load(Ordering::Relaxed)), Ordering::Relaxed);
+            let nanos_per_command =
+                u64::try_from(elapsed.as_nanos() / commands as u128).unwrap_or(u64::MAX);
+            self.0.store(
+                nanos_per_command.midpoint(self.0.load(Ordering::Relaxed)),
+                Ordering::Relaxed,
+            );
         }
     }
 
@@ -48,14 +52,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_follow_the_speed_of_large_entries_within_their_limits() {
-        let after = |commands, micros_each| {
+    fn batch_size_adapts_to_apply_speed_within_limits() {
+        let batch_size_after = |commands, micros_each| {
             let speed = ApplySpeed::default();
-            let took = Duration::from_micros(micros_each * commands as u64);
-            (0..64).for_each(|_| speed.note(commands, took));
+            let elapsed = Duration::from_micros(micros_each * commands as u64);
+            (0..64).for_each(|_| speed.record(commands, elapsed));
             speed.shared_batch_commands()
         };
-        assert_eq!(after(1, 1_000), ApplySpeed::default().shared_batch_commands());
-        assert_eq!([after(100, 0), after(100, 10), after(100, 1_000)], [1_024, 500, 64]);
+        assert_eq!(batch_size_after(1, 1_000), ApplySpeed::default().shared_batch_commands());
+        assert_eq!(
+            [batch_size_after(100, 0), batch_size_after(100, 10), batch_size_after(100, 1_000)],
+            [1_024, 500, 64]
+        );
     }
 }

@@ -37,44 +37,44 @@ use tokio::time::Instant;
 
 use super::Writes;
 use super::command_queue::{BATCHES_MIN, PendingCommand};
-use super::forwarding::Link;
+use super::forwarding::LeaderLink;
 use super::pacing::WorkTicket;
 use crate::types::errors::ProposeError;
 use crate::types::leadership::{Leadership, Role};
 use crate::types::node_health::Health;
-use crate::types::reply_sink::CommandPlace;
+use crate::types::reply_sink::CommandLocation;
 use crate::types::{Applied, Callback, LogId, Proposal, TypeConfig};
 
 /// Largest number of full batches in flight.
 const BATCHES_MAX: usize = 32;
 /// Interval at which an idle leader proposes an empty entry (a pulse).
-const PULSE: Duration = Duration::from_millis(outages::PULSE.0);
+const PULSE_INTERVAL: Duration = Duration::from_millis(outages::IDLE_ENTRY_INTERVAL.0);
 /// How often deadlines and debts are checked while commands wait.
-const TICK: Duration = Duration::from_millis(20);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// Retry delay for a costly command that was shed from the queue.
-const SHED_PAUSE: Duration = Duration::from_secs(1);
+const SHED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Backoff after the leader or openraft has rejected a batch.
-const TURNED_AWAY_PAUSE: Duration = Duration::from_millis(5);
+const REJECTION_BACKOFF: Duration = Duration::from_millis(5);
 
 /// Batches that were proposed and have not completed yet.
 #[derive(Default)]
 pub(crate) struct OpenBatches {
     open: Mutex<HashMap<u64, Arc<Batch>>>,
-    next: AtomicU64,
+    next_id: AtomicU64,
 }
 
 struct Batch {
-    waiting: Mutex<Vec<Option<PendingCommand>>>,
+    pending: Mutex<Vec<Option<PendingCommand>>>,
     tickets: Vec<WorkTicket>,
-    earliest: Instant,
+    earliest_deadline: Instant,
 }
 
 impl Batch {
     /// Notifies followers of the log locations of their forwarded commands.
-    fn name_places(&self, entry: LogId) {
-        for (place, waiting) in self.waiting.lock().iter().enumerate() {
-            if let Some(waiting) = waiting.as_ref().filter(|waiting| waiting.origin.is_some()) {
-                waiting.sink.placed(waiting.tag, CommandPlace { entry, place });
+    fn report_locations(&self, entry: LogId) {
+        for (offset, pending) in self.pending.lock().iter().enumerate() {
+            if let Some(pending) = pending.as_ref().filter(|pending| pending.origin.is_some()) {
+                pending.sink.on_appended(pending.tag, CommandLocation { entry, offset });
             }
         }
     }
@@ -85,25 +85,25 @@ impl OpenBatches {
         self.open.lock().is_empty()
     }
 
-    fn start(&self, waiting: Vec<PendingCommand>) -> (u64, Arc<Batch>) {
-        let earliest = waiting.iter().map(|it| it.deadline).min();
+    fn start(&self, pending: Vec<PendingCommand>) -> (u64, Arc<Batch>) {
+        let earliest_deadline = pending.iter().map(|command| command.deadline).min();
         let batch = Arc::new(Batch {
-            earliest: earliest.unwrap_or_else(Instant::now),
-            tickets: waiting.iter().map(WorkTicket::of).collect(),
-            waiting: Mutex::new(waiting.into_iter().map(Some).collect()),
+            earliest_deadline: earliest_deadline.unwrap_or_else(Instant::now),
+            tickets: pending.iter().map(WorkTicket::new).collect(),
+            pending: Mutex::new(pending.into_iter().map(Some).collect()),
         });
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(number, Arc::clone(&batch));
-        (number, batch)
+        let batch_id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.open.lock().insert(batch_id, Arc::clone(&batch));
+        (batch_id, batch)
     }
 
-    fn expired(&self, now: Instant) -> Vec<PendingCommand> {
-        let is_late = |batch: &&Arc<Batch>| batch.earliest <= now;
+    fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
+        let is_late = |batch: &&Arc<Batch>| batch.earliest_deadline <= now;
         let late: Vec<_> = self.open.lock().values().filter(is_late).cloned().collect();
         let mut out = Vec::new();
         for batch in late {
-            for slot in batch.waiting.lock().iter_mut() {
-                out.extend(slot.take_if(|waiting| waiting.deadline <= now));
+            for slot in batch.pending.lock().iter_mut() {
+                out.extend(slot.take_if(|pending| pending.deadline <= now));
             }
         }
         out
@@ -113,70 +113,75 @@ impl OpenBatches {
 /// Delivers a batch's outcome to its callers exactly once, even if openraft drops the callback.
 struct Completion {
     writes: Arc<Writes>,
-    proposed: Instant,
-    number: u64,
+    proposed_at: Instant,
+    batch_id: u64,
     batch: Arc<Batch>,
-    answered: bool,
+    is_completed: bool,
 }
 
 impl Completion {
     fn complete(mut self, result: ClientWriteResult<TypeConfig>) {
-        self.answered = true;
+        self.is_completed = true;
         match result {
             Ok(written) => {
-                self.writes.replica.stages().commit.add(self.proposed.elapsed());
+                self.writes.replica.stages().commit.add(self.proposed_at.elapsed());
                 self.reply(written.data);
             }
-            Err(ClientWriteError::ForwardToLeader(_)) => self.writes.turn_back(self.rest()),
-            Err(_) => self.writes.repeat(self.rest(), "the leader changed"),
+            Err(ClientWriteError::ForwardToLeader(_)) => {
+                self.writes.requeue_rejected(self.take_remaining())
+            }
+            Err(_) => self.writes.retry_in_doubt(self.take_remaining(), "the leader changed"),
         }
         self.close();
     }
 
     fn reply(&self, applied: Applied) {
-        let Applied { replies, costly, took } = applied;
+        let Applied { replies, costly, elapsed } = applied;
         if costly.is_empty() {
-            self.writes.queue.speed.note(replies.len(), took);
+            self.writes.queue.speed.record(replies.len(), elapsed);
         }
         self.settle_work(replies.len(), &costly);
-        let mut slots = std::mem::take(&mut *self.batch.waiting.lock()).into_iter();
+        let mut slots = std::mem::take(&mut *self.batch.pending.lock()).into_iter();
         for (reply, slot) in replies.into_iter().zip(slots.by_ref()) {
-            if let Some(waiting) = slot {
-                self.writes.answer(waiting, Ok(reply));
+            if let Some(pending) = slot {
+                self.writes.reply(pending, Ok(reply));
             }
         }
         if slots.len() > 0 {
-            self.writes.queue.give_back(slots.flatten().collect());
+            self.writes.queue.requeue(slots.flatten().collect());
         }
     }
 
     /// Accounts for the work of the commands that were costly, or were expected to be.
     fn settle_work(&self, applied: usize, costly: &[(usize, Work)]) {
         let mut costly = costly.iter().peekable();
-        for (place, ticket) in self.batch.tickets.iter().enumerate() {
-            let work = costly.next_if(|(at, _)| *at == place).map(|(_, work)| *work);
+        for (offset, ticket) in self.batch.tickets.iter().enumerate() {
+            let work = costly.next_if(|(index, _)| *index == offset).map(|(_, work)| *work);
             if work.is_some() || ticket.is_prepaid() {
-                let work = (place < applied).then(|| work.unwrap_or_default());
+                let work = (offset < applied).then(|| work.unwrap_or_default());
                 self.writes.queue.settle(ticket, work);
             }
         }
     }
 
-    fn rest(&self) -> Vec<PendingCommand> {
-        std::mem::take(&mut *self.batch.waiting.lock()).into_iter().flatten().collect()
+    fn take_remaining(&self) -> Vec<PendingCommand> {
+        std::mem::take(&mut *self.batch.pending.lock()).into_iter().flatten().collect()
     }
 
     fn close(&self) {
-        self.writes.open_batches.open.lock().remove(&self.number);
+        self.writes.open_batches.open.lock().remove(&self.batch_id);
         self.writes.queue.in_flight.fetch_sub(1, Ordering::AcqRel);
-        self.writes.queue.more.notify_one();
+        self.writes.queue.wakeup.notify_one();
     }
 }
 
 impl Drop for Completion {
     fn drop(&mut self) {
-        if !self.answered {
-            self.writes.answer_all(self.rest(), ProposeError::Unknown { why: "consensus stopped" });
+        if !self.is_completed {
+            self.writes.fail_all(
+                self.take_remaining(),
+                ProposeError::Unknown { why: "consensus stopped" },
+            );
             self.close();
         }
     }
@@ -186,18 +191,18 @@ impl Drop for Completion {
 #[derive(Default)]
 struct BatcherState {
     /// The term that this node leads in.
-    leading: Option<u64>,
+    leader_term: Option<u64>,
     /// The earliest time at which an extra batch may start.
-    further_at: Option<Instant>,
+    next_extra_batch_at: Option<Instant>,
     /// As leader: when to propose an empty entry, unless a batch starts before.
     pulse_at: Option<Instant>,
-    link: Option<Link>,
+    link: Option<LeaderLink>,
     /// Streams to former leaders with outstanding replies, and when each leader was replaced.
-    draining: Vec<(Instant, Link)>,
+    draining: Vec<(Instant, LeaderLink)>,
 }
 
 impl BatcherState {
-    fn links(&self) -> impl Iterator<Item = &Link> {
+    fn links(&self) -> impl Iterator<Item = &LeaderLink> {
         self.link.iter().chain(self.draining.iter().map(|(_, link)| link))
     }
 
@@ -207,8 +212,8 @@ impl BatcherState {
         self.draining.extend(self.link.take().map(|link| (Instant::now(), link)));
     }
 
-    fn give_up_former_leaders(&mut self, patience: Duration) {
-        self.draining.retain(|(since, link)| !link.is_idle() && since.elapsed() < patience);
+    fn prune_draining_links(&mut self, timeout: Duration) {
+        self.draining.retain(|(since, link)| !link.is_idle() && since.elapsed() < timeout);
     }
 }
 
@@ -219,14 +224,14 @@ impl Writes {
         let mut health = self.replica.watch_health();
         let mut batcher = BatcherState::default();
         loop {
-            self.answer_expired(&batcher);
-            let now = leadership.borrow_and_update().clone();
-            self.step(&mut batcher, &now).await;
+            self.fail_expired(&batcher);
+            let current = leadership.borrow_and_update().clone();
+            self.step(&mut batcher, &current).await;
             if matches!(*health.borrow_and_update(), Health::Failed(_) | Health::Removed(_)) {
-                self.refuse_waiting();
+                self.fail_queued();
             }
-            if self.turned_away.swap(false, Ordering::AcqRel) {
-                tokio::time::sleep(TURNED_AWAY_PAUSE).await;
+            if self.last_batch_rejected.swap(false, Ordering::AcqRel) {
+                tokio::time::sleep(REJECTION_BACKOFF).await;
                 continue;
             }
             let next_check = self.next_check(&batcher);
@@ -234,7 +239,7 @@ impl Writes {
             tokio::select! {
                 biased;
                 changed = leadership.changed() => if changed.is_err() { return },
-                () = self.queue.more.notified() => {}
+                () = self.queue.wakeup.notified() => {}
                 () = tokio::time::sleep_until(wake_at.unwrap_or(next_check)),
                     if wake_at.is_some() => {}
                 changed = health.changed() => if changed.is_err() { return },
@@ -243,104 +248,106 @@ impl Writes {
     }
 
     async fn step(self: &Arc<Self>, batcher: &mut BatcherState, leadership: &Leadership) {
-        batcher.give_up_former_leaders(self.replica.config().timers.heartbeat);
-        if !leadership.leads() && batcher.leading.take().is_some() {
-            self.replica.stamps().change_of_leader(None);
+        batcher.prune_draining_links(self.replica.config().timers.heartbeat);
+        if !leadership.is_leader() && batcher.leader_term.take().is_some() {
+            self.replica.stamps().set_leader_since(None);
             batcher.pulse_at = None;
         }
         match &leadership.role {
             Role::Leader => {
                 batcher.retire_link();
-                if batcher.leading != Some(leadership.term) {
-                    self.replica.stamps().change_of_leader(Some(Instant::now()));
+                if batcher.leader_term != Some(leadership.term) {
+                    self.replica.stamps().set_leader_since(Some(Instant::now()));
                     self.replica.forget_digests();
-                    batcher.leading = Some(leadership.term);
+                    batcher.leader_term = Some(leadership.term);
                 }
-                self.propose_waiting(batcher).await;
+                self.propose_queued(batcher).await;
                 self.pulse(batcher).await;
             }
             Role::Follower { leader, member } => {
-                self.turn_away_foreign();
-                if batcher.link.as_ref().is_some_and(|link| !link.serves(*leader)) {
+                self.reject_forwarded();
+                if batcher.link.as_ref().is_some_and(|link| !link.is_connected_to(*leader)) {
                     batcher.retire_link();
                 }
-                self.forward_waiting(&mut batcher.link, *leader, member).await;
+                self.forward_queued(&mut batcher.link, *leader, member).await;
             }
             Role::Nobody => {
                 batcher.retire_link();
-                self.turn_away_foreign();
+                self.reject_forwarded();
             }
         }
     }
 
-    fn turn_away_foreign(&self) {
-        let retry_after = TURNED_AWAY_PAUSE;
-        self.answer_all(self.queue.foreign(), ProposeError::NotProposed { retry_after });
+    fn reject_forwarded(&self) {
+        let retry_after = REJECTION_BACKOFF;
+        self.fail_all(self.queue.take_forwarded(), ProposeError::NotProposed { retry_after });
     }
 
-    fn refuse_waiting(&self) {
-        let why = self.replica.not_serving().unwrap_or_else(|| "it failed".into());
-        self.answer_all(self.queue.close(), ProposeError::NotServing { why });
+    fn fail_queued(&self) {
+        let why = self.replica.not_serving_reason().unwrap_or_else(|| "it failed".into());
+        self.fail_all(self.queue.close(), ProposeError::NotServing { why });
     }
 
     fn is_idle(&self, batcher: &BatcherState) -> bool {
-        !self.clients_write() && batcher.links().all(Link::is_idle)
+        !self.has_client_writes() && batcher.links().all(LeaderLink::is_idle)
     }
 
     /// Returns the next wakeup time: when a batch may start, at most one check interval from now.
     fn next_check(&self, batcher: &BatcherState) -> Instant {
         let now = Instant::now();
-        let (waiting, full) = self.queue.waiting();
-        let may_start = full || waiting > 0 && self.queue.is_far.load(Ordering::Relaxed);
-        let further = batcher.further_at.filter(|at| *at > now && may_start);
-        further.map_or(now + TICK, |at| at.min(now + TICK))
+        let (queued, has_full_batch) = self.queue.backlog();
+        let may_start =
+            has_full_batch || queued > 0 && self.queue.is_quorum_distant.load(Ordering::Relaxed);
+        let extra_batch_at = batcher.next_extra_batch_at.filter(|at| *at > now && may_start);
+        extra_batch_at.map_or(now + EXPIRY_CHECK_INTERVAL, |at| at.min(now + EXPIRY_CHECK_INTERVAL))
     }
 
-    fn answer_expired(&self, batcher: &BatcherState) {
+    fn fail_expired(&self, batcher: &BatcherState) {
         let now = Instant::now();
-        self.answer_all(self.queue.expired(now), ProposeError::DeadlineExceeded { sent: false });
-        let sent = self.open_batches.expired(now).into_iter();
-        let sent = sent.chain(batcher.links().flat_map(|link| link.expired(now)));
-        self.answer_all(sent, ProposeError::DeadlineExceeded { sent: true });
+        self.fail_all(self.queue.take_expired(now), ProposeError::DeadlineExceeded { sent: false });
+        let sent = self.open_batches.take_expired(now).into_iter();
+        let sent = sent.chain(batcher.links().flat_map(|link| link.take_expired(now)));
+        self.fail_all(sent, ProposeError::DeadlineExceeded { sent: true });
     }
 
     /// Whether one more batch may start. It only helps while entries wait for the network. If
     /// they wait to be applied, it would just be in the way of later revocations.
-    fn has_room_for_further_batch(&self, batcher: &BatcherState) -> bool {
+    fn can_start_extra_batch(&self, batcher: &BatcherState) -> bool {
         let committed =
             self.replica.raft().metrics().borrow_watched().local_committed.map(|id| id.index());
-        batcher.further_at.is_none_or(|at| at <= Instant::now())
-            && committed.unwrap_or_default() <= self.replica.applied_now() + 1
+        batcher.next_extra_batch_at.is_none_or(|at| at <= Instant::now())
+            && committed.unwrap_or_default() <= self.replica.applied_index() + 1
     }
 
-    async fn propose_waiting(self: &Arc<Self>, batcher: &mut BatcherState) {
+    async fn propose_queued(self: &Arc<Self>, batcher: &mut BatcherState) {
         let window = self.replica.distances().window(BATCHES_MIN);
-        self.queue.is_far.store(window.most > BATCHES_MIN, Ordering::Relaxed);
+        self.queue.is_quorum_distant.store(window.capacity > BATCHES_MIN, Ordering::Relaxed);
         loop {
-            let (waiting, full) = self.queue.waiting();
+            let (queued, has_full_batch) = self.queue.backlog();
             let in_flight = self.queue.in_flight.load(Ordering::Acquire);
-            let most = if full { BATCHES_MAX.max(window.most) } else { window.most };
-            let starts = in_flight < BATCHES_MIN
-                || (in_flight < most && self.has_room_for_further_batch(batcher));
-            if waiting == 0 || !starts || self.turned_away.load(Ordering::Acquire) {
+            let in_flight_max =
+                if has_full_batch { BATCHES_MAX.max(window.capacity) } else { window.capacity };
+            let can_start = in_flight < BATCHES_MIN
+                || (in_flight < in_flight_max && self.can_start_extra_batch(batcher));
+            if queued == 0 || !can_start || self.last_batch_rejected.load(Ordering::Acquire) {
                 return;
             }
             let now = Instant::now();
             // The voters report as soon as they know this leader, and that wakes the batcher.
             let Some(stamp) = self.replica.stamp(now) else { return };
-            let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_crowded());
-            self.answer_all(shed, ProposeError::Overloaded { retry_after: SHED_PAUSE });
+            let (batch, shed) = self.queue.take_paced(now, || self.replica.state().is_backlogged());
+            self.fail_all(shed, ProposeError::Overloaded { retry_after: SHED_RETRY_DELAY });
             if batch.is_empty() {
                 return;
             }
-            let mut batch = self.with_room(batch);
+            let mut batch = self.filter_by_disk_space(batch);
             self.decline_late(&mut batch);
             if !batch.is_empty() {
                 // Space the batches out, so that an apply backlog is detected in time.
-                let applying = self.queue.speed.time_for(batch.len());
-                batcher.further_at = Some(now + applying.max(window.apart));
-                batcher.pulse_at = Some(now + PULSE);
-                self.launch(batch, stamp).await;
+                let apply_time = self.queue.speed.time_for(batch.len());
+                batcher.next_extra_batch_at = Some(now + apply_time.max(window.interval));
+                batcher.pulse_at = Some(now + PULSE_INTERVAL);
+                self.propose_batch(batch, stamp).await;
             }
         }
     }
@@ -350,49 +357,54 @@ impl Writes {
     /// grace of stolen tokens.
     async fn pulse(self: &Arc<Self>, batcher: &mut BatcherState) {
         let now = Instant::now();
-        if now < *batcher.pulse_at.get_or_insert(now + PULSE) {
+        if now < *batcher.pulse_at.get_or_insert(now + PULSE_INTERVAL) {
             return;
         }
-        batcher.pulse_at = Some(now + PULSE);
+        batcher.pulse_at = Some(now + PULSE_INTERVAL);
         let is_needed = self.replica.progress().levels.in_force() >= Level::OF_INTERRUPTED_GRACE
             && !Fault::MissingPulse.is_planted();
         // An open batch means that commits have stalled, which must leave a gap in the log.
-        let serves = self.open_batches.is_empty()
+        let is_serving = self.open_batches.is_empty()
             && self.replica.leads_and_serves()
             && self.replica.health() != Health::Stopping
-            && self.space.short_of_space().is_none();
+            && self.space.full_disk_node().is_none();
         if is_needed
-            && serves
+            && is_serving
             && let Some(stamp) = self.replica.stamp(now)
         {
-            self.launch(Vec::new(), stamp).await;
+            self.propose_batch(Vec::new(), stamp).await;
         }
     }
 
-    async fn launch(self: &Arc<Self>, mut batch: Vec<PendingCommand>, stamp: UnixMs) {
+    async fn propose_batch(self: &Arc<Self>, mut batch: Vec<PendingCommand>, stamp: UnixMs) {
         // Read after the last command has arrived, however long this thread was paused before.
         // Otherwise a lease could begin before it was requested, and end before its holder's
         // deadline.
         let now = Instant::now();
-        for waiting in &mut batch {
-            waiting.age(now);
+        for pending in &mut batch {
+            pending.update_age(now);
         }
         let entry = Arc::new(CoreEntry {
             stamp,
             lease_advance: self.replica.stamps().lease_advance(now),
-            commands: batch.iter().map(|waiting| Arc::clone(&waiting.command)).collect(),
+            commands: batch.iter().map(|pending| Arc::clone(&pending.command)).collect(),
         });
         self.batches.fetch_add(1, Ordering::Relaxed);
         self.commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
         self.queue.in_flight.fetch_add(1, Ordering::AcqRel);
-        let (number, batch) = self.open_batches.start(batch);
+        let (batch_id, batch) = self.open_batches.start(batch);
         let mut proposal = Proposal::from(entry);
         if self.replica.promises().have_listeners() {
             let batch = Arc::clone(&batch);
-            proposal.appended = Some(Arc::new(move |entry| batch.name_places(entry)));
+            proposal.appended = Some(Arc::new(move |entry| batch.report_locations(entry)));
         }
-        let completion =
-            Completion { writes: Arc::clone(self), proposed: now, number, batch, answered: false };
+        let completion = Completion {
+            writes: Arc::clone(self),
+            proposed_at: now,
+            batch_id,
+            batch,
+            is_completed: false,
+        };
         let callback = Callback(Box::new(move |result| completion.complete(result)));
         // An error means that openraft has stopped. Dropping the callback has already failed the
         // batch's commands.
@@ -403,18 +415,18 @@ impl Writes {
 
     /// Fails the commands that no longer fit because a disk filled up after they were queued.
     /// Returns the remaining commands.
-    fn with_room(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
-        if self.space.short_of_space().is_none() {
+    fn filter_by_disk_space(&self, batch: Vec<PendingCommand>) -> Vec<PendingCommand> {
+        if self.space.full_disk_node().is_none() {
             return batch;
         }
-        let mut left = Vec::with_capacity(batch.len());
-        for waiting in batch {
-            match self.space.refused_for_space(&waiting) {
-                Some(error) => self.answer(waiting, Err(error)),
-                None => left.push(waiting),
+        let mut accepted = Vec::with_capacity(batch.len());
+        for pending in batch {
+            match self.space.disk_full_error(&pending) {
+                Some(error) => self.reply(pending, Err(error)),
+                None => accepted.push(pending),
             }
         }
-        left
+        accepted
     }
 
     /// Starts a batch that never ends, as if clients were always writing.

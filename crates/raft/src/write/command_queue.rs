@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jeton_core::budget::Work;
-use jeton_core::codec::Needs;
+use jeton_core::codec::CommandRequirements;
 use jeton_core::command::{Binding, Command, Operation, Presented, PresentedToken};
 use jeton_core::ids::{ClientId, DurationMs, TenantId, millis};
 use jeton_core::level::Level;
@@ -38,14 +38,14 @@ const QUEUE_COMMANDS_MAX: usize = 65_536;
 /// Queue capacity in bytes. A node with little memory reduces it by up to half.
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Lanes below their fair share are shed only once the queue reaches this multiple of its capacity.
-const RESERVE: usize = 2;
+const OVERCOMMIT_FACTOR: usize = 2;
 /// A batch starts whenever fewer than this many are in flight.
 pub(crate) const BATCHES_MIN: usize = 2;
 /// Maximum size of a command: the largest record value, plus headroom.
 const COMMAND_BYTES_MAX: usize = 512 * 1024;
 
 /// Approximate memory overhead of a pending command, in addition to its encoded size.
-const WAITING_BYTES: usize = 256;
+const COMMAND_OVERHEAD_BYTES: usize = 256;
 
 /// A command that waits for its reply.
 pub(crate) struct PendingCommand {
@@ -54,9 +54,9 @@ pub(crate) struct PendingCommand {
     /// The level that must be in force before the command may be proposed.
     pub(crate) level: Level,
     /// The time up to which the request's age is counted.
-    pub(crate) since: Instant,
+    pub(crate) age_updated_at: Instant,
     /// Upper bound on the delay from stalls of this node, which the request's age does not include.
-    pub(crate) uncounted: DurationMs,
+    pub(crate) stall_delay: DurationMs,
     /// When the request was read from a socket; `None` for an internal command.
     pub(crate) received: Option<Instant>,
     pub(crate) deadline: Instant,
@@ -84,9 +84,9 @@ impl PendingCommand {
         sink: Arc<dyn ReplySink>,
         origin: Option<NodeId>,
     ) -> Self {
-        let Needs { bytes, level } = Needs::of(&command);
-        let bytes = bytes + WAITING_BYTES;
-        let since = Instant::now();
+        let CommandRequirements { bytes, level } = CommandRequirements::new(&command);
+        let bytes = bytes + COMMAND_OVERHEAD_BYTES;
+        let age_updated_at = Instant::now();
         let caller = sink.caller();
         let group = None;
         let in_doubt = false;
@@ -95,8 +95,8 @@ impl PendingCommand {
             command,
             bytes,
             level,
-            since,
-            uncounted: DurationMs(0),
+            age_updated_at,
+            stall_delay: DurationMs(0),
             received: None,
             deadline,
             propose_by: deadline,
@@ -113,13 +113,13 @@ impl PendingCommand {
     /// Sends the reply. A command in doubt may have taken effect at an earlier attempt. So a
     /// later attempt must not report that it was not proposed, or was refused for a reason that may
     /// not have applied to the first one.
-    pub(crate) fn answer(self, result: Result<Reply, ProposeError>) {
-        let passing = |refusal: &Refusal| {
+    pub(crate) fn reply(self, result: Result<Reply, ProposeError>) {
+        let is_transient = |refusal: &Refusal| {
             matches!(refusal, Refusal::RateLimited { .. } | Refusal::StaleRequest)
         };
         let result = match result {
             result if !self.in_doubt => result,
-            Ok(reply) if !reply.outcome.as_ref().is_err_and(passing) => Ok(reply),
+            Ok(reply) if !reply.outcome.as_ref().is_err_and(is_transient) => Ok(reply),
             Err(ProposeError::DeadlineExceeded { .. }) => {
                 Err(ProposeError::DeadlineExceeded { sent: true })
             }
@@ -129,13 +129,13 @@ impl PendingCommand {
     }
 
     /// Adds the time that this node has held the command to the request's age.
-    pub(crate) fn age(&mut self, now: Instant) {
-        let held = millis(now.saturating_duration_since(self.since));
-        if held == 0 || self.command.request.is_none() {
+    pub(crate) fn update_age(&mut self, now: Instant) {
+        let held_ms = millis(now.saturating_duration_since(self.age_updated_at));
+        if held_ms == 0 || self.command.request.is_none() {
             return;
         }
-        self.since += Duration::from_millis(held);
-        Arc::make_mut(&mut self.command).grow_older(DurationMs(held));
+        self.age_updated_at += Duration::from_millis(held_ms);
+        Arc::make_mut(&mut self.command).add_age(DurationMs(held_ms));
     }
 }
 
@@ -161,7 +161,7 @@ impl Hash for RotationKey {
 }
 
 impl RotationKey {
-    fn of(command: &Command) -> Option<Self> {
+    fn from_command(command: &Command) -> Option<Self> {
         match (&command.operation, &command.tenant) {
             (Operation::Rotate(rotate), Some(tenant)) => Some(Self {
                 tenant: tenant.clone(),
@@ -174,8 +174,8 @@ impl RotationKey {
     }
 }
 
-fn bytes_of(group: &[PendingCommand]) -> usize {
-    group.iter().map(|waiting| waiting.bytes).sum()
+fn total_bytes(group: &[PendingCommand]) -> usize {
+    group.iter().map(|pending| pending.bytes).sum()
 }
 
 /// Whether a command is a revocation. Revocations are proposed first and shed last.
@@ -191,7 +191,7 @@ struct Queue {
     grouped: usize,
     grouped_bytes: usize,
     /// No waiting command has an earlier deadline.
-    earliest: Option<Instant>,
+    earliest_deadline: Option<Instant>,
     closed: bool,
     /// Capacity in bytes. Defaults to [`QUEUE_BYTES_MAX`].
     bytes_max: Option<usize>,
@@ -202,63 +202,63 @@ struct Queue {
 pub(crate) struct CommandQueue {
     queue: Mutex<Queue>,
     /// Wakes the batcher.
-    pub(crate) more: Notify,
+    pub(crate) wakeup: Notify,
     /// Number of proposed batches that have not completed.
     pub(crate) in_flight: AtomicUsize,
     /// Whether the quorum is distant, which allows more than [`BATCHES_MIN`] short batches in
     /// flight.
-    pub(crate) is_far: AtomicBool,
+    pub(crate) is_quorum_distant: AtomicBool,
     pub(crate) speed: ApplySpeed,
 }
 
 impl CommandQueue {
     /// Creates a queue sized in proportion to the state's memory budget.
-    pub(crate) fn beside_state(memory_bytes: usize) -> Self {
+    pub(crate) fn with_memory_budget(memory_bytes: usize) -> Self {
         let bytes_max = Some((memory_bytes / 8).clamp(QUEUE_BYTES_MAX / 2, QUEUE_BYTES_MAX));
         Self { queue: Mutex::new(Queue { bytes_max, ..Queue::default() }), ..Self::default() }
     }
 
     /// Queues a command, or fails it at once if it is not admitted. With `collapse`, a rotation
     /// waits for an identical pending rotation instead.
-    pub(crate) fn push(&self, mut waiting: PendingCommand, collapse: bool) {
-        let key = if collapse { RotationKey::of(&waiting.command) } else { None };
+    pub(crate) fn push(&self, mut pending: PendingCommand, collapse: bool) {
+        let key = if collapse { RotationKey::from_command(&pending.command) } else { None };
         let mut queue = self.queue.lock();
-        if let Err(error) = queue.admit(&waiting, key.as_ref()) {
+        if let Err(error) = queue.admit(&pending, key.as_ref()) {
             drop(queue);
-            waiting.answer(Err(error));
+            pending.reply(Err(error));
             return;
         }
         if let Some(key) = key {
-            queue.note_deadline(waiting.deadline);
-            let bytes = waiting.bytes;
+            queue.record_deadline(pending.deadline);
+            let bytes = pending.bytes;
             if let Some(group) = queue.groups.get_mut(&key) {
-                group.push(waiting);
+                group.push(pending);
                 queue.grouped += 1;
                 queue.grouped_bytes += bytes;
                 return;
             }
             queue.groups.insert(key.clone(), Vec::new());
-            waiting.group = Some(key);
+            pending.group = Some(key);
         }
-        queue.put_back(waiting);
+        queue.push_back(pending);
         // Read under the lock: a batch that completes meanwhile wakes the batcher itself.
         let wake = self.in_flight.load(Ordering::Acquire) < BATCHES_MIN
-            || queue.is_full()
-            || self.is_far.load(Ordering::Relaxed);
+            || queue.has_full_batch()
+            || self.is_quorum_distant.load(Ordering::Relaxed);
         drop(queue);
         if wake {
-            self.more.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
     /// Returns commands that were not proposed to the front of the queue.
-    pub(crate) fn give_back(&self, batch: Vec<PendingCommand>) {
+    pub(crate) fn requeue(&self, batch: Vec<PendingCommand>) {
         let mut queue = self.queue.lock();
-        for waiting in batch.into_iter().rev() {
-            queue.put_front(waiting);
+        for pending in batch.into_iter().rev() {
+            queue.push_front(pending);
         }
         drop(queue);
-        self.more.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Takes the next commands to forward: at most `commands_max` and about `bytes_max` bytes, at
@@ -289,46 +289,47 @@ impl CommandQueue {
     }
 
     /// Returns the number of queued commands, and whether they fill a batch.
-    pub(crate) fn waiting(&self) -> (usize, bool) {
+    pub(crate) fn backlog(&self) -> (usize, bool) {
         let queue = self.queue.lock();
-        (queue.lanes.len, queue.is_full())
+        (queue.lanes.len, queue.has_full_batch())
     }
 
     /// Removes and returns the duplicates of a rotation that has completed or failed.
-    pub(crate) fn group(&self, key: &RotationKey) -> Vec<PendingCommand> {
+    pub(crate) fn take_group(&self, key: &RotationKey) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
         let group = queue.groups.remove(key).unwrap_or_default();
         queue.grouped -= group.len();
-        queue.grouped_bytes -= bytes_of(&group);
+        queue.grouped_bytes -= total_bytes(&group);
         group
     }
 
     /// Removes and returns all commands past their deadline, including grouped duplicates.
-    pub(crate) fn expired(&self, now: Instant) -> Vec<PendingCommand> {
+    pub(crate) fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
         let mut queue = self.queue.lock();
-        if queue.earliest.is_none_or(|earliest| earliest > now) {
+        if queue.earliest_deadline.is_none_or(|earliest_deadline| earliest_deadline > now) {
             return Vec::new();
         }
-        queue.earliest = None;
-        let mut out = queue.drain_where(|waiting| waiting.deadline <= now);
-        let mut earliest = queue.earliest;
+        queue.earliest_deadline = None;
+        let mut removed = queue.drain_where(|pending| pending.deadline <= now);
+        let mut earliest_deadline = queue.earliest_deadline;
         let mut grouped = 0;
         let mut grouped_bytes = 0;
         for group in queue.groups.values_mut() {
-            out.extend(group.extract_if(.., |waiting| waiting.deadline <= now));
+            removed.extend(group.extract_if(.., |pending| pending.deadline <= now));
             grouped += group.len();
-            grouped_bytes += bytes_of(group);
-            earliest = group.iter().map(|waiting| waiting.deadline).chain(earliest).min();
+            grouped_bytes += total_bytes(group);
+            earliest_deadline =
+                group.iter().map(|pending| pending.deadline).chain(earliest_deadline).min();
         }
         queue.grouped = grouped;
         queue.grouped_bytes = grouped_bytes;
-        queue.earliest = earliest;
-        out
+        queue.earliest_deadline = earliest_deadline;
+        removed
     }
 
     /// Removes and returns the commands forwarded by other nodes, which a non-leader must reject.
-    pub(crate) fn foreign(&self) -> Vec<PendingCommand> {
-        self.queue.lock().drain_where(|waiting| waiting.origin.is_some())
+    pub(crate) fn take_forwarded(&self) -> Vec<PendingCommand> {
+        self.queue.lock().drain_where(|pending| pending.origin.is_some())
     }
 
     /// Closes the queue to new commands, and returns all that wait.
@@ -336,92 +337,102 @@ impl CommandQueue {
         let mut queue = self.queue.lock();
         queue.closed = true;
         // Drain the groups first, so that `drain_where` requeues none of their rotations.
-        let mut out: Vec<PendingCommand> =
+        let mut removed: Vec<PendingCommand> =
             queue.groups.drain().flat_map(|(_, group)| group).collect();
         queue.grouped = 0;
         queue.grouped_bytes = 0;
-        out.extend(queue.drain_where(|_| true));
-        out
+        removed.extend(queue.drain_where(|_| true));
+        removed
     }
 }
 
 impl Queue {
     fn admit(
         &self,
-        waiting: &PendingCommand,
-        equals: Option<&RotationKey>,
+        pending: &PendingCommand,
+        rotation_key: Option<&RotationKey>,
     ) -> Result<(), ProposeError> {
         if self.closed {
             return Err(ProposeError::Shutdown);
         }
-        if waiting.bytes > COMMAND_BYTES_MAX {
-            let bytes = waiting.bytes;
+        if pending.bytes > COMMAND_BYTES_MAX {
+            let bytes = pending.bytes;
             let max = COMMAND_BYTES_MAX;
             return Err(ProposeError::TooLarge { bytes, max });
         }
         let bytes_max = self.bytes_max.unwrap_or(QUEUE_BYTES_MAX);
-        let is_full = |times| {
-            self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * times
-                || self.lanes.bytes + self.grouped_bytes >= bytes_max * times
+        let is_full = |factor| {
+            self.lanes.len + self.grouped >= QUEUE_COMMANDS_MAX * factor
+                || self.lanes.bytes + self.grouped_bytes >= bytes_max * factor
         };
         // A duplicate rotation joins no lane, so it has no fair share.
-        let is_spared = || {
-            !equals.is_some_and(|key| self.groups.contains_key(key))
-                && self.lanes.has_less_than_share(waiting, QUEUE_COMMANDS_MAX, bytes_max * RESERVE)
+        let is_below_share = || {
+            !rotation_key.is_some_and(|key| self.groups.contains_key(key))
+                && self.lanes.is_below_fair_share(
+                    pending,
+                    QUEUE_COMMANDS_MAX,
+                    bytes_max * OVERCOMMIT_FACTOR,
+                )
         };
-        if is_full(1) && (is_full(RESERVE) || !is_spared()) {
+        if is_full(1) && (is_full(OVERCOMMIT_FACTOR) || !is_below_share()) {
             return Err(ProposeError::Overloaded { retry_after: Duration::from_millis(100) });
         }
         Ok(())
     }
 
-    fn is_full(&self) -> bool {
+    fn has_full_batch(&self) -> bool {
         self.lanes.len >= limits::BATCH_COMMANDS_MAX || self.lanes.bytes >= limits::BATCH_BYTES_MAX
     }
 
-    fn note_deadline(&mut self, deadline: Instant) {
-        self.earliest = Some(self.earliest.map_or(deadline, |earliest| earliest.min(deadline)));
+    fn record_deadline(&mut self, deadline: Instant) {
+        self.earliest_deadline = Some(
+            self.earliest_deadline
+                .map_or(deadline, |earliest_deadline| earliest_deadline.min(deadline)),
+        );
     }
 
-    fn put_back(&mut self, waiting: PendingCommand) {
-        self.note_deadline(waiting.deadline);
-        self.lanes.push_back(waiting);
+    fn push_back(&mut self, pending: PendingCommand) {
+        self.record_deadline(pending.deadline);
+        self.lanes.push_back(pending);
     }
 
-    fn put_front(&mut self, waiting: PendingCommand) {
-        self.note_deadline(waiting.deadline);
-        self.lanes.push_front(waiting);
+    fn push_front(&mut self, pending: PendingCommand) {
+        self.record_deadline(pending.deadline);
+        self.lanes.push_front(pending);
     }
 
-    fn drain_where(&mut self, goes: impl Fn(&PendingCommand) -> bool) -> Vec<PendingCommand> {
-        let mut out = Vec::new();
-        let mut kept = Vec::with_capacity(self.lanes.len);
-        let mut leaderless = Vec::new();
-        for mut waiting in self.lanes.take(usize::MAX, usize::MAX) {
-            if goes(&waiting) {
-                leaderless.extend(waiting.group.take());
-                out.push(waiting);
+    fn drain_where(
+        &mut self,
+        should_remove: impl Fn(&PendingCommand) -> bool,
+    ) -> Vec<PendingCommand> {
+        let mut removed = Vec::new();
+        let mut retained = Vec::with_capacity(self.lanes.len);
+        let mut orphaned_keys = Vec::new();
+        for mut pending in self.lanes.take(usize::MAX, usize::MAX) {
+            if should_remove(&pending) {
+                orphaned_keys.extend(pending.group.take());
+                removed.push(pending);
             } else {
-                kept.push(waiting);
+                retained.push(pending);
             }
         }
-        for waiting in kept {
-            self.put_back(waiting);
+        for pending in retained {
+            self.push_back(pending);
         }
         // If a group has lost its first rotation, queue the next duplicate in its place.
-        for key in leaderless {
+        for key in orphaned_keys {
             let mut orphans = self.groups.remove(&key).unwrap_or_default();
             if orphans.is_empty() {
                 continue;
             }
-            let mut heir = orphans.remove(0);
+            let mut replacement = orphans.remove(0);
             self.grouped -= 1;
-            self.grouped_bytes -= heir.bytes;
-            heir.group = Some(key.clone());
+            self.grouped_bytes -= replacement.bytes;
+            replacement.group = Some(key.clone());
             self.groups.insert(key, orphans);
-            self.put_back(heir);
+            self.push_back(replacement);
         }
-        out
+        removed
     }
 }
 
@@ -432,9 +443,9 @@ mod tests {
     use jeton_core::ids::{FamilyId, Generation, Kid, RequestId, SecretDigest};
 
     #[derive(Default)]
-    struct Answers(Mutex<Vec<(u64, Result<Reply, ProposeError>)>>);
+    struct RecordingSink(Mutex<Vec<(u64, Result<Reply, ProposeError>)>>);
 
-    impl ReplySink for Answers {
+    impl ReplySink for RecordingSink {
         fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
             self.0.lock().push((tag, result));
         }
@@ -444,12 +455,12 @@ mod tests {
         Some(TenantId::new(name).unwrap())
     }
 
-    fn named(tenant: Option<TenantId>, operation: Operation) -> Command {
+    fn command_with_id(tenant: Option<TenantId>, operation: Operation) -> Command {
         let request = RequestName { id: RequestId([1; 16]), age: DurationMs(0) };
         Command { tenant, request: Some(request), operation }
     }
 
-    fn rotation(of: &str, family: u8) -> Command {
+    fn rotation(tenant_name: &str, family: u8) -> Command {
         let token = PresentedToken {
             kid: Kid(0),
             family: FamilyId([family; 16]),
@@ -465,107 +476,111 @@ mod tests {
             binding: Binding::default(),
             origin: Origin::default(),
         };
-        named(tenant(of), Operation::Rotate(Box::new(rotate)))
+        command_with_id(tenant(tenant_name), Operation::Rotate(Box::new(rotate)))
     }
 
-    fn waiting(command: Command, tag: u64, after: Duration) -> PendingCommand {
-        let sink: Arc<dyn ReplySink> = Arc::new(Answers::default());
-        PendingCommand::new(Arc::new(command), Instant::now() + after, tag, sink, None)
+    fn pending_command(command: Command, tag: u64, timeout: Duration) -> PendingCommand {
+        let sink: Arc<dyn ReplySink> = Arc::new(RecordingSink::default());
+        PendingCommand::new(Arc::new(command), Instant::now() + timeout, tag, sink, None)
     }
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
     fn tags(batch: &[PendingCommand]) -> Vec<u64> {
-        batch.iter().map(|waiting| waiting.tag).collect()
+        batch.iter().map(|pending| pending.tag).collect()
     }
 
     #[tokio::test]
-    async fn tenants_take_turns_and_revocations_come_first() {
+    async fn tenants_are_served_round_robin_after_revocations() {
         let queue = CommandQueue::default();
         for tag in 0..4 {
-            queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
+            queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
-        queue.push(waiting(rotation("quiet", 9), 9, LONG), true);
+        queue.push(pending_command(rotation("quiet", 9), 9, LONG_TIMEOUT), true);
         let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
-        let revoke = named(tenant("loud"), Operation::RevokeFamily(revoke));
-        queue.push(waiting(revoke, 100, LONG), true);
+        let revoke = command_with_id(tenant("loud"), Operation::RevokeFamily(revoke));
+        queue.push(pending_command(revoke, 100, LONG_TIMEOUT), true);
         assert_eq!(tags(&queue.take(10, usize::MAX)), [100, 0, 9, 1, 2, 3]);
-        assert_eq!(queue.waiting().0, 0);
+        assert_eq!(queue.backlog().0, 0);
     }
 
-    fn revocation(of: &str) -> Command {
+    fn revocation(tenant_name: &str) -> Command {
         let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
-        named(tenant(of), Operation::RevokeFamily(revoke))
+        command_with_id(tenant(tenant_name), Operation::RevokeFamily(revoke))
     }
 
     #[tokio::test]
-    async fn a_flood_of_revocations_neither_delays_nor_sheds_those_of_another_tenant() {
+    async fn revocation_flood_does_not_delay_or_shed_other_tenants_revocations() {
         let queue = CommandQueue::default();
-        let answers = Arc::<Answers>::default();
-        for (of, count) in [("loud", RESERVE * QUEUE_COMMANDS_MAX), ("quiet", 1)] {
-            answers.0.lock().clear();
+        let replies = Arc::<RecordingSink>::default();
+        for (tenant_name, count) in [("loud", OVERCOMMIT_FACTOR * QUEUE_COMMANDS_MAX), ("quiet", 1)]
+        {
+            replies.0.lock().clear();
             for _ in 0..count {
-                let mut next = waiting(revocation(of), count as u64, LONG);
-                next.sink = answers.clone();
+                let mut next = pending_command(revocation(tenant_name), count as u64, LONG_TIMEOUT);
+                next.sink = replies.clone();
                 queue.push(next, true);
             }
         }
-        assert!(answers.0.lock().is_empty());
+        assert!(replies.0.lock().is_empty());
         assert_eq!(tags(&queue.take(2, usize::MAX))[1], 1);
     }
 
     #[tokio::test]
-    async fn a_caller_of_large_commands_leaves_room_for_others() {
+    async fn large_commands_of_one_caller_do_not_block_others() {
         let queue = CommandQueue::default();
-        let answers = Arc::<Answers>::default();
+        let replies = Arc::<RecordingSink>::default();
         for tag in 0..1_000 {
-            let mut large = asked_by(1, tag, &answers);
+            let mut large = rotation_from_caller(1, tag, &replies);
             large.bytes = COMMAND_BYTES_MAX;
             queue.push(large, false);
         }
-        assert!(!std::mem::take(&mut *answers.0.lock()).is_empty());
-        queue.push(asked_by(2, 0, &answers), false);
-        assert!(answers.0.lock().is_empty());
+        assert!(!std::mem::take(&mut *replies.0.lock()).is_empty());
+        queue.push(rotation_from_caller(2, 0, &replies), false);
+        assert!(replies.0.lock().is_empty());
     }
 
     /// Returns a queue with three rotations of the tenant "loud", which has just spent a whole
     /// budget. `previous_tenant` submitted the command before them.
-    fn after_costly_rotation(before: &str) -> CommandQueue {
+    fn after_costly_rotation(previous_tenant: &str) -> CommandQueue {
         let queue = CommandQueue::default();
-        queue.push(waiting(revocation(before), 0, LONG), true);
+        queue.push(pending_command(revocation(previous_tenant), 0, LONG_TIMEOUT), true);
         queue.take(1, usize::MAX);
         for tag in 0..3 {
-            queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
+            queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
-        queue.settle(&WorkTicket::of(&waiting(rotation("loud", 9), 9, LONG)), Some(Work::COMMAND));
+        queue.settle(
+            &WorkTicket::new(&pending_command(rotation("loud", 9), 9, LONG_TIMEOUT)),
+            Some(Work::COMMAND),
+        );
         queue
     }
 
     #[tokio::test(start_paused = true)]
-    async fn costly_commands_wait_for_the_debt_of_their_tenant_and_come_last() {
+    async fn costly_commands_go_last_and_wait_until_debt_is_repaid() {
         let queue = after_costly_rotation("quiet");
         let now = Instant::now();
-        queue.push(waiting(rotation("quiet", 7), 7, LONG), true);
-        queue.push(waiting(revocation("loud"), 8, LONG), true);
+        queue.push(pending_command(rotation("quiet", 7), 7, LONG_TIMEOUT), true);
+        queue.push(pending_command(revocation("loud"), 8, LONG_TIMEOUT), true);
         assert_eq!(tags(&queue.take_paced(now, || false).0), [8, 7]);
         assert!(queue.take_paced(now, || false).0.is_empty());
 
         let later = now + Duration::from_secs(1);
-        queue.push(waiting(rotation("quiet", 6), 6, LONG), true);
+        queue.push(pending_command(rotation("quiet", 6), 6, LONG_TIMEOUT), true);
         assert_eq!(tags(&queue.take_paced(later, || true).0), [6], "memory is short");
-        queue.push(waiting(rotation("quiet", 5), 5, LONG), true);
+        queue.push(pending_command(rotation("quiet", 5), 5, LONG_TIMEOUT), true);
         assert_eq!(tags(&queue.take_paced(later, || false).0), [5, 0]);
         assert!(queue.take_paced(later, || false).0.is_empty(), "its estimate is paid in advance");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn after_a_heavy_command_a_low_estimate_does_not_start_a_second_batch() {
+    async fn heavy_command_limits_tenant_to_one_costly_batch_in_flight() {
         let queue = after_costly_rotation("quiet");
         queue.take(3, usize::MAX);
         let large = |tag| PendingCommand {
             bytes: 8_192,
             caller: 2,
-            ..waiting(rotation("loud", 0), tag, LONG)
+            ..pending_command(rotation("loud", 0), tag, LONG_TIMEOUT)
         };
         let next = async |tag| {
             queue.push(large(tag), false);
@@ -574,12 +589,12 @@ mod tests {
         };
         let first = next(1).await;
         assert_eq!((tags(&first), tags(&next(2).await)), (vec![1], vec![]));
-        queue.settle(&WorkTicket::of(&first[0]), Some(Work::NONE));
+        queue.settle(&WorkTicket::new(&first[0]), Some(Work::NONE));
         assert_eq!(tags(&next(3).await), [2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_tenant_that_is_alone_waits_for_no_debt() {
+    async fn sole_tenant_is_not_throttled() {
         let queue = after_costly_rotation("loud");
         for tag in 0..3 {
             assert_eq!(tags(&queue.take_paced(Instant::now(), || false).0), [tag]);
@@ -587,16 +602,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn commands_that_turn_out_cheap_soon_wait_no_more() {
+    async fn throttling_ends_when_commands_become_cheap() {
         let queue = after_costly_rotation("quiet");
         tokio::time::advance(Duration::from_secs(1)).await;
         for tag in 3..100 {
-            queue.push(waiting(rotation("loud", tag), u64::from(tag), LONG), true);
+            queue.push(pending_command(rotation("loud", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
         let mut rounds = 0;
-        while queue.waiting().0 > 0 {
+        while queue.backlog().0 > 0 {
             for taken in queue.take_paced(Instant::now(), || false).0 {
-                queue.settle(&WorkTicket::of(&taken), Some(Work::NONE));
+                queue.settle(&WorkTicket::new(&taken), Some(Work::NONE));
             }
             rounds += 1;
             assert!(rounds < 12);
@@ -604,63 +619,65 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn costly_commands_are_refused_before_their_callers_give_up() {
+    async fn costly_commands_are_shed_before_their_deadline() {
         let queue = after_costly_rotation("quiet");
-        let (batch, shed) = queue.take_paced(Instant::now() + LONG - LONG / 5, || false);
+        let (batch, shed) =
+            queue.take_paced(Instant::now() + LONG_TIMEOUT - LONG_TIMEOUT / 5, || false);
         assert_eq!((tags(&batch), tags(&shed)), (vec![0], vec![1, 2]));
     }
 
     #[tokio::test]
-    async fn a_shared_cluster_gets_short_batches_in_which_a_flood_of_revocations_leaves_room() {
+    async fn shared_cluster_uses_short_batches_with_slots_for_ordinary_commands() {
         let queue = CommandQueue::default();
-        (0..2_000).for_each(|_| queue.push(waiting(revocation("loud"), 0, LONG), true));
+        (0..2_000)
+            .for_each(|_| queue.push(pending_command(revocation("loud"), 0, LONG_TIMEOUT), true));
         assert_eq!(queue.take_paced(Instant::now(), || false).0.len(), limits::BATCH_COMMANDS_MAX);
-        queue.push(waiting(rotation("quiet", 1), 1, LONG), true);
+        queue.push(pending_command(rotation("quiet", 1), 1, LONG_TIMEOUT), true);
         let batch = tags(&queue.take_paced(Instant::now(), || false).0);
         assert!(batch.len() <= queue.speed.shared_batch_commands(), "{}", batch.len());
         assert_eq!(batch.last(), Some(&1));
     }
 
     /// A rotation of the tenant "a", submitted by `caller`.
-    fn asked_by(caller: u64, tag: u64, sink: &Arc<Answers>) -> PendingCommand {
-        let mut asked = waiting(rotation("a", 0), tag, LONG);
-        asked.caller = caller;
-        asked.sink = sink.clone();
-        asked
+    fn rotation_from_caller(caller: u64, tag: u64, sink: &Arc<RecordingSink>) -> PendingCommand {
+        let mut request = pending_command(rotation("a", 0), tag, LONG_TIMEOUT);
+        request.caller = caller;
+        request.sink = sink.clone();
+        request
     }
 
     #[tokio::test]
-    async fn callers_of_one_tenant_take_turns() {
+    async fn callers_of_one_tenant_are_served_round_robin() {
         let queue = CommandQueue::default();
-        let answers = Arc::default();
+        let replies = Arc::default();
         for tag in 0..4 {
-            queue.push(asked_by(1, tag, &answers), false);
+            queue.push(rotation_from_caller(1, tag, &replies), false);
         }
-        queue.push(asked_by(2, 9, &answers), false);
+        queue.push(rotation_from_caller(2, 9, &replies), false);
         assert_eq!(tags(&queue.take(10, usize::MAX)), [0, 9, 1, 2, 3]);
     }
 
     #[tokio::test]
-    async fn a_caller_that_fills_the_queue_leaves_room_for_others() {
+    async fn full_queue_admits_other_callers_up_to_their_share() {
         let queue = CommandQueue::default();
-        let answers = Arc::<Answers>::default();
+        let replies = Arc::<RecordingSink>::default();
         for tag in 0..=QUEUE_COMMANDS_MAX as u64 {
-            queue.push(asked_by(1, tag, &answers), false);
+            queue.push(rotation_from_caller(1, tag, &replies), false);
         }
-        assert_eq!(std::mem::take(&mut *answers.0.lock()).len(), 1, "it has the whole queue");
-        queue.push(asked_by(2, 0, &answers), false);
-        assert!(answers.0.lock().is_empty(), "another one is taken in");
+        assert_eq!(std::mem::take(&mut *replies.0.lock()).len(), 1, "it has the whole queue");
+        queue.push(rotation_from_caller(2, 0, &replies), false);
+        assert!(replies.0.lock().is_empty(), "another one is taken in");
         for tag in 0..QUEUE_COMMANDS_MAX as u64 {
-            queue.push(asked_by(2, tag, &answers), false);
+            queue.push(rotation_from_caller(2, tag, &replies), false);
         }
-        assert!(!answers.0.lock().is_empty(), "up to its share");
+        assert!(!replies.0.lock().is_empty(), "up to its share");
     }
 
     #[tokio::test]
-    async fn a_batch_ends_at_its_bytes_but_is_never_empty() {
+    async fn batch_respects_byte_limit_but_is_never_empty() {
         let queue = CommandQueue::default();
         for tag in 0..3 {
-            queue.push(waiting(rotation("a", tag), u64::from(tag), LONG), true);
+            queue.push(pending_command(rotation("a", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
         let first = queue.take(10, 1);
         assert_eq!(first.len(), 1);
@@ -668,66 +685,70 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn equal_rotations_wait_for_the_first_of_them() {
+    async fn duplicate_rotations_wait_for_the_first() {
         let queue = CommandQueue::default();
         for tag in 0..3 {
-            queue.push(waiting(rotation("a", 7), tag, LONG), true);
+            queue.push(pending_command(rotation("a", 7), tag, LONG_TIMEOUT), true);
         }
-        queue.push(waiting(rotation("a", 8), 3, LONG), true);
+        queue.push(pending_command(rotation("a", 8), 3, LONG_TIMEOUT), true);
         let batch = queue.take(10, usize::MAX);
         assert_eq!(tags(&batch), [0, 3]);
         let key = batch[0].group.clone().unwrap();
-        assert_eq!(tags(&queue.group(&key)), [1, 2]);
-        assert!(queue.group(&key).is_empty(), "they are let go once");
+        assert_eq!(tags(&queue.take_group(&key)), [1, 2]);
+        assert!(queue.take_group(&key).is_empty(), "they are let go once");
     }
 
     #[tokio::test]
-    async fn what_was_not_proposed_comes_first_and_in_its_order() {
+    async fn requeued_commands_return_to_the_front_in_order() {
         let queue = CommandQueue::default();
         for tag in 0..4 {
-            queue.push(waiting(rotation("a", tag), u64::from(tag), LONG), true);
+            queue.push(pending_command(rotation("a", tag), u64::from(tag), LONG_TIMEOUT), true);
         }
         let batch = queue.take(2, usize::MAX);
-        queue.give_back(batch);
+        queue.requeue(batch);
         assert_eq!(tags(&queue.take(10, usize::MAX)), [0, 1, 2, 3]);
     }
 
     #[tokio::test]
-    async fn an_expired_rotation_leaves_an_heir_for_its_equals() {
+    async fn expired_rotation_is_replaced_by_its_next_duplicate() {
         let queue = CommandQueue::default();
-        queue.push(waiting(rotation("a", 7), 0, Duration::ZERO), true);
-        queue.push(waiting(rotation("a", 7), 1, LONG), true);
-        queue.push(waiting(rotation("a", 7), 2, LONG), true);
-        assert_eq!(tags(&queue.expired(Instant::now())), [0]);
+        queue.push(pending_command(rotation("a", 7), 0, Duration::ZERO), true);
+        queue.push(pending_command(rotation("a", 7), 1, LONG_TIMEOUT), true);
+        queue.push(pending_command(rotation("a", 7), 2, LONG_TIMEOUT), true);
+        assert_eq!(tags(&queue.take_expired(Instant::now())), [0]);
         let batch = queue.take(10, usize::MAX);
         assert_eq!(tags(&batch), [1]);
-        assert_eq!(tags(&queue.group(batch[0].group.as_ref().unwrap())), [2]);
+        assert_eq!(tags(&queue.take_group(batch[0].group.as_ref().unwrap())), [2]);
     }
 
     #[tokio::test]
     async fn a_full_queue_sheds_all_but_revocations() {
         let queue = CommandQueue::default();
-        let answers = Arc::new(Answers::default());
-        let sink: Arc<dyn ReplySink> = answers.clone();
+        let replies = Arc::new(RecordingSink::default());
+        let sink: Arc<dyn ReplySink> = replies.clone();
         for tag in 0..=QUEUE_COMMANDS_MAX as u64 {
-            let mut next = waiting(rotation("a", 7), tag, LONG);
+            let mut next = pending_command(rotation("a", 7), tag, LONG_TIMEOUT);
             next.sink = Arc::clone(&sink);
             queue.push(next, true);
         }
-        let shed = std::mem::take(&mut *answers.0.lock());
+        let shed = std::mem::take(&mut *replies.0.lock());
         assert_eq!(shed.len(), 1);
         assert!(matches!(shed[0].1, Err(ProposeError::Overloaded { .. })));
         let revoke = RevokeFamily { family: FamilyId([0; 16]), reason: None };
-        let mut urgent = waiting(named(tenant("a"), Operation::RevokeFamily(revoke)), 1, LONG);
+        let mut urgent = pending_command(
+            command_with_id(tenant("a"), Operation::RevokeFamily(revoke)),
+            1,
+            LONG_TIMEOUT,
+        );
         urgent.sink = sink;
         queue.push(urgent, true);
-        assert!(answers.0.lock().is_empty(), "the revocation waits, it is not shed");
+        assert!(replies.0.lock().is_empty(), "the revocation waits, it is not shed");
     }
 
     #[tokio::test]
-    async fn the_bytes_of_equal_rotations_are_limited_too() {
+    async fn duplicate_rotations_count_towards_byte_limit() {
         let queue = CommandQueue::default();
-        let answers = Arc::new(Answers::default());
+        let replies = Arc::new(RecordingSink::default());
         let mut large = rotation("a", 7);
         if let Operation::Rotate(rotate) = &mut large.operation {
             rotate.seal = vec![0; limits::SEAL_BYTES_MAX].into();
@@ -735,36 +756,36 @@ mod tests {
         let fit = QUEUE_BYTES_MAX as u64 / limits::SEAL_BYTES_MAX as u64;
         for round in 0..2 {
             for tag in 0..=fit {
-                let mut next = waiting(large.clone(), tag, LONG);
-                next.sink = answers.clone();
+                let mut next = pending_command(large.clone(), tag, LONG_TIMEOUT);
+                next.sink = replies.clone();
                 queue.push(next, true);
             }
-            assert!(!std::mem::take(&mut *answers.0.lock()).is_empty(), "{round}: none was shed");
+            assert!(!std::mem::take(&mut *replies.0.lock()).is_empty(), "{round}: none was shed");
             let first = queue.take(2, usize::MAX).remove(0);
-            let equals = queue.group(first.group.as_ref().unwrap());
-            assert!(equals.len() as u64 > fit / 2, "{round}: room came back");
+            let duplicates = queue.take_group(first.group.as_ref().unwrap());
+            assert!(duplicates.len() as u64 > fit / 2, "{round}: room came back");
         }
     }
 
     #[tokio::test]
-    async fn the_time_that_it_was_held_makes_a_request_older_once() {
-        let mut held = waiting(rotation("a", 1), 0, LONG);
-        let taken = held.since;
-        held.age(taken + Duration::from_micros(1_500));
-        held.age(taken + Duration::from_micros(3_000));
-        held.age(taken + Duration::from_micros(3_100));
-        assert_eq!(held.command.request.unwrap().age, DurationMs(3));
+    async fn queue_time_is_added_to_request_age_once() {
+        let mut request = pending_command(rotation("a", 1), 0, LONG_TIMEOUT);
+        let taken = request.age_updated_at;
+        request.update_age(taken + Duration::from_micros(1_500));
+        request.update_age(taken + Duration::from_micros(3_000));
+        request.update_age(taken + Duration::from_micros(3_100));
+        assert_eq!(request.command.request.unwrap().age, DurationMs(3));
     }
 
     #[tokio::test]
-    async fn what_may_have_taken_effect_is_not_taken_back_by_a_later_attempt() {
-        let answer = |in_doubt, result: Result<Reply, ProposeError>| {
-            let answers = Arc::new(Answers::default());
-            let mut again = waiting(rotation("a", 1), 0, LONG);
-            again.sink = answers.clone();
-            again.in_doubt = in_doubt;
-            again.answer(result);
-            answers.0.lock().remove(0).1
+    async fn in_doubt_command_stays_in_doubt_after_failed_retry() {
+        let delivered_result = |in_doubt, result: Result<Reply, ProposeError>| {
+            let replies = Arc::new(RecordingSink::default());
+            let mut retry = pending_command(rotation("a", 1), 0, LONG_TIMEOUT);
+            retry.sink = replies.clone();
+            retry.in_doubt = in_doubt;
+            retry.reply(result);
+            replies.0.lock().remove(0).1
         };
         let refused = |refusal| {
             let position = jeton_core::ids::Position(1);
@@ -774,24 +795,24 @@ mod tests {
         let late = |sent| Err(ProposeError::DeadlineExceeded { sent });
         let limited = refused(Refusal::RateLimited { retry_after: DurationMs(1) });
         let settled = refused(Refusal::NotFound);
-        assert_eq!(answer(true, late(false)), late(true));
-        assert_eq!(answer(true, settled.clone()), settled);
-        for passing in [limited, Err(ProposeError::Shutdown)] {
-            assert_eq!(answer(false, passing.clone()), passing);
-            assert!(matches!(answer(true, passing), Err(ProposeError::Unknown { .. })));
+        assert_eq!(delivered_result(true, late(false)), late(true));
+        assert_eq!(delivered_result(true, settled.clone()), settled);
+        for transient in [limited, Err(ProposeError::Shutdown)] {
+            assert_eq!(delivered_result(false, transient.clone()), transient);
+            assert!(matches!(delivered_result(true, transient), Err(ProposeError::Unknown { .. })));
         }
     }
 
     #[tokio::test]
-    async fn a_closed_queue_says_so() {
+    async fn closed_queue_fails_commands_with_shutdown_error() {
         let queue = CommandQueue::default();
-        queue.push(waiting(rotation("a", 1), 0, LONG), true);
-        queue.push(waiting(rotation("a", 1), 1, LONG), true);
+        queue.push(pending_command(rotation("a", 1), 0, LONG_TIMEOUT), true);
+        queue.push(pending_command(rotation("a", 1), 1, LONG_TIMEOUT), true);
         assert_eq!(queue.close().len(), 2);
-        let answers = Arc::new(Answers::default());
-        let mut late = waiting(rotation("a", 1), 2, LONG);
-        late.sink = answers.clone();
+        let replies = Arc::new(RecordingSink::default());
+        let mut late = pending_command(rotation("a", 1), 2, LONG_TIMEOUT);
+        late.sink = replies.clone();
         queue.push(late, true);
-        assert_eq!(*answers.0.lock(), [(2, Err(ProposeError::Shutdown))]);
+        assert_eq!(*replies.0.lock(), [(2, Err(ProposeError::Shutdown))]);
     }
 }

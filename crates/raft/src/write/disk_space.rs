@@ -28,20 +28,20 @@ use crate::types::leadership::is_majority;
 use crate::types::trouble::{Trouble, TroubleKind};
 
 /// How long a disk must stay full before the node concludes that purging the log won't help.
-const FULL_FOR_GOOD: Duration = Duration::from_secs(2);
+const DISK_FULL_CONFIRM_DELAY: Duration = Duration::from_secs(2);
 /// Minimum interval between log messages about a disk that repeatedly fills up.
-const LOG_EVERY: Duration = Duration::from_secs(600);
+const DISK_FULL_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// Free space is low if it is less than twice the next base file plus this many segments of the
 /// log.
-const SEGMENTS_LEFT: u64 = 4;
+const HEADROOM_SEGMENTS: u64 = 4;
 
 /// Since when this node's disk has been full, and when that was last logged.
 #[derive(Default)]
-pub(crate) struct FullPeriod {
+pub(crate) struct DiskFullPeriod {
     since: Option<Instant>,
     logged_at: Option<Instant>,
     /// Whether the full disk has been logged, and its recovery has not.
-    said: bool,
+    is_logged: bool,
 }
 
 /// Tracks the free disk space of this node and the other members.
@@ -54,7 +54,7 @@ pub(crate) struct DiskSpace {
     /// This node's disk is full, and purging did not help.
     full: AtomicBool,
     /// A voter whose full disk prevents a majority; 0: none.
-    lacking: AtomicU64,
+    blocking_voter: AtomicU64,
 }
 
 impl DiskSpace {
@@ -62,8 +62,8 @@ impl DiskSpace {
     pub(crate) fn new(replica: &Arc<Replica>, log_full: watch::Sender<bool>) -> Arc<Self> {
         let free = u64::MAX.into();
         let full = false.into();
-        let lacking = 0.into();
-        Arc::new(Self { replica: Arc::clone(replica), log_full, free, full, lacking })
+        let blocking_voter = 0.into();
+        Arc::new(Self { replica: Arc::clone(replica), log_full, free, full, blocking_voter })
     }
 
     /// Notifies when the log runs out of room, and when it has room again.
@@ -82,65 +82,72 @@ impl DiskSpace {
     }
 
     /// Records the members' recent reports on whether their disks are full.
-    pub(crate) fn note_reports(&self, full: &BTreeMap<NodeId, bool>, configs: &[BTreeSet<NodeId>]) {
-        let lacking = configs.iter().find_map(|config| lacking(config, full));
-        self.lacking.store(lacking.unwrap_or(0), Ordering::Release);
+    pub(crate) fn record_reports(
+        &self,
+        full: &BTreeMap<NodeId, bool>,
+        configs: &[BTreeSet<NodeId>],
+    ) {
+        let blocking_voter = configs.iter().find_map(|config| find_blocking_voter(config, full));
+        self.blocking_voter.store(blocking_voter.unwrap_or(0), Ordering::Release);
     }
 
     /// Returns the error if a command must be refused for lack of space: a leader has to find room
     /// for it on a majority's disks. Revocations may use the rest of the log's last segment. Their
     /// sweeps may not: all that they mark would stay in the memory of nodes that can't write
     /// checkpoints, and full memory stops applying.
-    pub(super) fn refused_for_space(&self, waiting: &PendingCommand) -> Option<ProposeError> {
-        let node = self.short_of_space().filter(|_| self.replica.leads())?;
-        let refused = !is_urgent(&waiting.command) || !self.replica.log().has_room(waiting.bytes);
+    pub(super) fn disk_full_error(&self, pending: &PendingCommand) -> Option<ProposeError> {
+        let node = self.full_disk_node().filter(|_| self.replica.leads())?;
+        let refused =
+            !is_urgent(&pending.command) || !self.replica.log().has_capacity(pending.bytes);
         refused.then_some(ProposeError::DiskFull { node })
     }
 
     /// Whether this node lacks the disk space to extend its log.
-    pub(crate) fn short_of_own_space(&self) -> bool {
-        self.replica.log().full() || self.is_full()
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.replica.log().is_disk_full() || self.is_full()
     }
 
     /// The node whose full disk prevents writes: this one or, if this node leads, a voter.
-    pub(crate) fn short_of_space(&self) -> Option<NodeId> {
-        if self.short_of_own_space() {
+    pub(crate) fn full_disk_node(&self) -> Option<NodeId> {
+        if self.is_out_of_space() {
             return Some(self.replica.id());
         }
-        let lacking = self.lacking.load(Ordering::Acquire);
-        (lacking != 0 && self.replica.leads()).then_some(lacking)
+        let blocking_voter = self.blocking_voter.load(Ordering::Acquire);
+        (blocking_voter != 0 && self.replica.leads()).then_some(blocking_voter)
     }
 
     /// Measures the free space.
     pub(crate) fn measure(&self) {
         // Unknown free space counts as enough.
-        let free = self.replica.disk().free(&self.replica.config().data_dir).unwrap_or(u64::MAX);
+        let free =
+            self.replica.disk().free_bytes(&self.replica.config().data_dir).unwrap_or(u64::MAX);
         self.free.store(free, Ordering::Relaxed);
     }
 
     /// Updates the disk-full flag, and logs its changes.
-    pub(crate) fn note_fullness(&self, full: &mut FullPeriod) {
-        if !self.replica.log().full() && !self.replica.state().disk_full() {
-            full.since = None;
-        } else if full.since.get_or_insert_with(Instant::now).elapsed() < FULL_FOR_GOOD {
+    pub(crate) fn update_full_state(&self, period: &mut DiskFullPeriod) {
+        if !self.replica.log().is_disk_full() && !self.replica.state().disk_full() {
+            period.since = None;
+        } else if period.since.get_or_insert_with(Instant::now).elapsed() < DISK_FULL_CONFIRM_DELAY
+        {
             return;
         }
-        let is_full = full.since.is_some();
+        let is_full = period.since.is_some();
         if self.full.swap(is_full, Ordering::AcqRel) == is_full {
             return;
         }
         if !is_full {
-            if std::mem::take(&mut full.said) {
+            if std::mem::take(&mut period.is_logged) {
                 tracing::info!("the disk has room again");
             }
-        } else if full.logged_at.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
-            full.logged_at = Some(Instant::now());
-            full.said = true;
+        } else if period.logged_at.is_none_or(|at| at.elapsed() >= DISK_FULL_LOG_INTERVAL) {
+            period.logged_at = Some(Instant::now());
+            period.is_logged = true;
             let config = self.replica.config();
-            let left_free = self.replica.state().left_free();
+            let left_free = self.replica.state().reserved_disk_bytes();
             let dir = config.data_dir.display();
             let needed = config.segment_bytes + left_free.load(Ordering::Acquire);
-            let free_mib = self.replica.disk().free(&config.data_dir).unwrap_or(0) >> 20;
+            let free_mib = self.replica.disk().free_bytes(&config.data_dir).unwrap_or(0) >> 20;
             let needed_mib = (needed >> 20) + 1;
             tracing::error!(%dir, free_mib, needed_mib, "the disk is full: this node serves reads \
                 and revocations until there is room");
@@ -149,8 +156,8 @@ impl DiskSpace {
 
     /// The free space below which this node reports [`TroubleKind::DiskLow`].
     pub(crate) fn needed_space(&self) -> u64 {
-        2 * self.replica.state().left_free().load(Ordering::Relaxed)
-            + SEGMENTS_LEFT * self.replica.config().segment_bytes
+        2 * self.replica.state().reserved_disk_bytes().load(Ordering::Relaxed)
+            + HEADROOM_SEGMENTS * self.replica.config().segment_bytes
     }
 
     /// See [`crate::Node::lacking_space`].
@@ -160,7 +167,7 @@ impl DiskSpace {
     }
 
     /// Returns a problem report if free space is low.
-    pub(crate) fn disk_low(&self) -> Option<Trouble> {
+    pub(crate) fn low_space_problem(&self) -> Option<Trouble> {
         let free = self.free.load(Ordering::Relaxed);
         let needed = self.needed_space();
         (free < needed).then(|| {
@@ -173,11 +180,14 @@ impl DiskSpace {
 
 /// Returns a voter with a full disk if full disks are what prevents a quorum. Returns `None` if a
 /// majority has space, or if no majority has reported at all.
-fn lacking(config: &BTreeSet<NodeId>, reports: &BTreeMap<NodeId, bool>) -> Option<NodeId> {
-    let are_there = is_majority(config, |node| reports.contains_key(node));
-    let have_room = is_majority(config, |node| reports.get(node) == Some(&false));
+fn find_blocking_voter(
+    config: &BTreeSet<NodeId>,
+    reports: &BTreeMap<NodeId, bool>,
+) -> Option<NodeId> {
+    let quorum_reports = is_majority(config, |node| reports.contains_key(node));
+    let quorum_has_space = is_majority(config, |node| reports.get(node) == Some(&false));
     let mut full = config.iter().filter(|node| reports.get(node) == Some(&true));
-    full.next().copied().filter(|_| are_there && !have_room)
+    full.next().copied().filter(|_| quorum_reports && !quorum_has_space)
 }
 
 /// Returns a channel on which the log reports whether it has run out of room.
@@ -192,17 +202,21 @@ pub(crate) fn watch_log(log: &RaftLog) -> watch::Sender<bool> {
 mod tests {
     use super::*;
 
-    fn lacking_of(voters: u64, reports: &[(NodeId, bool)]) -> Option<NodeId> {
-        lacking(&(1..=voters).collect(), &reports.iter().copied().collect())
+    fn blocking_voter_among(voters: u64, reports: &[(NodeId, bool)]) -> Option<NodeId> {
+        find_blocking_voter(&(1..=voters).collect(), &reports.iter().copied().collect())
     }
 
     #[test]
-    fn space_is_lacking_where_more_of_it_would_make_a_majority() {
-        assert_eq!(lacking_of(3, &[(1, false), (2, false), (3, true)]), None);
-        assert_eq!(lacking_of(3, &[(1, false), (2, true), (3, true)]), Some(2));
-        assert_eq!(lacking_of(3, &[(1, false), (3, true)]), Some(3), "one is down, one is full");
-        assert_eq!(lacking_of(3, &[(3, true)]), None, "two are down");
-        assert_eq!(lacking_of(1, &[(1, true)]), Some(1));
-        assert_eq!(lacking_of(5, &[(1, false), (2, false), (3, false), (4, true)]), None);
+    fn full_disk_is_reported_only_if_it_prevents_a_quorum() {
+        assert_eq!(blocking_voter_among(3, &[(1, false), (2, false), (3, true)]), None);
+        assert_eq!(blocking_voter_among(3, &[(1, false), (2, true), (3, true)]), Some(2));
+        assert_eq!(
+            blocking_voter_among(3, &[(1, false), (3, true)]),
+            Some(3),
+            "one is down, one is full"
+        );
+        assert_eq!(blocking_voter_among(3, &[(3, true)]), None, "two are down");
+        assert_eq!(blocking_voter_among(1, &[(1, true)]), Some(1));
+        assert_eq!(blocking_voter_among(5, &[(1, false), (2, false), (3, false), (4, true)]), None);
     }
 }

@@ -22,9 +22,9 @@ use tokio::time::Instant;
 use super::Writes;
 use super::command_queue::PendingCommand;
 use crate::peer::ForwardLink;
-use crate::peer::handler::{ForwardAnswers, Forwarded};
+use crate::peer::handler::{ForwardSink, Forwarded};
 use crate::types::errors::ProposeError;
-use crate::types::reply_sink::{CommandPlace, ReplySink};
+use crate::types::reply_sink::{CommandLocation, ReplySink};
 use crate::types::{Member, NodeId};
 
 /// A stream that accepts no data for this long is abandoned.
@@ -33,7 +33,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 const COMMAND_BYTES_MAX: usize = 1024 * 1024;
 
 /// The follower's end of the stream to one leader.
-pub(crate) struct Link {
+pub(crate) struct LeaderLink {
     leader: NodeId,
     stream: ForwardLink,
     sent: Arc<PendingForwards>,
@@ -42,11 +42,11 @@ pub(crate) struct Link {
 /// Forwarded commands that await their replies.
 struct PendingForwards {
     writes: Weak<Writes>,
-    waiting: Mutex<HashMap<u64, PendingCommand>>,
-    next: AtomicU64,
+    pending: Mutex<HashMap<u64, PendingCommand>>,
+    next_tag: AtomicU64,
     is_broken: AtomicBool,
     /// Only in debug builds: the replies that this node has computed, until the leader's arrive.
-    computed: Mutex<HashMap<u64, Reply>>,
+    local_replies: Mutex<HashMap<u64, Reply>>,
 }
 
 impl PendingForwards {
@@ -54,54 +54,54 @@ impl PendingForwards {
     /// checks.
     fn reply_early(&self, tag: u64, reply: Reply) {
         let Some(writes) = self.writes.upgrade() else { return };
-        let is_free = |it: &PendingCommand| {
-            writes.local_checks.awaited_by(&it.command.operation, &reply).is_none()
+        let can_reply_early = |queued: &PendingCommand| {
+            writes.local_checks.awaited_by(&queued.command.operation, &reply).is_none()
         };
-        let waiting = match self.waiting.lock().entry(tag) {
-            Entry::Occupied(waiting) if is_free(waiting.get()) => waiting.remove(),
+        let pending = match self.pending.lock().entry(tag) {
+            Entry::Occupied(pending) if can_reply_early(pending.get()) => pending.remove(),
             _ => return,
         };
         if cfg!(debug_assertions) {
-            self.computed.lock().insert(tag, reply.clone());
+            self.local_replies.lock().insert(tag, reply.clone());
         }
-        writes.answer(waiting, Ok(reply));
+        writes.reply(pending, Ok(reply));
     }
 }
 
-impl Link {
+impl LeaderLink {
     /// Whether the stream goes to `leader` and is not broken.
-    pub(crate) fn serves(&self, leader: NodeId) -> bool {
+    pub(crate) fn is_connected_to(&self, leader: NodeId) -> bool {
         self.leader == leader && !self.sent.is_broken.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.sent.waiting.lock().is_empty()
+        self.sent.pending.lock().is_empty()
     }
 
     /// Removes and returns the commands whose deadline has passed.
-    pub(crate) fn expired(&self, now: Instant) -> Vec<PendingCommand> {
-        let mut waiting = self.sent.waiting.lock();
-        waiting.extract_if(|_, waiting| waiting.deadline <= now).map(|(_, late)| late).collect()
+    pub(crate) fn take_expired(&self, now: Instant) -> Vec<PendingCommand> {
+        let mut pending = self.sent.pending.lock();
+        pending.extract_if(|_, pending| pending.deadline <= now).map(|(_, late)| late).collect()
     }
 
     /// Sends a batch; `false` if the stream can't be used any more.
     async fn send(&self, batch: Vec<PendingCommand>) -> bool {
         let now = Instant::now();
         let count = batch.len() as u64;
-        let first = self.sent.next.fetch_add(count, Ordering::Relaxed);
+        let first_tag = self.sent.next_tag.fetch_add(count, Ordering::Relaxed);
         let mut commands = Vec::with_capacity(batch.len());
         {
-            let mut sent = self.sent.waiting.lock();
-            for (tag, mut waiting) in (first..).zip(batch) {
-                waiting.age(now);
+            let mut sent = self.sent.pending.lock();
+            for (tag, mut pending) in (first_tag..).zip(batch) {
+                pending.update_age(now);
                 commands.push(Forwarded {
                     tag,
-                    command: codec::encode_command(&waiting.command),
-                    timeout_ms: millis(waiting.propose_by.saturating_duration_since(now)),
+                    command: codec::encode_command(&pending.command),
+                    timeout_ms: millis(pending.propose_by.saturating_duration_since(now)),
                     held_ms: 0,
-                    caller: waiting.caller,
+                    caller: pending.caller,
                 });
-                sent.insert(tag, waiting);
+                sent.insert(tag, pending);
             }
         }
         match tokio::time::timeout(SEND_TIMEOUT, self.stream.send(commands)).await {
@@ -110,11 +110,11 @@ impl Link {
                 // Nothing of this batch was sent. If the stream was abandoned meanwhile, its
                 // callers already have their replies.
                 let unsent: Vec<PendingCommand> = {
-                    let mut sent = self.sent.waiting.lock();
-                    (first..first + count).filter_map(|tag| sent.remove(&tag)).collect()
+                    let mut sent = self.sent.pending.lock();
+                    (first_tag..first_tag + count).filter_map(|tag| sent.remove(&tag)).collect()
                 };
                 if let Some(writes) = self.sent.writes.upgrade() {
-                    writes.turn_back(unsent);
+                    writes.requeue_rejected(unsent);
                 }
                 false
             }
@@ -123,82 +123,87 @@ impl Link {
     }
 }
 
-impl Drop for Link {
+impl Drop for LeaderLink {
     /// The leader has changed, or the node is stopping.
     fn drop(&mut self) {
-        self.sent.broken(true);
+        self.sent.on_closed(true);
     }
 }
 
-impl ForwardAnswers for PendingForwards {
+impl ForwardSink for PendingForwards {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         if cfg!(debug_assertions)
-            && let (Some(computed), Ok(reply)) = (self.computed.lock().remove(&tag), &result)
+            && let (Some(local_reply), Ok(reply)) =
+                (self.local_replies.lock().remove(&tag), &result)
         {
-            assert_eq!(computed, *reply, "the leader's reply differs from this node's");
+            assert_eq!(local_reply, *reply, "the leader's reply differs from this node's");
         }
         // Already answered if its deadline has passed, or if this node has applied it first.
-        let Some(waiting) = self.waiting.lock().remove(&tag) else { return };
+        let Some(pending) = self.pending.lock().remove(&tag) else { return };
         let Some(writes) = self.writes.upgrade() else { return };
         match result {
-            Err(ProposeError::NotProposed { .. }) => writes.turn_back(vec![waiting]),
-            Err(ProposeError::Unknown { why }) => writes.repeat(vec![waiting], why),
+            Err(ProposeError::NotProposed { .. }) => writes.requeue_rejected(vec![pending]),
+            Err(ProposeError::Unknown { why }) => writes.retry_in_doubt(vec![pending], why),
             Err(ProposeError::TooLarge { max, .. }) => {
-                let bytes = waiting.bytes;
-                writes.answer(waiting, Err(ProposeError::TooLarge { bytes, max }));
+                let bytes = pending.bytes;
+                writes.reply(pending, Err(ProposeError::TooLarge { bytes, max }));
             }
             result => {
                 if let Err(ProposeError::Rejected { why }) = &result {
                     tracing::warn!(%why, "the leader rejected a command");
                 }
-                writes.pass_on(waiting, result);
+                writes.relay_reply(pending, result);
             }
         }
     }
 
-    fn placed(self: Arc<Self>, tag: u64, place: CommandPlace) {
-        let request =
-            self.waiting.lock().get(&tag).and_then(|it| Some(it.command.request.as_ref()?.id));
+    fn placed(self: Arc<Self>, tag: u64, location: CommandLocation) {
+        let request = self
+            .pending
+            .lock()
+            .get(&tag)
+            .and_then(|queued| Some(queued.command.request.as_ref()?.id));
         if let (Some(request), Some(writes)) = (request, self.writes.upgrade()) {
             let deliver = Box::new(move |reply| self.reply_early(tag, reply));
-            writes.replica.progress().awaited.expect(place, request, deliver);
+            writes.replica.progress().awaited_replies.register(location, request, deliver);
         }
     }
 
-    fn broken(&self, sent_anything: bool) {
+    fn on_closed(&self, sent_anything: bool) {
         if self.is_broken.swap(true, Ordering::AcqRel) {
             return;
         }
-        let mut rest: Vec<(u64, PendingCommand)> = self.waiting.lock().drain().collect();
+        let mut outstanding: Vec<(u64, PendingCommand)> = self.pending.lock().drain().collect();
         // Restore the arrival order.
-        rest.sort_unstable_by_key(|(tag, _)| *tag);
-        let rest: Vec<PendingCommand> = rest.into_iter().map(|(_, waiting)| waiting).collect();
+        outstanding.sort_unstable_by_key(|(tag, _)| *tag);
+        let outstanding: Vec<PendingCommand> =
+            outstanding.into_iter().map(|(_, pending)| pending).collect();
         let Some(writes) = self.writes.upgrade() else {
-            for waiting in rest {
-                waiting.answer(Err(ProposeError::Unknown { why: "stopped" }));
+            for pending in outstanding {
+                pending.reply(Err(ProposeError::Unknown { why: "stopped" }));
             }
             return;
         };
-        writes.turned_away.store(true, Ordering::Release);
+        writes.last_batch_rejected.store(true, Ordering::Release);
         if sent_anything {
-            writes.repeat(rest, "the stream to the leader broke");
+            writes.retry_in_doubt(outstanding, "the stream to the leader broke");
         } else {
-            writes.queue.give_back(rest);
+            writes.queue.requeue(outstanding);
         }
-        writes.queue.more.notify_one();
+        writes.queue.wakeup.notify_one();
     }
 }
 
 impl Writes {
     /// Sends all waiting commands to the leader.
-    pub(crate) async fn forward_waiting(
+    pub(crate) async fn forward_queued(
         self: &Arc<Self>,
-        link: &mut Option<Link>,
+        link: &mut Option<LeaderLink>,
         leader: NodeId,
         member: &Member,
     ) {
         let mut leadership = self.replica.watch_leadership();
-        while !self.turned_away.load(Ordering::Acquire) {
+        while !self.last_batch_rejected.load(Ordering::Acquire) {
             let mut batch = self.queue.take(limits::BATCH_COMMANDS_MAX, limits::BATCH_BYTES_MAX);
             if batch.is_empty() {
                 return;
@@ -207,13 +212,13 @@ impl Writes {
             if batch.is_empty() {
                 continue;
             }
-            let open = link.get_or_insert_with(|| self.open_link(leader, member));
+            let active_link = link.get_or_insert_with(|| self.open_link(leader, member));
             let sent = tokio::select! {
                 biased;
-                sent = open.send(batch) => sent,
+                sent = active_link.send(batch) => sent,
                 // This leader may never accept the batch. After a leader change, the outstanding
                 // commands are sent to the new leader.
-                _ = leadership.wait_for(|now| !now.follows(leader)) => false,
+                _ = leadership.wait_for(|current| !current.follows(leader)) => false,
             };
             if !sent {
                 *link = None;
@@ -222,29 +227,33 @@ impl Writes {
         }
     }
 
-    fn open_link(self: &Arc<Self>, leader: NodeId, member: &Member) -> Link {
+    fn open_link(self: &Arc<Self>, leader: NodeId, member: &Member) -> LeaderLink {
         let sent = Arc::new(PendingForwards {
             writes: Arc::downgrade(self),
-            waiting: Mutex::default(),
-            next: AtomicU64::new(0),
+            pending: Mutex::default(),
+            next_tag: AtomicU64::new(0),
             is_broken: AtomicBool::new(false),
-            computed: Mutex::default(),
+            local_replies: Mutex::default(),
         });
-        let answers: Arc<dyn ForwardAnswers> = sent.clone();
-        Link { leader, stream: self.replica.peers().forward(leader, member, answers), sent }
+        let reply_handler: Arc<dyn ForwardSink> = sent.clone();
+        LeaderLink {
+            leader,
+            stream: self.replica.peers().forward(leader, member, reply_handler),
+            sent,
+        }
     }
 
     /// Queues the commands that a follower forwards.
-    pub(crate) fn take_forwarded(
+    pub(crate) fn enqueue_forwarded(
         &self,
         from: NodeId,
         commands: Vec<Forwarded>,
         replies: Arc<dyn ReplySink>,
     ) {
         let now = Instant::now();
-        let leads = self.replica.leads_and_serves();
+        let is_serving_leader = self.replica.leads_and_serves();
         for forwarded in commands {
-            if !leads {
+            if !is_serving_leader {
                 let retry_after = Duration::ZERO;
                 replies.reply(forwarded.tag, Err(ProposeError::NotProposed { retry_after }));
                 continue;
@@ -259,15 +268,15 @@ impl Writes {
                     replies.reply(forwarded.tag, Err(ProposeError::Rejected { why }));
                 }
                 Ok(mut command) => {
-                    command.grow_older(DurationMs(forwarded.held_ms));
+                    command.add_age(DurationMs(forwarded.held_ms));
                     let deadline = now + Duration::from_millis(forwarded.timeout_ms);
                     let sink = Arc::clone(&replies);
                     let command = Arc::new(command);
                     let tag = forwarded.tag;
-                    let mut waiting = PendingCommand::new(command, deadline, tag, sink, Some(from));
-                    waiting.caller = forwarded.caller;
-                    waiting.received = Some(now);
-                    self.enqueue(waiting);
+                    let mut pending = PendingCommand::new(command, deadline, tag, sink, Some(from));
+                    pending.caller = forwarded.caller;
+                    pending.received = Some(now);
+                    self.enqueue(pending);
                 }
                 Err(error) => {
                     let why = Arc::from(error.to_string());

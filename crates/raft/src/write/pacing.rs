@@ -23,15 +23,15 @@ use super::command_queue::{PendingCommand, is_urgent};
 use crate::time::work::WORK_PER_SECOND;
 
 /// Burst allowance: an idle tenant accumulates credit for at most this much time.
-const BURST: Duration = Duration::from_millis(50);
+const BURST_ALLOWANCE: Duration = Duration::from_millis(50);
 /// How long the cost of a caller's operation is remembered.
-const REMEMBERED: Duration = Duration::from_secs(10);
+const COST_ESTIMATE_TTL: Duration = Duration::from_secs(10);
 
 /// Timeout for learning the actual cost of proposed commands, which may never be applied.
-const SETTLED_WITHIN: Duration = Duration::from_secs(1);
+const SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a tenant counts as active after its last request.
-const SHARED_FOR: Duration = Duration::from_secs(600);
+const TENANT_ACTIVITY_WINDOW: Duration = Duration::from_secs(600);
 
 /// Work that a tenant has done in excess of its rate limit. The debt drains over time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,27 +39,27 @@ pub struct WorkDebt {
     paid_at: Option<Instant>,
 }
 
-fn time_for(work: Work) -> Duration {
+fn repayment_time(work: Work) -> Duration {
     let nanos = u128::from(work.0) * 1_000_000_000 / u128::from(WORK_PER_SECOND.0);
     // The budgets of older levels are unlimited.
-    Duration::from_nanos_u128(nanos).min(REMEMBERED)
+    Duration::from_nanos_u128(nanos).min(COST_ESTIMATE_TTL)
 }
 
 impl WorkDebt {
     /// Adds work to the debt.
     pub fn add(&mut self, work: Work, now: Instant) {
-        self.add_time(time_for(work), now);
+        self.add_time(repayment_time(work), now);
     }
 
     /// Adds a debt that takes `time` to repay.
     pub fn add_time(&mut self, time: Duration, now: Instant) {
-        let earliest = now.checked_sub(BURST).unwrap_or(now);
+        let earliest = now.checked_sub(BURST_ALLOWANCE).unwrap_or(now);
         self.paid_at = Some(self.paid_at.map_or(earliest, |at| at.max(earliest)) + time);
     }
 
     /// Refunds work that was charged in advance.
     fn refund(&mut self, work: Work) {
-        self.paid_at = self.paid_at.and_then(|at| at.checked_sub(time_for(work)));
+        self.paid_at = self.paid_at.and_then(|at| at.checked_sub(repayment_time(work)));
     }
 
     /// Returns when the debt will be repaid, or `None` if there is no debt.
@@ -74,28 +74,29 @@ impl WorkDebt {
 pub struct RecentTenants {
     last: Option<(TenantId, Instant)>,
     /// The time of the last request from a tenant other than `last`.
-    other_at: Option<Instant>,
+    previous_tenant_at: Option<Instant>,
 }
 
 impl RecentTenants {
     /// Records a request from `tenant`.
-    pub fn note(&mut self, tenant: &TenantId, now: Instant) {
+    pub fn record(&mut self, tenant: &TenantId, now: Instant) {
         match &mut self.last {
             Some((last, at)) if last == tenant => *at = now.max(*at),
-            last => self.other_at = last.replace((tenant.clone(), now)).map(|(_, at)| at),
+            last => self.previous_tenant_at = last.replace((tenant.clone(), now)).map(|(_, at)| at),
         }
     }
 
     /// Whether at least two tenants were recently active.
-    fn are_several(&self, now: Instant) -> bool {
-        self.other_at.is_some_and(|at| at + SHARED_FOR > now)
+    fn has_multiple(&self, now: Instant) -> bool {
+        self.previous_tenant_at.is_some_and(|at| at + TENANT_ACTIVITY_WINDOW > now)
     }
 
     /// Whether a tenant other than `tenant` was recently active.
     #[must_use]
     pub fn has_other_than(&self, tenant: &TenantId, now: Instant) -> bool {
-        let is_other = |(last, at): &(TenantId, Instant)| last != tenant && *at + SHARED_FOR > now;
-        self.are_several(now) || self.last.as_ref().is_some_and(is_other)
+        let is_other =
+            |(last, at): &(TenantId, Instant)| last != tenant && *at + TENANT_ACTIVITY_WINDOW > now;
+        self.has_multiple(now) || self.last.as_ref().is_some_and(is_other)
     }
 }
 
@@ -103,7 +104,7 @@ impl RecentTenants {
 /// them.
 type Debtor = (TenantId, bool);
 /// A tenant, one of its callers, and the name of an operation.
-type Habit = (TenantId, u64, &'static str);
+type CostKey = (TenantId, u64, &'static str);
 
 /// Accounting data of a proposed command. It is retained even if the caller stops waiting.
 pub(crate) struct WorkTicket {
@@ -113,9 +114,9 @@ pub(crate) struct WorkTicket {
 }
 
 impl WorkTicket {
-    pub(crate) fn of(waiting: &PendingCommand) -> Self {
-        let command = Arc::clone(&waiting.command);
-        Self { command, caller: waiting.caller, prepaid: waiting.prepaid }
+    pub(crate) fn new(pending: &PendingCommand) -> Self {
+        let command = Arc::clone(&pending.command);
+        Self { command, caller: pending.caller, prepaid: pending.prepaid }
     }
 
     /// Whether the command was expected to be costly.
@@ -127,7 +128,7 @@ impl WorkTicket {
 /// A debtor with a recent [heavy](Work::HEAVY) command. Its next command may be underestimated, so
 /// it may have only one costly batch in flight. Other tenants then never wait for two in a row.
 struct HeavyDebtor {
-    at: Instant,
+    last_heavy_at: Instant,
     /// When the batch in flight was dequeued; `None` once it is applied.
     in_flight: Option<Instant>,
 }
@@ -138,8 +139,8 @@ struct HeavyDebtor {
 pub(crate) struct Pacer {
     debts: BTreeMap<Debtor, WorkDebt>,
     heavy: BTreeMap<Debtor, HeavyDebtor>,
-    costs: BTreeMap<Habit, (Work, Instant)>,
-    tidied_at: Option<Instant>,
+    costs: BTreeMap<CostKey, (Work, Instant)>,
+    pruned_at: Option<Instant>,
     pub(crate) tenants: RecentTenants,
 }
 
@@ -158,55 +159,56 @@ fn debtor(command: &Command) -> Option<Debtor> {
     Some((tenant(command)?.clone(), is_urgent(command)))
 }
 
-fn habit(command: &Command, caller: u64) -> Option<Habit> {
+fn cost_key(command: &Command, caller: u64) -> Option<CostKey> {
     Some((tenant(command)?.clone(), caller, command.operation.name()))
 }
 
 impl Pacer {
     /// Records the command's tenant as active.
-    pub(crate) fn note_tenant(&mut self, waiting: &PendingCommand) {
-        if let Some(tenant) = &waiting.command.tenant {
-            self.tenants.note(tenant, waiting.since);
+    pub(crate) fn record_tenant(&mut self, pending: &PendingCommand) {
+        if let Some(tenant) = &pending.command.tenant {
+            self.tenants.record(tenant, pending.age_updated_at);
         }
     }
 
     /// Whether more than one tenant is active.
     pub(crate) fn is_shared(&self, now: Instant) -> bool {
-        self.tenants.are_several(now)
+        self.tenants.has_multiple(now)
     }
 
     /// Returns the debt to charge for a command, or `None` unless several tenants are active.
-    fn debt_of(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
+    fn debt_mut(&mut self, command: &Command, now: Instant) -> Option<&mut WorkDebt> {
         let debtor = debtor(command).filter(|_| self.is_shared(now))?;
         Some(self.debts.entry(debtor).or_default())
     }
 
     /// Returns the estimated work of a costly command, or `None` for an ordinary command.
-    pub(crate) fn estimate(&self, waiting: &PendingCommand) -> Option<Work> {
-        let mut work = Work::written(waiting.bytes);
+    pub(crate) fn estimate(&self, pending: &PendingCommand) -> Option<Work> {
+        let mut work = Work::written(pending.bytes);
         if !self.costs.is_empty()
-            && let Some((known, _)) = self.costs.get(&habit(&waiting.command, waiting.caller)?)
+            && let Some((recent_cost, _)) =
+                self.costs.get(&cost_key(&pending.command, pending.caller)?)
         {
-            work = work.max(*known);
+            work = work.max(*recent_cost);
         }
-        (work > Work::ORDINARY && tenant(&waiting.command).is_some()).then_some(work)
+        (work > Work::ORDINARY && tenant(&pending.command).is_some()).then_some(work)
     }
 
     /// Whether a costly command must wait for its tenant's debt, or for an unsettled heavy batch.
-    pub(crate) fn holds_back(&self, waiting: &PendingCommand, now: Instant) -> bool {
-        let Some(debtor) = debtor(&waiting.command) else { return false };
+    pub(crate) fn is_throttled(&self, pending: &PendingCommand, now: Instant) -> bool {
+        let Some(debtor) = debtor(&pending.command) else { return false };
         let in_flight = self.heavy.get(&debtor).and_then(|heavy| heavy.in_flight);
-        in_flight.is_some_and(|taken| taken < now && now < taken + SETTLED_WITHIN)
+        in_flight.is_some_and(|taken| taken < now && now < taken + SETTLEMENT_TIMEOUT)
             || self.debts.get(&debtor).is_some_and(|debt| debt.paid_at(now).is_some())
     }
 
     /// Adds the estimate of a command that is about to be proposed to its tenant's debt.
-    pub(crate) fn prepay(&mut self, waiting: &mut PendingCommand, now: Instant) {
-        waiting.prepaid = self.estimate(waiting).unwrap_or_default();
-        if let Some(debt) = self.debt_of(&waiting.command, now) {
-            debt.add(waiting.prepaid, now);
+    pub(crate) fn prepay(&mut self, pending: &mut PendingCommand, now: Instant) {
+        pending.prepaid = self.estimate(pending).unwrap_or_default();
+        if let Some(debt) = self.debt_mut(&pending.command, now) {
+            debt.add(pending.prepaid, now);
         }
-        if let Some(heavy) = debtor(&waiting.command).and_then(|it| self.heavy.get_mut(&it)) {
+        if let Some(heavy) = debtor(&pending.command).and_then(|key| self.heavy.get_mut(&key)) {
             heavy.in_flight = Some(now);
         }
     }
@@ -214,28 +216,28 @@ impl Pacer {
     /// Replaces an estimate by the real work; `None` if the command was not applied.
     pub(crate) fn settle(&mut self, ticket: &WorkTicket, work: Option<Work>, now: Instant) {
         let WorkTicket { command, caller, prepaid } = ticket;
-        if let Some(debt) = self.debt_of(command, now) {
+        if let Some(debt) = self.debt_mut(command, now) {
             debt.refund(*prepaid);
             debt.add(work.unwrap_or_default(), now);
         }
         if let Some(debtor) = debtor(command) {
             if work > Some(Work::HEAVY) && self.is_shared(now) {
-                self.heavy.insert(debtor, HeavyDebtor { at: now, in_flight: None });
+                self.heavy.insert(debtor, HeavyDebtor { last_heavy_at: now, in_flight: None });
             } else if let Some(heavy) = self.heavy.get_mut(&debtor) {
                 heavy.in_flight = None;
             }
         }
-        let (Some(work), Some(habit)) = (work, habit(command, *caller)) else { return };
+        let (Some(work), Some(key)) = (work, cost_key(command, *caller)) else { return };
         // The estimate rises at once, and falls by half with each cheaper command.
-        let before = self.costs.remove(&habit).map_or(Work::NONE, |(before, _)| before);
+        let before = self.costs.remove(&key).map_or(Work::NONE, |(before, _)| before);
         let cost = work.max(Work(before.0 / 2));
         if cost > Work::ORDINARY {
-            self.costs.insert(habit, (cost, now));
+            self.costs.insert(key, (cost, now));
         }
-        if self.tidied_at.is_none_or(|at| at + REMEMBERED <= now) {
-            self.tidied_at = Some(now);
-            self.costs.retain(|_, (_, at)| *at + REMEMBERED > now);
-            self.heavy.retain(|_, heavy| heavy.at + REMEMBERED > now);
+        if self.pruned_at.is_none_or(|at| at + COST_ESTIMATE_TTL <= now) {
+            self.pruned_at = Some(now);
+            self.costs.retain(|_, (_, at)| *at + COST_ESTIMATE_TTL > now);
+            self.heavy.retain(|_, heavy| heavy.last_heavy_at + COST_ESTIMATE_TTL > now);
             self.debts.retain(|_, debt| debt.paid_at(now).is_some());
         }
     }
@@ -247,25 +249,25 @@ mod tests {
     use crate::time::work::timed_work;
 
     #[test]
-    fn a_tenant_is_alone_when_no_other_has_sent_anything_for_a_while() {
-        let [one, other] = ["one", "other"].map(|name| TenantId::new(name).unwrap());
+    fn idle_tenant_stops_counting_as_active() {
+        let [first, other] = ["one", "other"].map(|name| TenantId::new(name).unwrap());
         let mut recent = RecentTenants::default();
-        let begun = Instant::now();
-        recent.note(&one, begun);
-        assert!(!recent.has_other_than(&one, begun) && recent.has_other_than(&other, begun));
-        recent.note(&other, begun + SHARED_FOR / 2);
-        assert!(recent.are_several(begun + SHARED_FOR / 2));
-        let later = begun + SHARED_FOR;
-        assert!(!recent.has_other_than(&other, later) && recent.has_other_than(&one, later));
+        let start = Instant::now();
+        recent.record(&first, start);
+        assert!(!recent.has_other_than(&first, start) && recent.has_other_than(&other, start));
+        recent.record(&other, start + TENANT_ACTIVITY_WINDOW / 2);
+        assert!(recent.has_multiple(start + TENANT_ACTIVITY_WINDOW / 2));
+        let later = start + TENANT_ACTIVITY_WINDOW;
+        assert!(!recent.has_other_than(&other, later) && recent.has_other_than(&first, later));
     }
 
     #[test]
-    fn work_is_paid_for_by_its_price_or_by_its_time_whichever_is_more() {
-        let took = Duration::from_millis(100);
+    fn work_is_charged_by_the_greater_of_cost_and_elapsed_time() {
+        let elapsed = Duration::from_millis(100);
         assert_eq!(timed_work(Work::COMMAND, Duration::ZERO), Work::COMMAND);
-        let paid_after = time_for(timed_work(Work::ORDINARY, took));
-        assert!(paid_after.abs_diff(6 * took) < Duration::from_micros(1), "{paid_after:?}");
-        let paid_after = time_for(timed_work(Work::COMMAND, took));
-        assert!(paid_after.abs_diff(16 * took) < Duration::from_micros(1), "{paid_after:?}");
+        let paid_after = repayment_time(timed_work(Work::ORDINARY, elapsed));
+        assert!(paid_after.abs_diff(6 * elapsed) < Duration::from_micros(1), "{paid_after:?}");
+        let paid_after = repayment_time(timed_work(Work::COMMAND, elapsed));
+        assert!(paid_after.abs_diff(16 * elapsed) < Duration::from_micros(1), "{paid_after:?}");
     }
 }

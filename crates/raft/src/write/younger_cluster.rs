@@ -15,17 +15,17 @@ use crate::types::reply_sink::ReplySink;
 
 impl Writes {
     /// Refuses logins for this reason from now on.
-    pub(crate) fn refuse_logins(&self, why: Arc<str>) {
-        *self.logins_refused.lock() = Some(why);
+    pub(crate) fn refuse_logins(&self, reason: Arc<str>) {
+        *self.login_refusal_reason.lock() = Some(reason);
     }
 
     /// Accepts logins again. Returns whether they were refused.
     pub(crate) fn accept_logins(&self) -> bool {
-        self.logins_refused.lock().take().is_some()
+        self.login_refusal_reason.lock().take().is_some()
     }
 
     /// Returns the sink for the command's reply, or `None` if the command was refused.
-    pub(super) fn admit_beside_older_cluster(
+    pub(super) fn check_older_cluster(
         &self,
         command: &Command,
         tag: u64,
@@ -35,12 +35,12 @@ impl Writes {
         if matches!(command.operation, Operation::Rotate(_)) {
             return Some(sink);
         }
-        let Some(why) = self.logins_refused.lock().clone() else { return Some(sink) };
+        let Some(reason) = self.login_refusal_reason.lock().clone() else { return Some(sink) };
         if is_login(&command.operation) {
-            sink.reply(tag, Err(ProposeError::OlderCluster { why }));
+            sink.reply(tag, Err(ProposeError::OlderCluster { why: reason }));
             None
         } else if command.operation.ending() >= Ending::Removal {
-            Some(Arc::new(Unconfirmed { sink, why }))
+            Some(Arc::new(UnconfirmedLogoutSink { sink, reason }))
         } else {
             Some(sink)
         }
@@ -49,15 +49,15 @@ impl Writes {
 
 /// Turns a logout's reply into an error. That includes a refusal: the other cluster may have the
 /// login that this one doesn't find.
-struct Unconfirmed {
+struct UnconfirmedLogoutSink {
     sink: Arc<dyn ReplySink>,
-    why: Arc<str>,
+    reason: Arc<str>,
 }
 
-impl ReplySink for Unconfirmed {
+impl ReplySink for UnconfirmedLogoutSink {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
-        let why = Arc::clone(&self.why);
-        self.sink.reply(tag, result.and(Err(ProposeError::Unconfirmed { why })));
+        let reason = Arc::clone(&self.reason);
+        self.sink.reply(tag, result.and(Err(ProposeError::Unconfirmed { why: reason })));
     }
 
     fn caller(&self) -> u64 {

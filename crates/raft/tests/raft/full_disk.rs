@@ -15,47 +15,48 @@ use jeton_storage::disk::MemDisk;
 use tokio::time::Instant;
 
 use crate::harness::{
-    Family, Place, command, create_tenant, deadline, done, family, insist, new_family, pause, read,
+    Family, NodeSlot, command, create_tenant, create_tenant_and_family, new_family, poll_delay,
+    propose_ok, propose_with_retry, read, test_deadline,
 };
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
 /// Nodes with disks in memory.
-struct Small {
-    places: Vec<Place>,
+struct MemDiskCluster {
+    slots: Vec<NodeSlot>,
     disks: Vec<MemDisk>,
     nodes: Vec<Node>,
 }
 
-impl Small {
+impl MemDiskCluster {
     async fn start(count: usize, bytes_max: Option<u64>) -> Self {
-        let mut places = Vec::new();
+        let mut slots = Vec::new();
         let mut listeners = Vec::new();
         for _ in 0..count {
-            let (place, listener) = Place::new().await;
-            places.push(place);
+            let (slot, listener) = NodeSlot::new().await;
+            slots.push(slot);
             listeners.push(listener);
         }
-        let disks: Vec<_> = places.iter().map(|_| MemDisk::new()).collect();
+        let disks: Vec<_> = slots.iter().map(|_| MemDisk::new()).collect();
         disks.iter().for_each(|disk| disk.limit(bytes_max));
-        let mut small = Self { places, disks, nodes: Vec::new() };
-        let starting = listeners.into_iter().enumerate().map(|(at, listener)| {
-            let seams = small.places[at].seams(Some(listener));
-            Node::start(small.config(at), small.on_its_disk(at, seams))
+        let mut cluster = Self { slots, disks, nodes: Vec::new() };
+        let starting = listeners.into_iter().enumerate().map(|(index, listener)| {
+            let seams = cluster.slots[index].seams(Some(listener));
+            Node::start(cluster.config(index), cluster.with_mem_disk(index, seams))
         });
-        small.nodes = futures::future::try_join_all(starting).await.unwrap();
-        for node in &small.nodes {
-            node.wait_ready(deadline()).await.unwrap();
+        cluster.nodes = futures::future::try_join_all(starting).await.unwrap();
+        for node in &cluster.nodes {
+            node.wait_ready(test_deadline()).await.unwrap();
         }
-        small
+        cluster
     }
 
     /// Small limits, so that segments, checkpoints and bases are due early.
-    fn config(&self, at: usize) -> NodeConfig {
-        let mut config = self.places[at].config();
-        config.bootstrap_expect = self.places.len();
-        config.join = self.places.iter().map(|place| place.addr.clone()).collect();
+    fn config(&self, index: usize) -> NodeConfig {
+        let mut config = self.slots[index].config();
+        config.bootstrap_expect = self.slots.len();
+        config.join = self.slots.iter().map(|slot| slot.addr.clone()).collect();
         config.segment_bytes = 256 * KIB;
         config.base_bytes_min = 256 * KIB;
         config.checkpoint_bytes = 128 << 10;
@@ -63,40 +64,40 @@ impl Small {
         config
     }
 
-    fn on_its_disk(&self, at: usize, seams: Seams) -> Seams {
-        Seams { disk: Arc::new(self.disks[at].clone()), ..seams }
+    fn with_mem_disk(&self, index: usize, seams: Seams) -> Seams {
+        Seams { disk: Arc::new(self.disks[index].clone()), ..seams }
     }
 
-    async fn restart(&mut self, at: usize) {
-        self.nodes[at].shutdown().await;
-        let seams = self.on_its_disk(at, self.places[at].seams(None));
-        self.nodes[at] = Node::start(self.config(at), seams).await.unwrap();
+    async fn restart(&mut self, index: usize) {
+        self.nodes[index].shutdown().await;
+        let seams = self.with_mem_disk(index, self.slots[index].seams(None));
+        self.nodes[index] = Node::start(self.config(index), seams).await.unwrap();
     }
 
     /// Makes a node's disk full, no matter how much space the node frees.
-    fn fill(&self, at: usize) {
-        self.disks[at].limit(Some(0));
+    fn fill_disk(&self, index: usize) {
+        self.disks[index].limit(Some(0));
     }
 
     async fn leader(&self) -> usize {
-        let until = deadline();
+        let deadline = test_deadline();
         loop {
-            let leads = |node: &Node| node.status().leader == Some(node.id());
-            if let Some(at) = self.nodes.iter().position(leads) {
-                return at;
+            let is_leader = |node: &Node| node.status().leader == Some(node.id());
+            if let Some(index) = self.nodes.iter().position(is_leader) {
+                return index;
             }
-            pause(until).await;
+            poll_delay(deadline).await;
         }
     }
 }
 
 /// Writes a record of 16 KiB under one of eight keys; each write takes that much of the log.
-fn put(nth: usize) -> Command {
+fn put(sequence: usize) -> Command {
     command(Operation::PutRecord(Box::new(PutRecord {
         kind: RecordKind::new("note").unwrap(),
-        key: KeyDigest([(nth % 8) as u8; 16]),
+        key: KeyDigest([(sequence % 8) as u8; 16]),
         when: PutWhen::Always,
-        value: Bytes::from(vec![nth as u8; 16 << 10]),
+        value: Bytes::from(vec![sequence as u8; 16 << 10]),
         lifetime: Some(DurationMs::from_secs(3_600)),
         index: Vec::new(),
         roots: RecordRoots::default(),
@@ -116,8 +117,8 @@ fn revoke(family: &Family) -> Command {
 
 /// Writes until a write fails with `DiskFull`, and returns the node whose disk is full.
 async fn write_until_full(node: &Node) -> NodeId {
-    for nth in 0..1_000 {
-        match node.propose(put(nth), deadline()).await {
+    for sequence in 0..1_000 {
+        match node.propose(put(sequence), test_deadline()).await {
             Ok(reply) => assert!(reply.outcome.is_ok(), "{reply:?}"),
             Err(ProposeError::DiskFull { node }) => return node,
             Err(error) => panic!("{error}"),
@@ -127,10 +128,10 @@ async fn write_until_full(node: &Node) -> NodeId {
 }
 
 /// Writes a record, retrying until it is accepted.
-async fn write(node: &Node, nth: usize) -> Position {
-    let until = deadline();
+async fn write(node: &Node, sequence: usize) -> Position {
+    let deadline = test_deadline();
     loop {
-        match node.propose(put(nth), deadline()).await {
+        match node.propose(put(sequence), test_deadline()).await {
             Ok(reply) => {
                 assert!(reply.outcome.is_ok(), "{reply:?}");
                 return reply.position;
@@ -138,34 +139,34 @@ async fn write(node: &Node, nth: usize) -> Position {
             Err(ProposeError::DiskFull { .. } | ProposeError::NotProposed { .. }) => {}
             Err(error) => panic!("{error}"),
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart() {
-    let mut small = Small::start(1, None).await;
-    let family = family(&small.nodes[0]).await;
-    let others = [new_family(&small.nodes[0]).await, new_family(&small.nodes[0]).await];
-    for nth in 0..100 {
-        done(&small.nodes[0], put(nth)).await;
+    let mut cluster = MemDiskCluster::start(1, None).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let others = [new_family(&cluster.nodes[0]).await, new_family(&cluster.nodes[0]).await];
+    for sequence in 0..100 {
+        propose_ok(&cluster.nodes[0], put(sequence)).await;
     }
-    small.fill(0);
-    assert_eq!(write_until_full(&small.nodes[0]).await, small.nodes[0].id());
+    cluster.fill_disk(0);
+    assert_eq!(write_until_full(&cluster.nodes[0]).await, cluster.nodes[0].id());
     for other in &others {
-        let node = &small.nodes[0];
+        let node = &cluster.nodes[0];
         assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
-        done(node, revoke(other)).await;
-        let refused = node.propose(put(0), deadline()).await.unwrap_err();
+        propose_ok(node, revoke(other)).await;
+        let refused = node.propose(put(0), test_deadline()).await.unwrap_err();
         assert!(refused.to_string().contains("disk of node"), "{refused}");
         assert!(node.status().ready(), "{:?}", node.status());
         assert_eq!(node.status().disk_full, Some(node.id()));
-        small.restart(0).await;
-        small.nodes[0].wait_ready(deadline()).await.unwrap();
+        cluster.restart(0).await;
+        cluster.nodes[0].wait_ready(test_deadline()).await.unwrap();
     }
-    let node = &small.nodes[0];
+    let node = &cluster.nodes[0];
     assert!(read(node, &family, Consistency::Linearizable).await.is_ok());
-    small.disks[0].limit(None);
+    cluster.disks[0].limit(None);
     write(node, 0).await;
     assert_eq!(node.status().health, Health::Serving);
     node.shutdown().await;
@@ -173,111 +174,120 @@ async fn a_node_on_a_full_disk_serves_reads_and_revocations_also_after_a_restart
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_is_full_hands_over_to_a_voter_with_room() {
-    let small = Small::start(3, None).await;
-    done(&small.nodes[0], create_tenant(0)).await;
-    let full = small.leader().await;
-    small.fill(full);
-    write_until_full(&small.nodes[full]).await;
-    write(&small.nodes[full], 0).await;
-    let leader = small.leader().await;
+    let cluster = MemDiskCluster::start(3, None).await;
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+    let full = cluster.leader().await;
+    cluster.fill_disk(full);
+    write_until_full(&cluster.nodes[full]).await;
+    write(&cluster.nodes[full], 0).await;
+    let leader = cluster.leader().await;
     assert_ne!(leader, full);
-    let leader = &small.nodes[leader];
-    let id = small.nodes[full].id();
-    let until = deadline();
-    while !leader.status().members.iter().any(|it| it.id == id && it.health.disk_full == Some(true))
+    let leader = &cluster.nodes[leader];
+    let id = cluster.nodes[full].id();
+    let deadline = test_deadline();
+    while !leader
+        .status()
+        .members
+        .iter()
+        .any(|member| member.id == id && member.health.disk_full == Some(true))
     {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    let refused = leader.transfer_leader(id, deadline()).await;
+    let refused = leader.transfer_leader(id, test_deadline()).await;
     assert_eq!(refused, Err(MembersError::DiskFull(id)), "it would come back at once");
     // With a second full disk, there is no quorum for ordinary writes.
     let second = (full + 1) % 3;
-    small.fill(second);
+    cluster.fill_disk(second);
     let family = loop {
         let family = Family::new();
-        match small.nodes[full].propose(family.create(), deadline()).await {
+        match cluster.nodes[full].propose(family.create(), test_deadline()).await {
             Ok(_) => {}
             Err(ProposeError::DiskFull { .. }) => break family,
             Err(error) => panic!("{error}"),
         }
-        small.nodes[full].propose(put(0), deadline()).await.ok();
+        cluster.nodes[full].propose(put(0), test_deadline()).await.ok();
     };
     // Revocations may use the remaining log space.
-    insist(&small.nodes[second], revoke(&family)).await;
-    small.disks[full].limit(None);
-    write(&small.nodes[full], 0).await;
-    small.disks[second].limit(None);
-    stop(small).await;
+    propose_with_retry(&cluster.nodes[second], revoke(&family)).await;
+    cluster.disks[full].limit(None);
+    write(&cluster.nodes[full], 0).await;
+    cluster.disks[second].limit(None);
+    stop(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_gone_does_not_fill_the_disks_of_the_others() {
-    let mut small = Small::start(3, Some(6 * MIB)).await;
-    done(&small.nodes[0], create_tenant(0)).await;
-    let leader = small.leader().await;
-    let gone = (leader + 1) % 3;
-    small.nodes[gone].shutdown().await;
+async fn stopped_member_does_not_make_other_disks_fill_up() {
+    let mut cluster = MemDiskCluster::start(3, Some(6 * MIB)).await;
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+    let leader = cluster.leader().await;
+    let stopped = (leader + 1) % 3;
+    cluster.nodes[stopped].shutdown().await;
     // Write three times the disk's capacity.
-    let term = small.nodes[leader].status().term;
-    for nth in 0..1_200 {
-        write(&small.nodes[leader], nth).await;
+    let term = cluster.nodes[leader].status().term;
+    for sequence in 0..1_200 {
+        write(&cluster.nodes[leader], sequence).await;
     }
-    let now = small.nodes[leader].status();
-    assert_eq!(now.term, term, "the leader's disk was full for good, and another one had to lead");
+    let status = cluster.nodes[leader].status();
+    assert_eq!(
+        status.term, term,
+        "the leader's disk was full for good, and another one had to lead"
+    );
     // The follower needs a base file, which it can only receive once its disk has space.
-    small.fill(gone);
-    small.restart(gone).await;
-    let last = write(&small.nodes[leader], 0).await;
-    let soon = Instant::now() + Duration::from_secs(2);
-    let lagging = small.nodes[gone].read_point(Consistency::AtLeast(last), soon).await;
+    cluster.fill_disk(stopped);
+    cluster.restart(stopped).await;
+    let last = write(&cluster.nodes[leader], 0).await;
+    let short_deadline = Instant::now() + Duration::from_secs(2);
+    let lagging =
+        cluster.nodes[stopped].read_point(Consistency::AtLeast(last), short_deadline).await;
     assert!(lagging.is_err(), "there is no room for what it lacks");
-    assert_eq!(small.nodes[gone].status().health, Health::Serving);
+    assert_eq!(cluster.nodes[stopped].status().health, Health::Serving);
     // The leader serves the reads that the lagging follower can't.
-    let until = deadline();
-    while !small.nodes[gone].lags() {
-        pause(until).await;
+    let deadline = test_deadline();
+    while !cluster.nodes[stopped].lags() {
+        poll_delay(deadline).await;
     }
-    small.nodes.iter().for_each(|node| node.answer_others(Box::new(Echo)));
-    let answered = small.nodes[gone].ask_leader(Bytes::from_static(b"a read"), deadline()).await;
-    assert_eq!(answered.as_deref(), Some(b"a read".as_slice()));
-    small.disks[gone].limit(Some(6 * MIB));
-    small.nodes[gone].read_point(Consistency::AtLeast(last), deadline()).await.unwrap();
-    stop(small).await;
+    cluster.nodes.iter().for_each(|node| node.set_relay_handler(Box::new(Echo)));
+    let response =
+        cluster.nodes[stopped].query_leader(Bytes::from_static(b"a read"), test_deadline()).await;
+    assert_eq!(response.as_deref(), Some(b"a read".as_slice()));
+    cluster.disks[stopped].limit(Some(6 * MIB));
+    cluster.nodes[stopped].read_point(Consistency::AtLeast(last), test_deadline()).await.unwrap();
+    stop(cluster).await;
 }
 
 /// A lagging member receives a base file during a leadership transfer. All nodes keep serving.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_base_that_comes_while_leaders_change_stops_nobody() {
-    let mut small = Small::start(3, Some(6 * MIB)).await;
-    done(&small.nodes[0], create_tenant(0)).await;
+async fn base_file_transfer_during_leader_change_stops_no_node() {
+    let mut cluster = MemDiskCluster::start(3, Some(6 * MIB)).await;
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let mut changes = 0;
-    for turn in 0..3 {
-        let leader = small.leader().await;
-        let away = (leader + 1) % 3;
+    for round in 0..3 {
+        let leader = cluster.leader().await;
+        let stopped = (leader + 1) % 3;
         let transfer_target = (leader + 2) % 3;
-        small.nodes[away].shutdown().await;
-        let lacks = small.nodes[away].status().last_log;
-        let until = deadline();
-        while small.nodes[leader].status().first_log <= lacks + 1 {
-            write(&small.nodes[leader], 0).await;
-            pause(until).await;
+        cluster.nodes[stopped].shutdown().await;
+        let last_index = cluster.nodes[stopped].status().last_log;
+        let deadline = test_deadline();
+        while cluster.nodes[leader].status().first_log <= last_index + 1 {
+            write(&cluster.nodes[leader], 0).await;
+            poll_delay(deadline).await;
         }
-        small.restart(away).await;
-        let to = small.nodes[transfer_target].id();
+        cluster.restart(stopped).await;
+        let to = cluster.nodes[transfer_target].id();
         // The transfer may fail if the target is busy or lags. This round then keeps its leader.
-        let moved = small.nodes[leader].transfer_leader(to, deadline()).await;
-        changes += u32::from(moved.is_ok());
-        let mut last = write(&small.nodes[transfer_target], turn).await;
-        for nth in 0..20 {
-            last = write(&small.nodes[transfer_target], nth).await;
+        let transfer = cluster.nodes[leader].transfer_leader(to, test_deadline()).await;
+        changes += u32::from(transfer.is_ok());
+        let mut last = write(&cluster.nodes[transfer_target], round).await;
+        for sequence in 0..20 {
+            last = write(&cluster.nodes[transfer_target], sequence).await;
         }
-        for node in &small.nodes {
-            node.read_point(Consistency::AtLeast(last), deadline()).await.unwrap();
-            assert_eq!(node.status().health, Health::Serving, "turn {turn}, {moved:?}");
+        for node in &cluster.nodes {
+            node.read_point(Consistency::AtLeast(last), test_deadline()).await.unwrap();
+            assert_eq!(node.status().health, Health::Serving, "turn {round}, {transfer:?}");
         }
     }
     assert!(changes > 0, "no leader changed");
-    stop(small).await;
+    stop(cluster).await;
 }
 
 /// A relay handler that echoes each read request.
@@ -288,13 +298,13 @@ impl RelayHandler for Echo {
         Bytes::from(format!("node {}", status.node))
     }
 
-    fn answer(&self, read: Bytes, _: Instant) -> BoxFuture<'static, Option<Bytes>> {
+    fn handle_read(&self, read: Bytes, _: Instant) -> BoxFuture<'static, Option<Bytes>> {
         Box::pin(async move { Some(read) })
     }
 }
 
-async fn stop(small: Small) {
-    for node in &small.nodes {
+async fn stop(cluster: MemDiskCluster) {
+    for node in &cluster.nodes {
         node.shutdown().await;
     }
 }

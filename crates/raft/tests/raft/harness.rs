@@ -19,27 +19,27 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 /// Timeout of all waits. It is generous, because several tests share two busy cores.
-pub const WAIT: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub fn deadline() -> Instant {
-    Instant::now() + WAIT
+pub fn test_deadline() -> Instant {
+    Instant::now() + TEST_TIMEOUT
 }
 
 /// The directory and address of a node, which survive its restarts.
-pub struct Place {
+pub struct NodeSlot {
     pub dir: TempDir,
     pub addr: String,
 }
 
-impl Place {
+impl NodeSlot {
     pub async fn new() -> (Self, TcpListener) {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         // Set by the first test of a process.
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        let place = Self { dir: TempDir::new().unwrap(), addr };
-        (place, listener)
+        let slot = Self { dir: TempDir::new().unwrap(), addr };
+        (slot, listener)
     }
 
     pub fn config(&self) -> NodeConfig {
@@ -56,109 +56,109 @@ impl Place {
 }
 
 /// Starts a single-node cluster, and waits until it is ready.
-pub async fn single() -> (Place, Node) {
-    single_seamed(|_| {}).await
+pub async fn start_single_node() -> (NodeSlot, Node) {
+    start_single_node_with_seams(|_| {}).await
 }
 
-pub async fn single_seamed(adjust: impl FnOnce(&mut Seams)) -> (Place, Node) {
-    let (place, listener) = Place::new().await;
-    let mut seams = place.seams(Some(listener));
+pub async fn start_single_node_with_seams(adjust: impl FnOnce(&mut Seams)) -> (NodeSlot, Node) {
+    let (slot, listener) = NodeSlot::new().await;
+    let mut seams = slot.seams(Some(listener));
     adjust(&mut seams);
-    let node = Node::start(place.config(), seams).await.unwrap();
-    node.wait_ready(deadline()).await.unwrap();
-    level_is_known(&node).await;
-    (place, node)
+    let node = Node::start(slot.config(), seams).await.unwrap();
+    node.wait_ready(test_deadline()).await.unwrap();
+    wait_for_latest_level(&node).await;
+    (slot, node)
 }
 
 /// A test cluster. `slots` and `nodes` use the same indexes.
 pub struct Cluster {
-    pub places: Vec<Place>,
+    pub slots: Vec<NodeSlot>,
     pub nodes: Vec<Node>,
 }
 
 impl Cluster {
     pub async fn start(count: usize) -> Self {
-        let cluster = Self::start_seamed(count, |_, _| {}).await;
+        let cluster = Self::start_with_seams(count, |_, _| {}).await;
         for node in &cluster.nodes {
-            level_is_known(node).await;
+            wait_for_latest_level(node).await;
         }
         cluster
     }
 
-    pub async fn start_seamed(count: usize, adjust: impl Fn(usize, &mut Seams)) -> Self {
-        Self::start_adjusted(count, |at, _, seams| adjust(at, seams)).await
+    pub async fn start_with_seams(count: usize, adjust: impl Fn(usize, &mut Seams)) -> Self {
+        Self::start_with_config(count, |index, _, seams| adjust(index, seams)).await
     }
 
     /// Starts a cluster, letting `adjust` change each node's configuration and seams.
-    pub async fn start_adjusted(
+    pub async fn start_with_config(
         count: usize,
         adjust: impl Fn(usize, &mut NodeConfig, &mut Seams),
     ) -> Self {
-        let mut places = Vec::new();
+        let mut slots = Vec::new();
         let mut listeners = Vec::new();
         for _ in 0..count {
-            let (place, listener) = Place::new().await;
-            places.push(place);
+            let (slot, listener) = NodeSlot::new().await;
+            slots.push(slot);
             listeners.push(listener);
         }
-        let join: Vec<String> = places.iter().map(|place| place.addr.clone()).collect();
-        let starting = places.iter().zip(listeners).enumerate().map(|(at, (place, listener))| {
-            let mut config = place.config();
+        let join: Vec<String> = slots.iter().map(|slot| slot.addr.clone()).collect();
+        let starting = slots.iter().zip(listeners).enumerate().map(|(index, (slot, listener))| {
+            let mut config = slot.config();
             config.bootstrap_expect = count;
             config.join.clone_from(&join);
-            let mut seams = place.seams(Some(listener));
-            adjust(at, &mut config, &mut seams);
+            let mut seams = slot.seams(Some(listener));
+            adjust(index, &mut config, &mut seams);
             Node::start(config, seams)
         });
         let nodes = futures::future::try_join_all(starting).await.unwrap();
         for node in &nodes {
-            node.wait_ready(deadline()).await.unwrap();
+            node.wait_ready(test_deadline()).await.unwrap();
         }
-        Self { places, nodes }
+        Self { slots, nodes }
     }
 
     /// Returns the peer addresses of all nodes.
-    pub fn join(&self) -> Vec<String> {
-        self.places.iter().map(|place| place.addr.clone()).collect()
+    pub fn peer_addresses(&self) -> Vec<String> {
+        self.slots.iter().map(|slot| slot.addr.clone()).collect()
     }
 
     /// Restarts a node with its previous directory and address.
-    pub async fn restart(&mut self, at: usize) {
-        self.restart_seamed(at, |_, _| {}).await;
+    pub async fn restart(&mut self, index: usize) {
+        self.restart_with_seams(index, |_, _| {}).await;
     }
 
     /// Restarts a node with adjusted seams. Stops it first if it is running.
-    pub async fn restart_seamed(&mut self, at: usize, adjust: impl Fn(usize, &mut Seams)) {
-        self.try_restart(at, |seams| adjust(at, seams)).await.unwrap();
+    pub async fn restart_with_seams(&mut self, index: usize, adjust: impl Fn(usize, &mut Seams)) {
+        self.try_restart(index, |seams| adjust(index, seams)).await.unwrap();
     }
 
     /// Restarts a node with adjusted seams, and returns the error if it fails to start.
     pub async fn try_restart(
         &mut self,
-        at: usize,
+        index: usize,
         adjust: impl Fn(&mut Seams),
     ) -> Result<(), StartError> {
-        self.try_restart_adjusted(at, |_, seams| adjust(seams)).await
+        self.try_restart_with_config(index, |_, seams| adjust(seams)).await
     }
 
     /// Restarts a node with adjusted configuration and seams, and returns any startup error.
-    pub async fn try_restart_adjusted(
+    pub async fn try_restart_with_config(
         &mut self,
-        at: usize,
+        index: usize,
         adjust: impl Fn(&mut NodeConfig, &mut Seams),
     ) -> Result<(), StartError> {
-        self.nodes[at].shutdown().await;
-        let mut config = self.places[at].config();
-        config.bootstrap_expect = self.places.len();
-        config.join = self.join();
-        let until = deadline();
-        self.nodes[at] = loop {
-            let mut seams = self.places[at].seams(None);
+        self.nodes[index].shutdown().await;
+        let mut config = self.slots[index].config();
+        config.bootstrap_expect = self.slots.len();
+        config.join = self.peer_addresses();
+        let deadline = test_deadline();
+        self.nodes[index] = loop {
+            let mut seams = self.slots[index].seams(None);
             adjust(&mut config, &mut seams);
             match Node::start(config.clone(), seams).await {
                 Ok(node) => break node,
                 // A task of the stopped node may still hold the directory lock.
-                Err(StartError::InUse(_)) => pause(until).await,
+                Err(StartError::InUse(_)) => poll_delay(deadline).await,
                 Err(error) => return Err(error),
             }
         };
@@ -167,15 +167,15 @@ impl Cluster {
 
     /// Waits for a leader, and returns its index.
     pub async fn leader(&self) -> usize {
-        let until = deadline();
+        let deadline = test_deadline();
         loop {
-            for (at, node) in self.nodes.iter().enumerate() {
+            for (index, node) in self.nodes.iter().enumerate() {
                 let status = node.status();
                 if status.leader == Some(status.node) {
-                    return at;
+                    return index;
                 }
             }
-            pause(until).await;
+            poll_delay(deadline).await;
         }
     }
 
@@ -188,16 +188,16 @@ impl Cluster {
 
 /// Waits until the latest level is in force. Raising the level adds a log entry, which would
 /// disturb tests that count entries.
-async fn level_is_known(node: &Node) {
-    let until = deadline();
+async fn wait_for_latest_level(node: &Node) {
+    let deadline = test_deadline();
     while node.status().level < Level::KNOWN {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 /// Sleeps for one polling interval. Panics if the deadline has passed.
-pub async fn pause(until: Instant) {
-    assert!(Instant::now() < until, "the condition did not come true in time");
+pub async fn poll_delay(deadline: Instant) {
+    assert!(Instant::now() < deadline, "the condition did not come true in time");
     tokio::time::sleep(Duration::from_millis(5)).await;
 }
 
@@ -215,12 +215,12 @@ fn random<const N: usize>() -> [u8; N] {
     bytes
 }
 
-pub fn name() -> RequestName {
+pub fn new_request_name() -> RequestName {
     RequestName { id: RequestId(random()), age: DurationMs(0) }
 }
 
 pub fn command(operation: Operation) -> Command {
-    Command { tenant: Some(tenant()), request: Some(name()), operation }
+    Command { tenant: Some(tenant()), request: Some(new_request_name()), operation }
 }
 
 pub fn create_tenant(rotations_per_s: u32) -> Command {
@@ -274,38 +274,38 @@ impl Family {
     }
 }
 
-pub async fn done(node: &Node, command: Command) -> Reply {
-    let reply = node.propose(command, deadline()).await.unwrap();
+pub async fn propose_ok(node: &Node, command: Command) -> Reply {
+    let reply = node.propose(command, test_deadline()).await.unwrap();
     assert!(reply.outcome.is_ok(), "refused: {:?}", reply.outcome);
     reply
 }
 
 /// Retries a command under the same request id until it gets a reply, as a client does.
-pub async fn insist(node: &Node, command: Command) -> Reply {
-    let until = deadline();
+pub async fn propose_with_retry(node: &Node, command: Command) -> Reply {
+    let deadline = test_deadline();
     loop {
-        let attempt = Instant::now() + Duration::from_secs(2);
-        match node.propose(command.clone(), attempt).await {
+        let attempt_deadline = Instant::now() + Duration::from_secs(2);
+        match node.propose(command.clone(), attempt_deadline).await {
             Ok(reply) => return reply,
             Err(
                 ProposeError::NotProposed { .. }
                 | ProposeError::Unknown { .. }
                 | ProposeError::DeadlineExceeded { .. },
-            ) => pause(until).await,
+            ) => poll_delay(deadline).await,
             Err(error) => panic!("{error}"),
         }
     }
 }
 
 /// Creates a tenant without a rate limit, and a family in it.
-pub async fn family(node: &Node) -> Family {
-    done(node, create_tenant(0)).await;
+pub async fn create_tenant_and_family(node: &Node) -> Family {
+    propose_ok(node, create_tenant(0)).await;
     new_family(node).await
 }
 
 pub async fn new_family(node: &Node) -> Family {
     let mut family = Family::new();
-    let reply = done(node, family.create()).await;
+    let reply = propose_ok(node, family.create()).await;
     let Ok(Done::FamilyCreated(created)) = reply.outcome else { panic!("{reply:?}") };
     family.head.kid = created.first.kid.expect("a native token");
     family
@@ -317,6 +317,6 @@ pub async fn read(
     family: &Family,
     consistency: Consistency,
 ) -> Result<FamilyView, Refusal> {
-    let point = node.read_point(consistency, deadline()).await.unwrap();
-    node.ask(|view, _| jeton_core::read::family(view, point.now, &tenant(), family.id)).unwrap()
+    let point = node.read_point(consistency, test_deadline()).await.unwrap();
+    node.query(|view, _| jeton_core::read::family(view, point.now, &tenant(), family.id)).unwrap()
 }

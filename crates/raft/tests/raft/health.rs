@@ -9,160 +9,163 @@ use jeton_raft::{EventSink, Node, NodeId, Problem};
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, command, deadline, family, insist, new_family, pause};
+use crate::harness::{
+    Cluster, command, create_tenant_and_family, new_family, poll_delay, propose_with_retry,
+    test_deadline,
+};
 use crate::network::Network;
 
 /// Returns the kind of problem that makes a node unready, if any.
-fn unready(node: &Node) -> Option<&'static str> {
+fn unready_reason(node: &Node) -> Option<&'static str> {
     node.status().why_not_ready().map(Problem::kind)
 }
 
-async fn until_unready(node: &Node, why: &str) {
-    let until = deadline();
-    while unready(node) != Some(why) {
-        pause(until).await;
+async fn wait_until_unready(node: &Node, reason: &str) {
+    let deadline = test_deadline();
+    while unready_reason(node) != Some(reason) {
+        poll_delay(deadline).await;
     }
 }
 
-async fn until_ready(node: &Node) {
-    let until = deadline();
-    while unready(node).is_some() {
-        pause(until).await;
+async fn wait_until_ready(node: &Node) {
+    let deadline = test_deadline();
+    while unready_reason(node).is_some() {
+        poll_delay(deadline).await;
     }
 }
 
 /// Waits until `node` reports the given reachability for `other`.
-async fn until_reachable(node: &Node, other: NodeId, reachable: bool) {
-    let until = deadline();
+async fn wait_for_reachability(node: &Node, other: NodeId, reachable: bool) {
+    let deadline = test_deadline();
     loop {
         let status = node.status();
         let member = status.members.iter().find(|member| member.id == other).unwrap();
         let listed = status
             .problems
             .iter()
-            .any(|it| matches!(it, Problem::MemberSilent { node, .. } if *node == other));
+            .any(|problem| matches!(problem, Problem::MemberSilent { node, .. } if *node == other));
         if member.reachable == Some(reachable) && listed != reachable {
             assert_eq!(member.health.silent_ms.is_none(), reachable);
             return;
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_is_cut_off_says_so_and_all_others_do_too_until_it_is_back() {
+async fn all_nodes_report_partitioned_follower_until_it_reconnects() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_adjusted(3, |_, config, seams| {
-        network.take_in(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(3, |_, config, seams| {
+        network.attach(&config.peer_addr, seams);
     })
     .await;
     let leader = cluster.leader().await;
-    let cut = (leader + 1) % 3;
+    let isolated = (leader + 1) % 3;
     let other = (leader + 2) % 3;
-    let address = |at: usize| cluster.places[at].addr.as_str();
-    for at in [leader, other] {
-        network.cut([(address(at), address(cut)), (address(cut), address(at))]);
+    let address = |index: usize| cluster.slots[index].addr.as_str();
+    for index in [leader, other] {
+        network.cut([(address(index), address(isolated)), (address(isolated), address(index))]);
     }
-    until_unready(&cluster.nodes[cut], "leader_silent").await;
-    let gone = cluster.nodes[cut].id();
-    for at in [leader, other] {
-        until_reachable(&cluster.nodes[at], gone, false).await;
-        assert_eq!(unready(&cluster.nodes[at]), None);
-        until_reachable(&cluster.nodes[cut], cluster.nodes[at].id(), false).await;
+    wait_until_unready(&cluster.nodes[isolated], "leader_silent").await;
+    let isolated_id = cluster.nodes[isolated].id();
+    for index in [leader, other] {
+        wait_for_reachability(&cluster.nodes[index], isolated_id, false).await;
+        assert_eq!(unready_reason(&cluster.nodes[index]), None);
+        wait_for_reachability(&cluster.nodes[isolated], cluster.nodes[index].id(), false).await;
     }
     network.heal();
-    until_ready(&cluster.nodes[cut]).await;
+    wait_until_ready(&cluster.nodes[isolated]).await;
     for node in &cluster.nodes {
-        until_reachable(node, gone, true).await;
+        wait_for_reachability(node, isolated_id, true).await;
         // Followers learn each member's lag from the leader.
-        let until = deadline();
+        let deadline = test_deadline();
         while node.status().members.iter().any(|member| member.health.lag_entries != Some(0)) {
-            pause(until).await;
+            poll_delay(deadline).await;
         }
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_nothing_can_be_served_no_node_is_ready() {
+async fn no_node_is_ready_during_full_partition() {
     let network = Network::new(Duration::ZERO);
-    let cluster = Cluster::start_adjusted(3, |_, config, seams| {
-        network.take_in(&config.peer_addr, seams);
+    let cluster = Cluster::start_with_config(3, |_, config, seams| {
+        network.attach(&config.peer_addr, seams);
     })
     .await;
-    let addresses = cluster.join();
+    let addresses = cluster.peer_addresses();
     for from in &addresses {
         let others = addresses.iter().filter(|to| *to != from);
         network.cut(others.map(|to| (from.as_str(), to.as_str())));
     }
-    let until = deadline();
-    while cluster.nodes.iter().any(|node| unready(node).is_none()) {
-        pause(until).await;
+    let deadline = test_deadline();
+    while cluster.nodes.iter().any(|node| unready_reason(node).is_none()) {
+        poll_delay(deadline).await;
     }
     network.heal();
     for node in &cluster.nodes {
-        until_ready(node).await;
+        wait_until_ready(node).await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_unready_for_an_ordinary_failover() {
+async fn nodes_stay_ready_during_ordinary_failover() {
     let mut cluster = Cluster::start(3).await;
     let term = cluster.nodes[0].status().term;
     cluster.nodes.remove(cluster.leader().await);
-    let until = deadline();
+    let deadline = test_deadline();
     // Keep checking until well into the next term.
     let mut led_since = None;
     while led_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {
         for node in &cluster.nodes {
-            assert_eq!(unready(node), None, "{:?}", node.status());
+            assert_eq!(unready_reason(node), None, "{:?}", node.status());
         }
         let statuses = || cluster.nodes.iter().map(Node::status);
         if statuses().all(|status| status.term > term && status.leader.is_some()) {
             led_since.get_or_insert_with(Instant::now);
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_knows_it_also_if_it_was_down_and_the_leader_is_new() {
+async fn node_learns_of_its_removal_despite_downtime_and_leader_change() {
     let mut cluster = Cluster::start(4).await;
     let leader = cluster.leader().await;
     let [first, second, transfer_target] = [1, 2, 3].map(|next| (leader + next) % 4);
-    let id = |at: usize| cluster.nodes[at].id();
-    let [first_id, second_id, heir_id] = [first, second, transfer_target].map(id);
-    cluster.nodes[leader].remove(first_id, deadline()).await.unwrap();
-    until_unready(&cluster.nodes[first], "removed").await;
+    let id = |index: usize| cluster.nodes[index].id();
+    let [first_id, second_id, target_id] = [first, second, transfer_target].map(id);
+    cluster.nodes[leader].remove(first_id, test_deadline()).await.unwrap();
+    wait_until_unready(&cluster.nodes[first], "removed").await;
     cluster.nodes[second].shutdown().await;
-    cluster.nodes[leader].transfer_leader(heir_id, deadline()).await.unwrap();
-    let until = deadline();
-    while cluster.nodes[transfer_target].remove(second_id, deadline()).await.is_err() {
-        pause(until).await;
+    cluster.nodes[leader].transfer_leader(target_id, test_deadline()).await.unwrap();
+    let deadline = test_deadline();
+    while cluster.nodes[transfer_target].remove(second_id, test_deadline()).await.is_err() {
+        poll_delay(deadline).await;
     }
     cluster.restart(second).await;
-    until_unready(&cluster.nodes[second], "removed").await;
-    assert_eq!(unready(&cluster.nodes[transfer_target]), None);
+    wait_until_unready(&cluster.nodes[second], "removed").await;
+    assert_eq!(unready_reason(&cluster.nodes[transfer_target]), None);
     cluster.stop().await;
 }
 
 /// Blocks the apply thread, like a hung disk.
 #[derive(Default)]
-struct Dam {
+struct ApplyGate {
     closed: Mutex<bool>,
     opened: Condvar,
 }
 
-impl Dam {
-    fn close(&self, closed: bool) {
+impl ApplyGate {
+    fn set_closed(&self, closed: bool) {
         *self.closed.lock() = closed;
         self.opened.notify_all();
     }
 }
 
-impl EventSink for Dam {
+impl EventSink for ApplyGate {
     fn event(&self, _: Event) {}
 
     fn visible(&self) {
@@ -171,22 +174,23 @@ impl EventSink for Dam {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_applies_nothing_any_more_hands_over_and_comes_back() {
-    let dams: Vec<_> = (0..3).map(|_| Arc::new(Dam::default())).collect();
-    let adjust = |at: usize, seams: &mut jeton_raft::Seams| seams.events = Some(dams[at].clone());
-    let cluster = Cluster::start_seamed(3, adjust).await;
-    let family = family(&cluster.nodes[0]).await;
+async fn leader_with_stalled_apply_transfers_leadership_and_recovers() {
+    let gates: Vec<_> = (0..3).map(|_| Arc::new(ApplyGate::default())).collect();
+    let adjust =
+        |index: usize, seams: &mut jeton_raft::Seams| seams.events = Some(gates[index].clone());
+    let cluster = Cluster::start_with_seams(3, adjust).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let stuck = cluster.leader().await;
-    dams[stuck].close(true);
+    gates[stuck].set_closed(true);
     let revoke = Operation::RevokeFamily(RevokeFamily { family: family.id, reason: None });
-    insist(&cluster.nodes[(stuck + 1) % 3], command(revoke)).await;
-    until_unready(&cluster.nodes[stuck], "behind").await;
-    let until = deadline();
+    propose_with_retry(&cluster.nodes[(stuck + 1) % 3], command(revoke)).await;
+    wait_until_unready(&cluster.nodes[stuck], "behind").await;
+    let deadline = test_deadline();
     while cluster.leader().await == stuck {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     new_family(&cluster.nodes[(stuck + 1) % 3]).await;
-    dams[stuck].close(false);
-    until_ready(&cluster.nodes[stuck]).await;
+    gates[stuck].set_closed(false);
+    wait_until_ready(&cluster.nodes[stuck]).await;
     cluster.stop().await;
 }

@@ -10,41 +10,44 @@ use jeton_raft::offline::inspect::{EntryContent, InspectError, Inspection};
 use jeton_storage::data_dir::DataDirError;
 use jeton_storage::encryption::OperatorKeys;
 
-use crate::harness::{Family, Place, deadline, done, family, pause, single};
+use crate::harness::{
+    Family, NodeSlot, create_tenant_and_family, poll_delay, propose_ok, start_single_node,
+    test_deadline,
+};
 
 /// Starts a node on real files, creates a family, and rotates it.
-async fn lived(rotations: u64) -> (Place, Node, Family) {
-    let (place, node) = single().await;
-    let mut family = family(&node).await;
+async fn node_with_rotations(rotations: u64) -> (NodeSlot, Node, Family) {
+    let (slot, node) = start_single_node().await;
+    let mut family = create_tenant_and_family(&node).await;
     for _ in 0..rotations {
         let (rotate, next) = family.rotate();
-        done(&node, rotate).await;
+        propose_ok(&node, rotate).await;
         family.head = next;
     }
-    (place, node, family)
+    (slot, node, family)
 }
 
-fn data(place: &Place) -> PathBuf {
-    place.config().data_dir
+fn data_dir(slot: &NodeSlot) -> PathBuf {
+    slot.config().data_dir
 }
 
 /// Opens a copy of the data directory for inspection, once its lock is released.
-async fn inspect(place: &Place, scratch: &Path) -> Result<Inspection, InspectError> {
-    let until = deadline();
+async fn inspect(slot: &NodeSlot, scratch: &Path) -> Result<Inspection, InspectError> {
+    let deadline = test_deadline();
     loop {
-        match Inspection::open(&data(place), scratch, &OperatorKeys::default()) {
-            Err(InspectError::DataDir(DataDirError::InUse { .. })) => pause(until).await,
+        match Inspection::open(&data_dir(slot), scratch, &OperatorKeys::default()) {
+            Err(InspectError::DataDir(DataDirError::InUse { .. })) => poll_delay(deadline).await,
             other => return other,
         }
     }
 }
 
 /// Reads all files below `dir` recursively.
-fn files(dir: &Path, into: &mut BTreeMap<PathBuf, Vec<u8>>) {
+fn collect_files(dir: &Path, into: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            files(&path, into);
+            collect_files(&path, into);
         } else {
             let disk = jeton_storage::disk::RealDisk;
             let file = jeton_storage::disk::Disk::open(&disk, &path).unwrap();
@@ -53,37 +56,38 @@ fn files(dir: &Path, into: &mut BTreeMap<PathBuf, Vec<u8>>) {
     }
 }
 
-fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
-    files(dir, &mut all);
+    collect_files(dir, &mut all);
     all
 }
 
 fn generation(inspection: &Inspection) -> Option<Generation> {
     let mut found = None;
-    let show = |key: &[u8], value: &bytes::Bytes| {
+    let visit = |key: &[u8], value: &bytes::Bytes| {
         let row: serde_json::Value = serde_json::from_str(&inspect::json(key, value)).unwrap();
         let generation = row["row"]["head"]["generation"].as_str().unwrap();
         found = Some(Generation(generation.parse().unwrap()));
         true
     };
-    inspection.rows("family", show).unwrap();
+    inspection.rows("family", visit).unwrap();
     found
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_node_is_shown_as_it_is_and_left_as_it_is() {
-    let (place, node, _) = lived(5).await;
-    let in_use =
-        Inspection::open(&data(&place), place.dir.path(), &OperatorKeys::default()).err().unwrap();
+async fn inspection_reports_state_without_modifying_directory() {
+    let (slot, node, _) = node_with_rotations(5).await;
+    let in_use = Inspection::open(&data_dir(&slot), slot.dir.path(), &OperatorKeys::default())
+        .err()
+        .unwrap();
     assert!(in_use.to_string().contains("in use"), "{in_use}");
-    assert!(!in_use.is_verdict(), "it is whole, perhaps");
+    assert!(!in_use.is_permanent(), "it is whole, perhaps");
     let cluster = node.cluster();
     node.shutdown().await;
     drop(node);
     let scratch = tempfile::tempdir().unwrap();
-    let before = content(&data(&place));
-    let inspection = inspect(&place, scratch.path()).await.unwrap();
+    let before = read_tree(&data_dir(&slot));
+    let inspection = inspect(&slot, scratch.path()).await.unwrap();
     assert_eq!(inspection.problems(), [] as [String; 0]);
     let stamp = inspection.stamp().unwrap();
     assert_eq!(stamp.cluster, cluster);
@@ -92,14 +96,14 @@ async fn a_stopped_node_is_shown_as_it_is_and_left_as_it_is() {
     assert_eq!(state.applied, log.last, "a node that stops makes a checkpoint");
     assert_eq!(state.voters, [stamp.node].into());
     assert!(log.vote.is_some_and(|vote| vote.committed && vote.node == stamp.node));
-    let counted = inspection.count().unwrap();
-    assert_eq!(counted.digest, state.meta.rows);
-    assert_eq!(counted.kinds["family"].rows, 1);
-    assert_eq!(counted.all.rows, counted.kinds.values().map(|tally| tally.rows).sum::<u64>());
-    assert!(counted.damaged.is_none());
+    let counts = inspection.count().unwrap();
+    assert_eq!(counts.digest, state.meta.rows);
+    assert_eq!(counts.kinds["family"].rows, 1);
+    assert_eq!(counts.all.rows, counts.kinds.values().map(|tally| tally.rows).sum::<u64>());
+    assert!(counts.damaged.is_none());
     assert_eq!(generation(&inspection), Some(Generation(5)));
     let mut rotations = 0;
-    let count = |entry: jeton_raft::offline::inspect::EntrySeen| {
+    let count = |entry: jeton_raft::offline::inspect::EntryInfo| {
         if let EntryContent::Commands { operations, .. } = entry.content {
             rotations += operations.get("rotate").unwrap_or(&0);
         }
@@ -107,15 +111,15 @@ async fn a_stopped_node_is_shown_as_it_is_and_left_as_it_is() {
     };
     inspection.entries(0, u64::MAX, count).unwrap();
     assert_eq!(rotations, 5);
-    assert_eq!(content(&data(&place)), before, "nothing there has changed");
+    assert_eq!(read_tree(&data_dir(&slot)), before, "nothing there has changed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_committed_behind_the_checkpoint_is_replayed_on_demand() {
-    let (place, node, _) = lived(5).await;
+async fn entries_committed_after_checkpoint_are_replayed_on_demand() {
+    let (slot, node, _) = node_with_rotations(5).await;
     drop(node);
     let scratch = tempfile::tempdir().unwrap();
-    let mut inspection = inspect(&place, scratch.path()).await.unwrap();
+    let mut inspection = inspect(&slot, scratch.path()).await.unwrap();
     assert_eq!(inspection.problems(), [] as [String; 0]);
     assert_eq!(generation(&inspection), None, "there was no checkpoint");
     let replayed = inspection.replay().unwrap();
@@ -130,23 +134,23 @@ async fn what_was_committed_behind_the_checkpoint_is_replayed_on_demand() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_start_would_refuse_or_repair_is_reported() {
-    let (place, node, _) = lived(5).await;
+async fn inspection_reports_missing_and_corrupt_files() {
+    let (slot, node, _) = node_with_rotations(5).await;
     node.rebase().await.unwrap();
     node.shutdown().await;
     drop(node);
-    drop(inspect(&place, tempfile::tempdir().unwrap().path()).await.unwrap());
+    drop(inspect(&slot, tempfile::tempdir().unwrap().path()).await.unwrap());
     let problems = |damage: &dyn Fn(&Path)| {
-        let home = tempfile::tempdir().unwrap();
+        let damaged_dir = tempfile::tempdir().unwrap();
         let scratch = tempfile::tempdir().unwrap();
-        for (path, bytes) in content(&data(&place)) {
-            let to = home.path().join(path.strip_prefix(data(&place)).unwrap());
+        for (path, bytes) in read_tree(&data_dir(&slot)) {
+            let to = damaged_dir.path().join(path.strip_prefix(data_dir(&slot)).unwrap());
             std::fs::create_dir_all(to.parent().unwrap()).unwrap();
             write(&to, &bytes);
         }
-        damage(home.path());
+        damage(damaged_dir.path());
         let inspection =
-            Inspection::open(home.path(), scratch.path(), &OperatorKeys::default()).unwrap();
+            Inspection::open(damaged_dir.path(), scratch.path(), &OperatorKeys::default()).unwrap();
         let found = inspection.problems().join("\n");
         let copy = scratch.path().to_string_lossy().into_owned();
         assert!(!found.contains(&copy), "the copy's name helps no operator: {found}");
@@ -156,16 +160,17 @@ async fn what_a_start_would_refuse_or_repair_is_reported() {
     let (found, rows) = problems(&|dir| std::fs::remove_dir_all(dir.join("log")).unwrap());
     assert!(found.contains("the log in") && found.contains("is lost"), "{found}");
     assert!(rows.is_some(), "the state is shown all the same");
-    let (found, _) = problems(&|dir| flip(&one(dir, "log", "log-"), 600));
+    let (found, _) = problems(&|dir| flip_bit(&find_file(dir, "log", "log-"), 600));
     assert!(found.contains("damaged at offset"), "{found}");
-    let (found, rows) = problems(&|dir| flip(&one(dir, "state", "base-"), 200));
+    let (found, rows) = problems(&|dir| flip_bit(&find_file(dir, "state", "base-"), 200));
     assert!(found.contains("base-") && found.contains("damaged"), "{found}");
     assert_eq!(rows, Some(Generation(5)), "the rows are whole");
-    let (found, _) = problems(&|dir| flip(&dir.join("state/OWNER"), 9));
+    let (found, _) = problems(&|dir| flip_bit(&dir.join("state/OWNER"), 9));
     assert!(found.contains("comes from another directory"), "{found}");
-    let none = tempfile::tempdir().unwrap();
-    let refused =
-        Inspection::open(none.path(), none.path(), &OperatorKeys::default()).err().unwrap();
+    let empty_dir = tempfile::tempdir().unwrap();
+    let refused = Inspection::open(empty_dir.path(), empty_dir.path(), &OperatorKeys::default())
+        .err()
+        .unwrap();
     assert!(matches!(refused, InspectError::NoNode(_)), "{refused}");
 }
 
@@ -176,16 +181,16 @@ fn write(path: &Path, bytes: &[u8]) {
 }
 
 /// Returns the first file in the subdirectory `part` whose name starts with `prefix`.
-fn one(dir: &Path, part: &str, name: &str) -> PathBuf {
-    let all = content(&dir.join(part)).into_keys();
-    let named =
-        |path: &PathBuf| path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(name));
-    let found: Vec<_> = all.filter(named).collect();
-    found.first().unwrap_or_else(|| panic!("there is no {name} in {}", dir.display())).clone()
+fn find_file(dir: &Path, part: &str, prefix: &str) -> PathBuf {
+    let all = read_tree(&dir.join(part)).into_keys();
+    let has_prefix =
+        |path: &PathBuf| path.file_name().is_some_and(|n| n.to_string_lossy().starts_with(prefix));
+    let found: Vec<_> = all.filter(has_prefix).collect();
+    found.first().unwrap_or_else(|| panic!("there is no {prefix} in {}", dir.display())).clone()
 }
 
-fn flip(path: &Path, at: usize) {
-    let mut bytes = content(path.parent().unwrap())[path].clone();
-    bytes[at] ^= 1;
+fn flip_bit(path: &Path, offset: usize) {
+    let mut bytes = read_tree(path.parent().unwrap())[path].clone();
+    bytes[offset] ^= 1;
     write(path, &bytes);
 }

@@ -7,7 +7,7 @@ use jeton_core::ids::{DurationMs, KeyDigest, RecordKind};
 use jeton_core::limits;
 use jeton_core::reply::Done;
 
-use crate::harness::{Cluster, command, create_tenant, deadline, done};
+use crate::harness::{Cluster, command, create_tenant, propose_ok, test_deadline};
 
 fn key(number: u16) -> KeyDigest {
     let mut key = [0; 16];
@@ -51,12 +51,12 @@ fn put(number: u16) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hundreds_of_the_largest_records_at_once_are_taken_and_survive_a_restart() {
+async fn concurrent_maximum_size_records_are_accepted_and_survive_restart() {
     let mut cluster = Cluster::start(3).await;
-    done(&cluster.nodes[0], create_tenant(0)).await;
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     let puts = (0..300).map(|number| {
         let node = cluster.nodes[usize::from(number % 3)].clone();
-        tokio::spawn(async move { node.propose(put(number), deadline()).await })
+        tokio::spawn(async move { node.propose(put(number), test_deadline()).await })
     });
     for put in puts.collect::<Vec<_>>() {
         let reply = put.await.unwrap().unwrap();
@@ -65,17 +65,17 @@ async fn hundreds_of_the_largest_records_at_once_are_taken_and_survive_a_restart
     // Use a single follower, so that all replies leave the leader on one stream.
     let leader = cluster.leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
-    let taken = (0..300).map(|number| done(follower, consume(number)));
-    for reply in futures::future::join_all(taken).await {
+    let consumes = (0..300).map(|number| propose_ok(follower, consume(number)));
+    for reply in futures::future::join_all(consumes).await {
         let Ok(Done::Consumed(record)) = reply.outcome else { panic!("{:?}", reply.outcome) };
         assert_eq!(record.value.len(), limits::RECORD_VALUE_BYTES_MAX);
     }
-    let last = done(&cluster.nodes[0], put(300)).await.position;
-    for at in 0..3 {
-        cluster.nodes[at].shutdown().await;
-        cluster.restart(at).await;
+    let last = propose_ok(&cluster.nodes[0], put(300)).await.position;
+    for index in 0..3 {
+        cluster.nodes[index].shutdown().await;
+        cluster.restart(index).await;
         let point = jeton_raft::Consistency::AtLeast(last);
-        cluster.nodes[at].read_point(point, deadline()).await.unwrap();
+        cluster.nodes[index].read_point(point, test_deadline()).await.unwrap();
     }
     cluster.stop().await;
 }

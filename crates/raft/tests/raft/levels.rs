@@ -9,163 +9,168 @@ use jeton_core::level::Level;
 use jeton_raft::{Health, Member, MembersError, Node, Seams, StartError};
 use tokio::time::Instant;
 
-use crate::harness::{Cluster, Place, WAIT, deadline, family, pause};
+use crate::harness::{
+    Cluster, NodeSlot, TEST_TIMEOUT, create_tenant_and_family, poll_delay, test_deadline,
+};
 
 /// Long enough for the leader to collect all members' levels and reevaluate the cluster's level.
-const A_WHILE: Duration = Duration::from_secs(3);
+const LEVEL_PROPAGATION_DELAY: Duration = Duration::from_secs(3);
 
-fn knowing(level: u32) -> impl Fn(usize, &mut Seams) {
+fn with_max_level(level: u32) -> impl Fn(usize, &mut Seams) {
     move |_, seams| seams.level = Level(level)
 }
 
-async fn risen(cluster: &Cluster, level: u32) {
-    let until = deadline();
+async fn wait_for_level(cluster: &Cluster, level: u32) {
+    let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().level != Level(level)) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 /// Starts an empty node that waits to be added.
-async fn waiting(level: u32) -> (Place, tokio::task::JoinHandle<Node>) {
-    let (place, listener) = Place::new().await;
-    let mut config = place.config();
+async fn start_empty_node(level: u32) -> (NodeSlot, tokio::task::JoinHandle<Node>) {
+    let (slot, listener) = NodeSlot::new().await;
+    let mut config = slot.config();
     config.bootstrap_expect = 0;
-    let seams = Seams { level: Level(level), ..place.seams(Some(listener)) };
-    (place, tokio::spawn(async move { Node::start(config, seams).await.unwrap() }))
+    let seams = Seams { level: Level(level), ..slot.seams(Some(listener)) };
+    (slot, tokio::spawn(async move { Node::start(config, seams).await.unwrap() }))
 }
 
 /// Adds a learner, retrying until it is added or rejected because of its level.
-async fn add(cluster: &Cluster, place: &Place) -> Result<u64, String> {
-    let member = Member { peer_addr: place.addr.clone(), client_addr: String::new() };
-    let until = deadline();
+async fn add_learner(cluster: &Cluster, slot: &NodeSlot) -> Result<u64, String> {
+    let member = Member { peer_addr: slot.addr.clone(), client_addr: String::new() };
+    let deadline = test_deadline();
     loop {
         let leader = &cluster.nodes[cluster.leader().await];
-        match leader.add_learner(member.clone(), deadline()).await {
+        match leader.add_learner(member.clone(), test_deadline()).await {
             Ok(id) => return Ok(id),
-            Err(MembersError::Refused(words)) if words.contains("level") => return Err(words),
+            Err(MembersError::Refused(message)) if message.contains("level") => {
+                return Err(message);
+            }
             // The new node may not be listening yet, or the leader has just changed.
-            Err(_) => pause(until).await,
+            Err(_) => poll_delay(deadline).await,
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_level_rises_with_the_last_member_and_stays() {
-    let mut cluster = Cluster::start_seamed(3, |at, seams| {
-        seams.level = Level(if at == 2 { 0 } else { 3 });
+async fn level_rises_once_all_members_support_it_and_persists() {
+    let mut cluster = Cluster::start_with_seams(3, |index, seams| {
+        seams.level = Level(if index == 2 { 0 } else { 3 });
     })
     .await;
-    family(&cluster.nodes[0]).await;
-    let until = Instant::now() + A_WHILE;
-    while Instant::now() < until {
+    create_tenant_and_family(&cluster.nodes[0]).await;
+    let deadline = Instant::now() + LEVEL_PROPAGATION_DELAY;
+    while Instant::now() < deadline {
         let levels = cluster.nodes.iter().map(|node| node.status().level.0);
         assert_eq!(levels.max(), Some(0), "one of them knows nothing of it");
-        pause(deadline()).await;
+        poll_delay(test_deadline()).await;
     }
     // A learner limits the level just as a voter does.
-    let (place, starting) = waiting(1).await;
-    add(&cluster, &place).await.unwrap();
+    let (slot, starting) = start_empty_node(1).await;
+    add_learner(&cluster, &slot).await.unwrap();
     let learner = starting.await.unwrap();
-    cluster.restart_seamed(2, knowing(3)).await;
-    risen(&cluster, 1).await;
+    cluster.restart_with_seams(2, with_max_level(3)).await;
+    wait_for_level(&cluster, 1).await;
     let leader = cluster.nodes[cluster.leader().await].status();
     let known = leader.members.iter().map(|member| member.health.level);
     assert_eq!(known.max(), Some(Some(3)), "{:?}", leader.members);
-    let of = |id| leader.members.iter().find(|member| member.id == id).unwrap().health.level;
-    assert_eq!(of(learner.id()), Some(1));
-    cluster.nodes[cluster.leader().await].remove(learner.id(), deadline()).await.unwrap();
+    let member_level =
+        |id| leader.members.iter().find(|member| member.id == id).unwrap().health.level;
+    assert_eq!(member_level(learner.id()), Some(1));
+    cluster.nodes[cluster.leader().await].remove(learner.id(), test_deadline()).await.unwrap();
     learner.shutdown().await;
-    risen(&cluster, 3).await;
+    wait_for_level(&cluster, 3).await;
 
     // The level is part of the state: a node knows it before it reaches another one, and so does a
     // node that gets a base file.
-    for at in 0..3 {
-        cluster.restart_seamed(at, knowing(3)).await;
-        assert_eq!(cluster.nodes[at].status().level, Level(3));
+    for index in 0..3 {
+        cluster.restart_with_seams(index, with_max_level(3)).await;
+        assert_eq!(cluster.nodes[index].status().level, Level(3));
     }
     let leader = cluster.leader().await;
     cluster.nodes[leader].rebase().await.unwrap();
-    let (place, starting) = waiting(3).await;
-    add(&cluster, &place).await.unwrap();
-    let fed = starting.await.unwrap();
-    fed.wait_ready(deadline()).await.unwrap();
-    assert!(fed.status().base.is_some(), "it was not sent a base file");
-    assert_eq!(fed.status().level, Level(3));
-    fed.shutdown().await;
+    let (slot, starting) = start_empty_node(3).await;
+    add_learner(&cluster, &slot).await.unwrap();
+    let new_node = starting.await.unwrap();
+    new_node.wait_ready(test_deadline()).await.unwrap();
+    assert!(new_node.status().base.is_some(), "it was not sent a base file");
+    assert_eq!(new_node.status().level, Level(3));
+    new_node.shutdown().await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_knows_less_than_is_in_force_does_not_join() {
-    let cluster = Cluster::start_seamed(1, knowing(2)).await;
-    risen(&cluster, 2).await;
-    let (place, starting) = waiting(1).await;
-    let words = add(&cluster, &place).await.unwrap_err();
-    assert!(words.contains("knows levels up to 1, and level 2 is in force"), "{words}");
-    assert!(words.contains("the release that the members run"), "{words}");
-    assert!(!place.dir.path().join("data/STAMP").exists(), "it was stamped");
+async fn node_below_cluster_level_cannot_join() {
+    let cluster = Cluster::start_with_seams(1, with_max_level(2)).await;
+    wait_for_level(&cluster, 2).await;
+    let (slot, starting) = start_empty_node(1).await;
+    let message = add_learner(&cluster, &slot).await.unwrap_err();
+    assert!(message.contains("knows levels up to 1, and level 2 is in force"), "{message}");
+    assert!(message.contains("the release that the members run"), "{message}");
+    assert!(!slot.dir.path().join("data/STAMP").exists(), "it was stamped");
     assert_eq!(cluster.nodes[0].status().members.len(), 1);
     starting.abort();
     cluster.stop().await;
 }
 
 /// Starts the node at `index` as a release that supports levels up to `level`.
-async fn start(cluster: &Cluster, at: usize, level: u32) -> Result<Node, StartError> {
-    let mut config = cluster.places[at].config();
-    config.bootstrap_expect = cluster.places.len();
-    config.join = cluster.join();
-    let until = deadline();
+async fn start(cluster: &Cluster, index: usize, level: u32) -> Result<Node, StartError> {
+    let mut config = cluster.slots[index].config();
+    config.bootstrap_expect = cluster.slots.len();
+    config.join = cluster.peer_addresses();
+    let deadline = test_deadline();
     loop {
-        let seams = Seams { level: Level(level), ..cluster.places[at].seams(None) };
+        let seams = Seams { level: Level(level), ..cluster.slots[index].seams(None) };
         match Node::start(config.clone(), seams).await {
             // A task of the stopped node may still hold the directory lock.
-            Err(StartError::InUse(_)) => pause(until).await,
+            Err(StartError::InUse(_)) => poll_delay(deadline).await,
             started => return started,
         }
     }
 }
 
 /// Returns why a node fails, either when it opens its state or when it replays its log.
-async fn why_it_stops(started: Result<Node, StartError>) -> String {
+async fn failure_message(started: Result<Node, StartError>) -> String {
     let node = match started {
         Ok(node) => node,
         Err(error) => {
-            let mut words = error.to_string();
+            let mut message = error.to_string();
             let mut cause = error.source();
             while let Some(next) = cause {
-                words = format!("{words}: {next}");
+                message = format!("{message}: {next}");
                 cause = next.source();
             }
-            return words;
+            return message;
         }
     };
     let mut health = node.health();
     let failed = health.wait_for(|health| matches!(health, Health::Failed(_)));
-    let failed = tokio::time::timeout(WAIT, failed).await.unwrap().unwrap().clone();
+    let failed = tokio::time::timeout(TEST_TIMEOUT, failed).await.unwrap().unwrap().clone();
     node.shutdown().await;
-    let Health::Failed(why) = failed else { panic!("{failed:?}") };
-    why.to_string()
+    let Health::Failed(reason) = failed else { panic!("{failed:?}") };
+    reason.to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_set_back_stops_with_words() {
-    let mut cluster = Cluster::start_seamed(3, knowing(2)).await;
-    risen(&cluster, 2).await;
+async fn downgraded_member_stops_with_clear_error() {
+    let mut cluster = Cluster::start_with_seams(3, with_max_level(2)).await;
+    wait_for_level(&cluster, 2).await;
     // After a clean shutdown the level is in the state. After a crash it is only in the log.
     for crash in [false, true] {
-        let at = (cluster.leader().await + 1) % 3;
-        let node = cluster.nodes.remove(at);
+        let index = (cluster.leader().await + 1) % 3;
+        let node = cluster.nodes.remove(index);
         if !crash {
             node.shutdown().await;
         }
         drop(node);
-        let words = why_it_stops(start(&cluster, at, 1).await).await;
-        assert!(words.contains("level 2 is in force"), "crash: {crash}: {words}");
-        assert!(words.contains("start the release that the other members run"), "{words}");
+        let message = failure_message(start(&cluster, index, 1).await).await;
+        assert!(message.contains("level 2 is in force"), "crash: {crash}: {message}");
+        assert!(message.contains("start the release that the other members run"), "{message}");
         // With a release that knows the level the node works again.
-        let node = start(&cluster, at, 3).await.unwrap();
-        node.wait_ready(deadline()).await.unwrap();
-        cluster.nodes.insert(at, node);
+        let node = start(&cluster, index, 3).await.unwrap();
+        node.wait_ready(test_deadline()).await.unwrap();
+        cluster.nodes.insert(index, node);
     }
     cluster.stop().await;
 }

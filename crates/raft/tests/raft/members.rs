@@ -8,90 +8,91 @@ use jeton_raft::{
 };
 
 use crate::harness::{
-    Cluster, Place, WAIT, create_tenant, deadline, done, family, insist, pause, read,
+    Cluster, NodeSlot, TEST_TIMEOUT, create_tenant, create_tenant_and_family, poll_delay,
+    propose_ok, propose_with_retry, read, test_deadline,
 };
 use crate::network::Network;
 
 /// Starts an empty node that waits to be added.
-async fn waiting_node() -> (Place, tokio::task::JoinHandle<Node>) {
-    let (place, listener) = Place::new().await;
-    let mut config = place.config();
+async fn start_empty_node() -> (NodeSlot, tokio::task::JoinHandle<Node>) {
+    let (slot, listener) = NodeSlot::new().await;
+    let mut config = slot.config();
     config.bootstrap_expect = 0;
-    let seams = place.seams(Some(listener));
+    let seams = slot.seams(Some(listener));
     let starting = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
-    (place, starting)
+    (slot, starting)
 }
 
-async fn add(cluster: &Cluster, place: &Place) -> u64 {
+async fn add_learner(cluster: &Cluster, slot: &NodeSlot) -> u64 {
     let leader = &cluster.nodes[cluster.leader().await];
-    let member = Member { peer_addr: place.addr.clone(), client_addr: String::new() };
-    let until = deadline();
+    let member = Member { peer_addr: slot.addr.clone(), client_addr: String::new() };
+    let deadline = test_deadline();
     loop {
-        match leader.add_learner(member.clone(), deadline()).await {
+        match leader.add_learner(member.clone(), test_deadline()).await {
             Ok(id) => return id,
             // The new node may not listen yet.
-            Err(jeton_raft::MembersError::Refused(_)) => pause(until).await,
+            Err(jeton_raft::MembersError::Refused(_)) => poll_delay(deadline).await,
             Err(error) => panic!("{error}"),
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_is_fed_a_base_file_when_the_log_is_gone_and_then_votes() {
+async fn learner_catches_up_from_base_file_and_is_promoted() {
     let mut cluster = Cluster::start(3).await;
-    let mut family = family(&cluster.nodes[0]).await;
+    let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
     for _ in 0..20 {
         let (rotate, next) = family.rotate();
-        done(&cluster.nodes[0], rotate).await;
+        propose_ok(&cluster.nodes[0], rotate).await;
         family.head = next;
     }
     let leader = cluster.leader().await;
     cluster.nodes[leader].rebase().await.unwrap();
     assert!(cluster.nodes[leader].status().base.is_some());
-    let until = deadline();
+    let deadline = test_deadline();
     while cluster.nodes[leader].status().first_log <= 1 {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    let (place, starting) = waiting_node().await;
-    let id = add(&cluster, &place).await;
+    let (slot, starting) = start_empty_node().await;
+    let id = add_learner(&cluster, &slot).await;
     let node = starting.await.unwrap();
     assert_eq!(node.id(), id);
     let view = read(&node, &family, Consistency::Linearizable).await.unwrap();
     assert_eq!(view.generation, Generation(20));
     assert!(node.status().base.is_some(), "it was sent a base file");
-    let until = deadline();
-    while cluster.nodes[leader].promote(id, deadline()).await.is_err() {
-        pause(until).await;
+    let deadline = test_deadline();
+    while cluster.nodes[leader].promote(id, test_deadline()).await.is_err() {
+        poll_delay(deadline).await;
     }
     let is_voter = |node: &Node| node.status().members.iter().any(|m| m.id == id && m.voter);
-    let until = deadline();
+    let deadline = test_deadline();
     while !is_voter(&node) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    cluster.places.push(place);
+    cluster.slots.push(slot);
     cluster.nodes.push(node);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_is_gone_and_the_others_go_on() {
+async fn cluster_keeps_serving_after_member_removal() {
     let mut cluster = Cluster::start(3).await;
-    let family = family(&cluster.nodes[0]).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let leader = cluster.leader().await;
     let gone = (leader + 1) % 3;
     let id = cluster.nodes[gone].id();
-    cluster.nodes[leader].remove(id, deadline()).await.unwrap();
+    cluster.nodes[leader].remove(id, test_deadline()).await.unwrap();
     cluster.nodes[gone].shutdown().await;
     let node = cluster.nodes[leader].clone();
     assert!(node.status().members.iter().all(|member| member.id != id));
     let (rotate, _) = family.rotate();
-    insist(&node, rotate).await;
+    propose_with_retry(&node, rotate).await;
     cluster.nodes.remove(gone);
     cluster.stop().await;
 }
 
 /// Returns the number of voters that the leader reports.
-async fn voters(cluster: &Cluster) -> usize {
+async fn voter_count(cluster: &Cluster) -> usize {
     let status = cluster.nodes[cluster.leader().await].status();
     status.members.iter().filter(|member| member.voter).count()
 }
@@ -99,78 +100,78 @@ async fn voters(cluster: &Cluster) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_would_stop_the_cluster_is_refused_before_it_is_written() {
     let cluster = Cluster::start(3).await;
-    let family = family(&cluster.nodes[0]).await;
-    let at = cluster.leader().await;
-    let leader = &cluster.nodes[at];
-    let dead = &cluster.nodes[(at + 1) % 3];
-    let healthy = &cluster.nodes[(at + 2) % 3];
-    dead.shutdown().await;
-    let refused = leader.remove(healthy.id(), deadline()).await.unwrap_err();
-    assert_eq!(refused, MembersError::WouldStop { silent: vec![dead.id()], voters: 2 });
-    let words = refused.to_string();
-    assert!(words.contains(&format!("node {} does not answer", dead.id())), "{words}");
-    assert!(words.contains(&format!("jeton cluster remove {}", dead.id())), "{words}");
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let leader_index = cluster.leader().await;
+    let leader = &cluster.nodes[leader_index];
+    let stopped = &cluster.nodes[(leader_index + 1) % 3];
+    let healthy = &cluster.nodes[(leader_index + 2) % 3];
+    stopped.shutdown().await;
+    let refused = leader.remove(healthy.id(), test_deadline()).await.unwrap_err();
+    assert_eq!(refused, MembersError::WouldStop { silent: vec![stopped.id()], voters: 2 });
+    let message = refused.to_string();
+    assert!(message.contains(&format!("node {} does not answer", stopped.id())), "{message}");
+    assert!(message.contains(&format!("jeton cluster remove {}", stopped.id())), "{message}");
     // Nothing was written: the cluster still works, and tolerates the same failures as before.
-    insist(leader, family.rotate().0).await;
-    assert_eq!(voters(&cluster).await, 3);
+    propose_with_retry(leader, family.rotate().0).await;
+    assert_eq!(voter_count(&cluster).await, 3);
     // Removing the stopped node first is safe.
-    leader.remove(dead.id(), deadline()).await.unwrap();
-    leader.remove(healthy.id(), deadline()).await.unwrap();
-    insist(leader, family.rotate().0).await;
-    assert_eq!(voters(&cluster).await, 1);
+    leader.remove(stopped.id(), test_deadline()).await.unwrap();
+    leader.remove(healthy.id(), test_deadline()).await.unwrap();
+    propose_with_retry(leader, family.rotate().0).await;
+    assert_eq!(voter_count(&cluster).await, 1);
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_not_given_to_a_node_that_does_not_answer() {
+async fn leadership_transfer_to_unreachable_node_is_refused() {
     let cluster = Cluster::start(3).await;
-    let family = family(&cluster.nodes[0]).await;
-    let at = cluster.leader().await;
-    let leader = &cluster.nodes[at];
-    let dead = &cluster.nodes[(at + 1) % 3];
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let leader_index = cluster.leader().await;
+    let leader = &cluster.nodes[leader_index];
+    let stopped = &cluster.nodes[(leader_index + 1) % 3];
     let term = leader.status().term;
-    dead.shutdown().await;
-    let refused = leader.transfer_leader(dead.id(), deadline()).await;
-    assert_eq!(refused, Err(MembersError::Silent(dead.id())));
-    insist(leader, family.rotate().0).await;
+    stopped.shutdown().await;
+    let refused = leader.transfer_leader(stopped.id(), test_deadline()).await;
+    assert_eq!(refused, Err(MembersError::Unreachable(stopped.id())));
+    propose_with_retry(leader, family.rotate().0).await;
     assert_eq!(leader.status().term, term, "it led all the time");
-    assert_eq!(leader.transfer_target().await, Ok(cluster.nodes[(at + 2) % 3].id()));
+    assert_eq!(leader.transfer_target().await, Ok(cluster.nodes[(leader_index + 2) % 3].id()));
     cluster.stop().await;
 }
 
 /// The leader crashes during joint consensus. Unless the next leader completes the change,
 /// majorities of both voter sets stay required.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_a_leader_did_not_live_to_finish_is_finished_by_the_next() {
+async fn new_leader_completes_interrupted_membership_change() {
     let network = Network::new(Duration::from_millis(200));
-    let mut cluster = Cluster::start_adjusted(4, |_, config, seams| {
+    let mut cluster = Cluster::start_with_config(4, |_, config, seams| {
         config.timers = Timers::REGIONS;
-        network.take_in(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, seams);
     })
     .await;
-    done(&cluster.nodes[0], create_tenant(0)).await;
-    let at = cluster.leader().await;
-    let leader = cluster.nodes[at].clone();
-    let removed = cluster.nodes[(at + 1) % 4].id();
-    let others: Vec<_> = (0..4).filter(|other| *other != at).collect();
-    let removing = tokio::spawn(async move { leader.remove(removed, deadline()).await });
-    let until = deadline();
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+    let leader_index = cluster.leader().await;
+    let leader = cluster.nodes[leader_index].clone();
+    let removed = cluster.nodes[(leader_index + 1) % 4].id();
+    let others: Vec<_> = (0..4).filter(|other| *other != leader_index).collect();
+    let removing = tokio::spawn(async move { leader.remove(removed, test_deadline()).await });
+    let deadline = test_deadline();
     while !others.iter().any(|other| cluster.nodes[*other].status().changing) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     // The second step is at least one round trip away.
-    let own = cluster.places[at].addr.as_str();
-    let ways = others.iter().map(|other| cluster.places[*other].addr.as_str());
-    network.cut(ways.flat_map(|other| [(own, other), (other, own)]));
+    let leader_addr = cluster.slots[leader_index].addr.as_str();
+    let links = others.iter().map(|other| cluster.slots[*other].addr.as_str());
+    network.cut(links.flat_map(|other| [(leader_addr, other), (other, leader_addr)]));
     removing.abort();
-    let gone = cluster.nodes.remove(at);
-    let until = deadline();
+    let gone = cluster.nodes.remove(leader_index);
+    let deadline = test_deadline();
     let settled = |node: &Node| {
         let status = node.status();
         !status.changing && status.members.len() == 3 && status.leader.is_some()
     };
     while cluster.nodes.iter().filter(|node| settled(node)).count() < 2 {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     drop(gone);
     network.heal();
@@ -178,17 +179,17 @@ async fn a_change_that_a_leader_did_not_live_to_finish_is_finished_by_the_next()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_is_to_vote_does_so_under_any_leader_when_it_has_caught_up() {
+async fn pending_voter_is_promoted_after_leader_change() {
     let mut cluster = Cluster::start(3).await;
-    let (place, starting) = waiting_node().await;
-    let at = cluster.leader().await;
-    let id = add_voter(cluster.nodes[at].clone(), place.addr.clone()).await;
+    let (slot, starting) = start_empty_node().await;
+    let leader_index = cluster.leader().await;
+    let id = add_voter(cluster.nodes[leader_index].clone(), slot.addr.clone()).await;
     // Drop the leader without a shutdown, so that it can't transfer leadership.
-    drop(cluster.nodes.remove(at));
+    drop(cluster.nodes.remove(leader_index));
     let node = starting.await.unwrap();
-    let until = deadline();
+    let deadline = test_deadline();
     while !node.status().members.iter().any(|member| member.id == id && member.voter) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     cluster.nodes.push(node);
     cluster.stop().await;
@@ -199,114 +200,120 @@ async fn a_learner_that_is_to_vote_does_so_under_any_leader_when_it_has_caught_u
 /// cluster, and the new node once it has started.
 async fn add_with_lost_leader(
     is_written: impl Fn(&[MemberStatus]) -> bool,
-) -> (Cluster, Place, Node) {
+) -> (Cluster, NodeSlot, Node) {
     let network = Network::new(Duration::from_millis(200));
-    let mut cluster = Cluster::start_adjusted(3, |_, config, seams| {
+    let mut cluster = Cluster::start_with_config(3, |_, config, seams| {
         config.timers = Timers::REGIONS;
-        network.take_in(&config.peer_addr, seams);
+        network.attach(&config.peer_addr, seams);
     })
     .await;
-    let (place, listener) = Place::new().await;
-    let mut config = place.config();
+    let (slot, listener) = NodeSlot::new().await;
+    let mut config = slot.config();
     config.bootstrap_expect = 0;
     config.timers = Timers::REGIONS;
-    let mut seams = place.seams(Some(listener));
-    network.take_in(&place.addr, &mut seams);
+    let mut seams = slot.seams(Some(listener));
+    network.attach(&slot.addr, &mut seams);
     let starting = tokio::spawn(async move { Node::start(config, seams).await.unwrap() });
-    let at = cluster.leader().await;
-    let leader = cluster.nodes[at].clone();
-    let adding = tokio::spawn(add_voter(leader, place.addr.clone()));
-    let until = deadline();
-    while !is_written(&cluster.nodes[at].status().members) {
-        pause(until).await;
+    let leader_index = cluster.leader().await;
+    let leader = cluster.nodes[leader_index].clone();
+    let adding = tokio::spawn(add_voter(leader, slot.addr.clone()));
+    let deadline = test_deadline();
+    while !is_written(&cluster.nodes[leader_index].status().members) {
+        poll_delay(deadline).await;
     }
-    let lost = (cluster.places.remove(at), cluster.nodes.remove(at));
+    let lost = (cluster.slots.remove(leader_index), cluster.nodes.remove(leader_index));
     // The new node talks to the lost leader only, and is not elected.
-    let ways = cluster.places.iter().flat_map(|other| {
-        let alone = [&lost.0, &place].into_iter();
-        alone.flat_map(|one| [(&*one.addr, &*other.addr), (&*other.addr, &*one.addr)])
+    let links = cluster.slots.iter().flat_map(|other| {
+        let isolated = [&lost.0, &slot].into_iter();
+        isolated.flat_map(|source| [(&*source.addr, &*other.addr), (&*other.addr, &*source.addr)])
     });
-    network.cut(ways);
+    network.cut(links);
     cluster.leader().await;
     adding.abort();
     drop(lost);
     network.heal();
-    (cluster, place, starting.await.unwrap())
+    (cluster, slot, starting.await.unwrap())
 }
 
 /// Adds a voter, retrying on failure as an operator would.
 async fn add_voter(leader: Node, address: String) -> u64 {
-    let until = deadline();
+    let deadline = test_deadline();
     loop {
         let member = Member { peer_addr: address.clone(), client_addr: String::new() };
-        match leader.add_voter(member, deadline()).await {
+        match leader.add_voter(member, test_deadline()).await {
             Ok(id) => return id,
             // The new node may not be listening yet, or has just been added.
-            Err(MembersError::Refused(_) | MembersError::Lagging { .. }) => pause(until).await,
+            Err(MembersError::Refused(_) | MembersError::Lagging { .. }) => {
+                poll_delay(deadline).await
+            }
             Err(error) => panic!("{error}"),
         }
     }
 }
 
-async fn votes(node: &Node) {
-    let until = deadline();
+async fn wait_until_voter(node: &Node) {
+    let deadline = test_deadline();
     let is_voter = |node: &Node| {
         let status = node.status();
         status.members.iter().any(|member| member.id == status.node && member.voter)
     };
     while !is_voter(node) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_can_be_added_again_if_its_addition_was_lost_with_the_leader() {
-    let (cluster, place, node) = add_with_lost_leader(|members| members.len() == 4).await;
+    let (cluster, slot, node) = add_with_lost_leader(|members| members.len() == 4).await;
     let leader = cluster.nodes[cluster.leader().await].clone();
-    assert_eq!(add_voter(leader, place.addr.clone()).await, node.id());
-    votes(&node).await;
+    assert_eq!(add_voter(leader, slot.addr.clone()).await, node.id());
+    wait_until_voter(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_is_to_vote_does_so_even_if_its_promotion_was_lost_with_the_leader() {
-    let promoted = |members: &[MemberStatus]| members.iter().filter(|it| it.voter).count() == 4;
+async fn promotion_lost_in_failover_is_retried() {
+    let promoted =
+        |members: &[MemberStatus]| members.iter().filter(|member| member.voter).count() == 4;
     let (cluster, _place, node) = add_with_lost_leader(promoted).await;
     // The new node may still have the lost promotion in its log, so check the leader first.
     let leader = cluster.nodes[cluster.leader().await].clone();
-    let until = deadline();
+    let deadline = test_deadline();
     while !promoted(&leader.status().members) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    votes(&node).await;
+    wait_until_voter(&node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_node_says_so_and_leaves_the_others_alone() {
+async fn removed_node_reports_removal_and_starts_no_election() {
     let mut cluster = Cluster::start(4).await;
-    let family = family(&cluster.nodes[0]).await;
-    let at = cluster.leader().await;
-    let running = (at + 1) % 4;
-    let stopped = (at + 2) % 4;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let leader_index = cluster.leader().await;
+    let running = (leader_index + 1) % 4;
+    let stopped = (leader_index + 2) % 4;
     cluster.nodes[stopped].shutdown().await;
     for gone in [stopped, running] {
         let id = cluster.nodes[gone].id();
-        cluster.nodes[at].remove(id, deadline()).await.unwrap();
+        cluster.nodes[leader_index].remove(id, test_deadline()).await.unwrap();
     }
-    let term = cluster.nodes[at].status().term;
+    let term = cluster.nodes[leader_index].status().term;
     // One node learns of its removal while running, the other at its restart.
     cluster.restart(stopped).await;
     for gone in [running, stopped] {
         let node = &cluster.nodes[gone];
         let mut health = node.health();
         let removed = health.wait_for(|health| matches!(health, Health::Removed(_)));
-        let removed =
-            tokio::time::timeout(WAIT, removed).await.expect("it learns of its removal").unwrap();
-        let Health::Removed(why) = &*removed else { unreachable!() };
-        assert!(why.contains(&format!("node {} was removed", node.id())), "{why}");
+        let removed = tokio::time::timeout(TEST_TIMEOUT, removed)
+            .await
+            .expect("it learns of its removal")
+            .unwrap();
+        let Health::Removed(reason) = &*removed else { unreachable!() };
+        assert!(reason.contains(&format!("node {} was removed", node.id())), "{reason}");
     }
-    let refused = cluster.nodes[running].propose(family.rotate().0, deadline()).await.unwrap_err();
+    let refused =
+        cluster.nodes[running].propose(family.rotate().0, test_deadline()).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NotServing { .. }), "{refused:?}");
-    insist(&cluster.nodes[at], family.rotate().0).await;
-    assert_eq!(cluster.nodes[at].status().term, term, "nobody stood for election");
+    propose_with_retry(&cluster.nodes[leader_index], family.rotate().0).await;
+    assert_eq!(cluster.nodes[leader_index].status().term, term, "nobody stood for election");
     cluster.stop().await;
 }

@@ -6,102 +6,104 @@ use jeton_core::ids::Generation;
 use jeton_raft::{Consistency, Health, Node, StartError};
 use tokio::net::TcpListener;
 
-use crate::harness::{Cluster, deadline, family, insist, pause, read};
+use crate::harness::{
+    Cluster, create_tenant_and_family, poll_delay, propose_with_retry, read, test_deadline,
+};
 
 impl Cluster {
     /// Stops a node, and assigns it a new address.
-    async fn leave(&mut self, at: usize) -> TcpListener {
-        self.nodes[at].shutdown().await;
+    async fn stop_and_change_address(&mut self, index: usize) -> TcpListener {
+        self.nodes[index].shutdown().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        self.places[at].addr = listener.local_addr().unwrap().to_string();
+        self.slots[index].addr = listener.local_addr().unwrap().to_string();
         listener
     }
 
     /// Starts a node on `listener`, with the given list of peers.
-    async fn come_back(&mut self, at: usize, listener: TcpListener, join: &[String]) {
-        let mut config = self.places[at].config();
-        config.bootstrap_expect = self.places.len();
+    async fn start_at_new_address(&mut self, index: usize, listener: TcpListener, join: &[String]) {
+        let mut config = self.slots[index].config();
+        config.bootstrap_expect = self.slots.len();
         config.join = join.to_vec();
-        let until = deadline();
+        let deadline = test_deadline();
         let mut listener = Some(listener);
-        self.nodes[at] = loop {
-            match Node::start(config.clone(), self.places[at].seams(listener.take())).await {
+        self.nodes[index] = loop {
+            match Node::start(config.clone(), self.slots[index].seams(listener.take())).await {
                 Ok(node) => break node,
                 // A task of the stopped node may still hold the directory lock.
-                Err(StartError::InUse(_)) => pause(until).await,
+                Err(StartError::InUse(_)) => poll_delay(deadline).await,
                 Err(error) => panic!("{error:?}"),
             }
         };
     }
 
     /// Waits until every node has the current addresses of all members.
-    async fn all_know_all(&self) {
-        let until = deadline();
-        let knows_all = |node: &Node| {
+    async fn wait_for_address_updates(&self) {
+        let deadline = test_deadline();
+        let has_all_addresses = |node: &Node| {
             let members = node.status().members;
-            members.len() == self.places.len()
+            members.len() == self.slots.len()
                 && members.iter().all(|known| {
-                    self.places.iter().any(|place| {
-                        let client = format!("client-of-{}", place.addr);
-                        place.addr == known.member.peer_addr && client == known.member.client_addr
+                    self.slots.iter().any(|slot| {
+                        let client = format!("client-of-{}", slot.addr);
+                        slot.addr == known.member.peer_addr && client == known.member.client_addr
                     })
                 })
         };
-        while !self.nodes.iter().all(knows_all) {
-            pause(until).await;
+        while !self.nodes.iter().all(has_all_addresses) {
+            poll_delay(deadline).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_comes_back_elsewhere_is_caught_up_again() {
+async fn node_catches_up_after_address_change() {
     let mut cluster = Cluster::start(3).await;
-    let mut family = family(&cluster.nodes[0]).await;
-    for leads in [false, true] {
-        let at = (cluster.leader().await + usize::from(!leads)) % 3;
-        let old_list = cluster.join();
-        let listener = cluster.leave(at).await;
+    let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
+    for is_leader in [false, true] {
+        let index = (cluster.leader().await + usize::from(!is_leader)) % 3;
+        let old_addresses = cluster.peer_addresses();
+        let listener = cluster.stop_and_change_address(index).await;
         let (rotate, next) = family.rotate();
-        insist(&cluster.nodes[(at + 1) % 3], rotate).await;
+        propose_with_retry(&cluster.nodes[(index + 1) % 3], rotate).await;
         family.head = next;
         // The node is already a member, so the join list need not contain its new address.
-        cluster.come_back(at, listener, &old_list).await;
-        let view = read(&cluster.nodes[at], &family, Consistency::Linearizable).await.unwrap();
-        assert_eq!(view.generation, Generation(1 + u64::from(leads)));
-        cluster.all_know_all().await;
+        cluster.start_at_new_address(index, listener, &old_addresses).await;
+        let view = read(&cluster.nodes[index], &family, Consistency::Linearizable).await.unwrap();
+        assert_eq!(view.generation, Generation(1 + u64::from(is_leader)));
+        cluster.wait_for_address_updates().await;
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_may_move_at_once_if_they_receive_the_addresses_of_the_others() {
+async fn all_nodes_can_change_address_at_once() {
     let mut cluster = Cluster::start(3).await;
-    let family = family(&cluster.nodes[0]).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
     let mut listeners = Vec::new();
-    for at in 0..3 {
-        listeners.push(cluster.leave(at).await);
+    for index in 0..3 {
+        listeners.push(cluster.stop_and_change_address(index).await);
     }
     // One address is enough: the node there names the others.
-    let join = [cluster.places[1].addr.clone()];
-    for (at, listener) in listeners.into_iter().enumerate() {
-        cluster.come_back(at, listener, &join).await;
+    let join = [cluster.slots[1].addr.clone()];
+    for (index, listener) in listeners.into_iter().enumerate() {
+        cluster.start_at_new_address(index, listener, &join).await;
     }
-    insist(&cluster.nodes[0], family.rotate().0).await;
+    propose_with_retry(&cluster.nodes[0], family.rotate().0).await;
     for node in &cluster.nodes {
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.generation, Generation(1));
     }
-    cluster.all_know_all().await;
+    cluster.wait_for_address_updates().await;
     cluster.stop().await;
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
-            copy(&entry.path(), &to);
+            copy_dir(&entry.path(), &to);
         } else {
             std::fs::copy(entry.path(), to).unwrap();
         }
@@ -109,73 +111,73 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Starts a node from a copied directory at a new address, and returns why it fails.
-async fn refused_copy(cluster: &Cluster, data: &Path) -> String {
+async fn copy_failure_reason(cluster: &Cluster, data: &Path) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut config = cluster.places[0].config();
+    let mut config = cluster.slots[0].config();
     config.data_dir = data.to_owned();
     config.peer_addr = listener.local_addr().unwrap().to_string();
-    let copied = Node::start(config, cluster.places[0].seams(Some(listener))).await.unwrap();
-    let until = deadline();
-    let why = loop {
-        if let Health::Failed(why) = copied.status().health {
-            break why.to_string();
+    let copied = Node::start(config, cluster.slots[0].seams(Some(listener))).await.unwrap();
+    let deadline = test_deadline();
+    let reason = loop {
+        if let Health::Failed(reason) = copied.status().health {
+            break reason.to_string();
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     };
     copied.shutdown().await;
-    why
+    reason
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_of_a_directory_does_not_take_its_nodes_place() {
+async fn copied_data_directory_cannot_replace_its_node() {
     let mut cluster = Cluster::start(3).await;
-    family(&cluster.nodes[0]).await;
+    create_tenant_and_family(&cluster.nodes[0]).await;
     let copied = (cluster.leader().await + 1) % 3;
     cluster.nodes[copied].shutdown().await;
-    let place = &cluster.places[copied];
-    let data = place.config().data_dir;
+    let slot = &cluster.slots[copied];
+    let data = slot.config().data_dir;
     let scratch = tempfile::TempDir::new().unwrap();
     let old = scratch.path().join("old");
-    copy(&data, &old);
+    copy_dir(&data, &old);
     cluster.restart(copied).await;
-    cluster.nodes[copied].wait_ready(deadline()).await.unwrap();
+    cluster.nodes[copied].wait_ready(test_deadline()).await.unwrap();
     // The original is running, and its peers have seen it restart since the copy was made.
-    let why = refused_copy(&cluster, &old).await;
-    assert!(why.contains("copy of"), "{why}");
+    let reason = copy_failure_reason(&cluster, &old).await;
+    assert!(reason.contains("copy of"), "{reason}");
     // The copy is refused again, even when the original is stopped.
     cluster.nodes[copied].shutdown().await;
 
-    let why = refused_copy(&cluster, &old).await;
-    assert!(why.contains("an old copy"), "{why}");
+    let reason = copy_failure_reason(&cluster, &old).await;
+    assert!(reason.contains("an old copy"), "{reason}");
     cluster.restart(copied).await;
-    cluster.nodes[copied].wait_ready(deadline()).await.unwrap();
+    cluster.nodes[copied].wait_ready(test_deadline()).await.unwrap();
     cluster.stop().await;
 }
 
 /// A node of another cluster listens at a member's former address.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_that_was_taken_over_by_another_cluster_harms_neither() {
+async fn address_reuse_by_another_cluster_is_harmless() {
     let mut cluster = Cluster::start(3).await;
-    let family = family(&cluster.nodes[0]).await;
-    let gone = (cluster.leader().await + 1) % 3;
-    cluster.nodes[gone].shutdown().await;
-    let stranger = tempfile::TempDir::new().unwrap();
-    let mut config = cluster.places[gone].config();
-    config.data_dir = stranger.path().join("data");
-    let stranger = loop {
-        match Node::start(config.clone(), cluster.places[gone].seams(None)).await {
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    let moved = (cluster.leader().await + 1) % 3;
+    cluster.nodes[moved].shutdown().await;
+    let foreign_dir = tempfile::TempDir::new().unwrap();
+    let mut config = cluster.slots[moved].config();
+    config.data_dir = foreign_dir.path().join("data");
+    let foreign_node = loop {
+        match Node::start(config.clone(), cluster.slots[moved].seams(None)).await {
             Ok(node) => break node,
-            Err(StartError::Listen { .. }) => pause(deadline()).await,
+            Err(StartError::Listen { .. }) => poll_delay(test_deadline()).await,
             Err(error) => panic!("{error:?}"),
         }
     };
-    stranger.wait_ready(deadline()).await.unwrap();
-    let old_list = cluster.join();
-    let listener = cluster.leave(gone).await;
-    cluster.come_back(gone, listener, &old_list).await;
-    read(&cluster.nodes[gone], &family, Consistency::Linearizable).await.unwrap();
-    assert_eq!(stranger.status().health, Health::Serving);
-    assert_eq!(stranger.status().members.len(), 1);
-    stranger.shutdown().await;
+    foreign_node.wait_ready(test_deadline()).await.unwrap();
+    let old_addresses = cluster.peer_addresses();
+    let listener = cluster.stop_and_change_address(moved).await;
+    cluster.start_at_new_address(moved, listener, &old_addresses).await;
+    read(&cluster.nodes[moved], &family, Consistency::Linearizable).await.unwrap();
+    assert_eq!(foreign_node.status().health, Health::Serving);
+    assert_eq!(foreign_node.status().members.len(), 1);
+    foreign_node.shutdown().await;
     cluster.stop().await;
 }

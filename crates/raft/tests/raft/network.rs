@@ -25,15 +25,15 @@ use tonic::transport::{Channel, Endpoint};
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Source address, destination address, and kind of traffic.
-type Way = (String, String, Traffic);
+type Route = (String, String, Traffic);
 
 /// The side of a connection that sends the bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Traffic {
     /// Bytes from the node that opened the connection.
-    Calls,
+    Requests,
     /// Bytes from the node that accepted the connection.
-    Answers,
+    Responses,
 }
 
 /// The links between all nodes of a test.
@@ -41,7 +41,7 @@ enum Traffic {
 pub struct Network {
     /// The one-way latency.
     delay: Duration,
-    cuts: Arc<watch::Sender<BTreeSet<Way>>>,
+    cuts: Arc<watch::Sender<BTreeSet<Route>>>,
 }
 
 impl Network {
@@ -50,26 +50,27 @@ impl Network {
     }
 
     /// Puts a node into this network.
-    pub fn take_in(&self, address: &str, seams: &mut Seams) {
+    pub fn attach(&self, address: &str, seams: &mut Seams) {
         let network = self.clone();
-        let own = address.to_owned();
-        seams.connector = Arc::new(Port { network, own });
+        let local_addr = address.to_owned();
+        seams.connector = Arc::new(NetworkConnector { network, local_addr });
     }
 
     /// Blocks all traffic for the given `(from, to)` pairs.
-    pub fn cut<'a>(&self, ways: impl IntoIterator<Item = (&'a str, &'a str)>) {
-        let ways = ways.into_iter().flat_map(|(from, to)| {
-            [Traffic::Calls, Traffic::Answers].map(|what| (from.to_owned(), to.to_owned(), what))
+    pub fn cut<'a>(&self, routes: impl IntoIterator<Item = (&'a str, &'a str)>) {
+        let routes = routes.into_iter().flat_map(|(from, to)| {
+            [Traffic::Requests, Traffic::Responses]
+                .map(|traffic| (from.to_owned(), to.to_owned(), traffic))
         });
-        self.cuts.send_modify(|cuts| cuts.extend(ways));
+        self.cuts.send_modify(|cuts| cuts.extend(routes));
     }
 
     /// Unblocks responses from `from` to `to`, including those to requests sent before the
     /// partition.
-    pub fn let_answer(&self, from: &str, to: &str) {
-        let way = (from.to_owned(), to.to_owned(), Traffic::Answers);
+    pub fn allow_responses(&self, from: &str, to: &str) {
+        let route = (from.to_owned(), to.to_owned(), Traffic::Responses);
         self.cuts.send_modify(|cuts| {
-            cuts.remove(&way);
+            cuts.remove(&route);
         });
     }
 
@@ -78,34 +79,38 @@ impl Network {
         self.cuts.send_modify(BTreeSet::clear);
     }
 
-    async fn open(&self, way: &Way) {
+    async fn wait_until_open(&self, route: &Route) {
         // The network outlives its nodes.
-        let _ = self.cuts.subscribe().wait_for(|cuts| !cuts.contains(way)).await;
+        let _ = self.cuts.subscribe().wait_for(|cuts| !cuts.contains(route)).await;
     }
 
-    async fn connect(self, own: String, other: String) -> std::io::Result<DuplexStream> {
-        let calls = (own.clone(), other.clone(), Traffic::Calls);
-        let answers = (other.clone(), own, Traffic::Answers);
-        self.open(&calls).await;
-        self.open(&answers).await;
-        let stream = TcpStream::connect(&other).await?;
+    async fn connect(
+        self,
+        local_addr: String,
+        remote_addr: String,
+    ) -> std::io::Result<DuplexStream> {
+        let requests = (local_addr.clone(), remote_addr.clone(), Traffic::Requests);
+        let responses = (remote_addr.clone(), local_addr, Traffic::Responses);
+        self.wait_until_open(&requests).await;
+        self.wait_until_open(&responses).await;
+        let stream = TcpStream::connect(&remote_addr).await?;
         stream.set_nodelay(true)?;
         let (reads, writes) = stream.into_split();
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         let (far_reads, far_writes) = tokio::io::split(far);
-        tokio::spawn(self.clone().carry(calls, far_reads, writes));
-        tokio::spawn(self.carry(answers, reads, far_writes));
+        tokio::spawn(self.clone().relay(requests, far_reads, writes));
+        tokio::spawn(self.relay(responses, reads, far_writes));
         Ok(near)
     }
 
     /// Copies bytes from `input` to `output` until either is closed.
-    async fn carry(
+    async fn relay(
         self,
-        way: Way,
+        route: Route,
         mut input: impl AsyncRead + Unpin + Send + 'static,
         mut output: impl AsyncWrite + Unpin + Send + 'static,
     ) {
-        let (sender, mut under_way) = mpsc::unbounded_channel();
+        let (sender, mut in_flight) = mpsc::unbounded_channel();
         let delay = self.delay;
         tokio::spawn(async move {
             let mut buffer = vec![0; BUFFER_BYTES];
@@ -115,9 +120,9 @@ impl Network {
                 }
             }
         });
-        while let Some((arrives, bytes)) = under_way.recv().await {
-            sleep_until(arrives).await;
-            self.open(&way).await;
+        while let Some((arrival, bytes)) = in_flight.recv().await {
+            sleep_until(arrival).await;
+            self.wait_until_open(&route).await;
             if output.write_all(&bytes).await.is_err() {
                 return;
             }
@@ -128,18 +133,18 @@ impl Network {
 
 /// Opens a node's connections through the test network.
 #[derive(Clone)]
-struct Port {
+struct NetworkConnector {
     network: Network,
-    own: String,
+    local_addr: String,
 }
 
-impl Connector for Port {
+impl Connector for NetworkConnector {
     fn connect(&self, endpoint: Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(self.clone())
     }
 }
 
-impl Service<Uri> for Port {
+impl Service<Uri> for NetworkConnector {
     type Response = TokioIo<DuplexStream>;
     type Error = std::io::Error;
     type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
@@ -149,8 +154,8 @@ impl Service<Uri> for Port {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let other = uri.authority().unwrap().to_string();
-        let connected = self.network.clone().connect(self.own.clone(), other);
+        let remote_addr = uri.authority().unwrap().to_string();
+        let connected = self.network.clone().connect(self.local_addr.clone(), remote_addr);
         Box::pin(async move { connected.await.map(TokioIo::new) })
     }
 }

@@ -12,19 +12,20 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::harness::{
-    Cluster, WAIT, command, deadline, done, family, new_family, read, single, single_seamed,
+    Cluster, TEST_TIMEOUT, command, create_tenant_and_family, new_family, propose_ok, read,
+    start_single_node, start_single_node_with_seams, test_deadline,
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_takes_rotations_and_every_node_sees_them() {
+async fn rotation_through_any_node_is_visible_on_others() {
     let cluster = Cluster::start(3).await;
-    let mut family = family(&cluster.nodes[0]).await;
-    for turn in 0..9 {
+    let mut family = create_tenant_and_family(&cluster.nodes[0]).await;
+    for round in 0..9 {
         let (rotate, next) = family.rotate();
-        let reply = done(&cluster.nodes[turn % 3], rotate).await;
+        let reply = propose_ok(&cluster.nodes[round % 3], rotate).await;
         assert!(matches!(reply.outcome, Ok(Done::Rotated(_))), "{reply:?}");
         family.head = next;
-        let other = &cluster.nodes[(turn + 1) % 3];
+        let other = &cluster.nodes[(round + 1) % 3];
         let view = read(other, &family, Consistency::Linearizable).await.unwrap();
         assert_eq!(view.generation, next.generation, "a linearizable read is never stale");
     }
@@ -33,7 +34,7 @@ async fn every_node_takes_rotations_and_every_node_sees_them() {
 
 /// Presents one token `callers` times at once, spread over the nodes.
 async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
-    let family = family(&nodes[0]).await;
+    let family = create_tenant_and_family(&nodes[0]).await;
     let commands = |nodes: &[jeton_raft::Node]| -> u64 {
         nodes.iter().map(|node| node.status().commands).sum()
     };
@@ -41,7 +42,7 @@ async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
     let calls = (0..callers).map(|i| {
         let node = nodes[i % nodes.len()].clone();
         let (rotate, _) = family.rotate();
-        tokio::spawn(async move { node.propose(rotate, deadline()).await })
+        tokio::spawn(async move { node.propose(rotate, test_deadline()).await })
     });
     let calls: Vec<_> = calls.collect();
     let mut rotated = 0;
@@ -67,8 +68,8 @@ async fn stampede(nodes: &[jeton_raft::Node], callers: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_callers_with_one_token_cost_few_commands_on_one_node() {
-    let (_place, node) = single().await;
+async fn concurrent_rotations_are_collapsed_on_one_node() {
+    let (_slot, node) = start_single_node().await;
     stampede(std::slice::from_ref(&node), 1_000).await;
     node.shutdown().await;
 }
@@ -76,23 +77,23 @@ async fn a_thousand_callers_with_one_token_cost_few_commands_on_one_node() {
 /// Blocks the apply thread at the next event while it is closed.
 #[derive(Default)]
 struct Barrier {
-    shut: Mutex<bool>,
+    is_closed: Mutex<bool>,
     opened: Condvar,
 }
 
 impl EventSink for Barrier {
     fn event(&self, _: Event) {
-        let mut shut = self.shut.lock();
-        while *shut {
-            self.opened.wait(&mut shut);
+        let mut is_closed = self.is_closed.lock();
+        while *is_closed {
+            self.opened.wait(&mut is_closed);
         }
     }
 }
 
 /// Forwards replies to a channel.
-struct Answers(mpsc::UnboundedSender<Result<Reply, ProposeError>>);
+struct ReplyChannel(mpsc::UnboundedSender<Result<Reply, ProposeError>>);
 
-impl ReplySink for Answers {
+impl ReplySink for ReplyChannel {
     fn reply(&self, _: u64, result: Result<Reply, ProposeError>) {
         // The test may have ended.
         let _ = self.0.send(result);
@@ -100,33 +101,34 @@ impl ReplySink for Answers {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_that_come_before_the_first_is_applied_share_its_command() {
+async fn duplicates_of_pending_rotation_share_one_command() {
     const CALLERS: u64 = 1_000;
     let barrier = Arc::new(Barrier::default());
-    let (_place, node) =
-        single_seamed(|seams| seams.events = Some(Arc::clone(&barrier) as _)).await;
-    let family = family(&node).await;
+    let (_slot, node) =
+        start_single_node_with_seams(|seams| seams.events = Some(Arc::clone(&barrier) as _)).await;
+    let family = create_tenant_and_family(&node).await;
     let bystander = new_family(&node).await;
     let before = node.status();
 
-    *barrier.shut.lock() = true;
-    let (sender, mut answers) = mpsc::unbounded_channel();
-    let sink: Arc<dyn ReplySink> = Arc::new(Answers(sender));
+    *barrier.is_closed.lock() = true;
+    let (sender, mut replies) = mpsc::unbounded_channel();
+    let sink: Arc<dyn ReplySink> = Arc::new(ReplyChannel(sender));
     let revoke = RevokeFamily { family: bystander.id, reason: None };
     let revoke = command(Operation::RevokeFamily(revoke));
-    node.submit(revoke, Instant::now(), deadline(), 0, Arc::clone(&sink));
+    node.submit(revoke, Instant::now(), test_deadline(), 0, Arc::clone(&sink));
     // The revocation blocks the apply thread until all rotations are submitted.
     for tag in 1..=CALLERS {
-        node.submit(family.rotate().0, Instant::now(), deadline(), tag, Arc::clone(&sink));
+        node.submit(family.rotate().0, Instant::now(), test_deadline(), tag, Arc::clone(&sink));
     }
-    *barrier.shut.lock() = false;
+    *barrier.is_closed.lock() = false;
     barrier.opened.notify_all();
 
     let mut rotated = 0;
     let mut replayed = 0;
     for _ in 0..=CALLERS {
-        let answer = tokio::time::timeout(WAIT, answers.recv()).await.expect("an answer in time");
-        match answer.unwrap().unwrap().outcome {
+        let reply =
+            tokio::time::timeout(TEST_TIMEOUT, replies.recv()).await.expect("an answer in time");
+        match reply.unwrap().unwrap().outcome {
             Ok(Done::Rotated(_)) => rotated += 1,
             Ok(Done::Replayed(_)) => replayed += 1,
             Ok(Done::Revoked { .. }) => {}
@@ -141,24 +143,24 @@ async fn all_that_come_before_the_first_is_applied_share_its_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_callers_with_one_token_cost_few_commands_on_three() {
+async fn concurrent_rotations_are_collapsed_on_three_nodes() {
     let cluster = Cluster::start(3).await;
     stampede(&cluster.nodes, 1_000).await;
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revocation_acknowledged_anywhere_is_obeyed_everywhere() {
+async fn acknowledged_revocation_is_enforced_on_all_nodes() {
     let cluster = Cluster::start(3).await;
-    family(&cluster.nodes[0]).await;
-    for turn in 0..6 {
-        let family = new_family(&cluster.nodes[turn % 3]).await;
+    create_tenant_and_family(&cluster.nodes[0]).await;
+    for round in 0..6 {
+        let family = new_family(&cluster.nodes[round % 3]).await;
         let revoke = RevokeFamily { family: family.id, reason: None };
         let revoke = command(Operation::RevokeFamily(revoke));
-        done(&cluster.nodes[(turn + 1) % 3], revoke).await;
+        propose_ok(&cluster.nodes[(round + 1) % 3], revoke).await;
         let (rotate, _) = family.rotate();
-        let node = &cluster.nodes[(turn + 2) % 3];
-        let reply = node.propose(rotate, deadline()).await.unwrap();
+        let node = &cluster.nodes[(round + 2) % 3];
+        let reply = node.propose(rotate, test_deadline()).await.unwrap();
         assert!(matches!(reply.outcome, Err(Refusal::Revoked(_))), "{reply:?}");
     }
     cluster.stop().await;

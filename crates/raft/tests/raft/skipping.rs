@@ -7,12 +7,13 @@ use jeton_core::command::{Command, EraseSubject, Operation, RevokeFamily};
 use jeton_core::ids::{Position, SubjectId};
 use jeton_core::reply::{Event, Refusal};
 use jeton_raft::offline::OperatorKeys;
-use jeton_raft::offline::inspect::{CommandSeen, Inspection};
+use jeton_raft::offline::inspect::{CommandInfo, Inspection};
 use jeton_raft::{CommandId, CommandToSkip, Consistency, EventSink, Health, Node, StartError};
 use parking_lot::RwLock;
 
 use crate::harness::{
-    Cluster, Family, command, deadline, family, insist, new_family, pause, read, tenant,
+    Cluster, Family, command, create_tenant_and_family, new_family, poll_delay, propose_with_retry,
+    read, tenant, test_deadline,
 };
 
 /// Panics in the middle of each erasure, as a faulty rule would, once the lock is free. Unlike a
@@ -43,35 +44,35 @@ fn revocation(family: &Family) -> Command {
 /// Submits commands concurrently, and waits until their entry is committed.
 async fn commit(node: &Node, commands: Vec<Command>) {
     let before = node.status().last_log;
-    let until = deadline();
+    let deadline = test_deadline();
     let proposer = node.clone();
     tokio::spawn(async move {
-        join_all(commands.into_iter().map(|command| proposer.propose(command, until))).await
+        join_all(commands.into_iter().map(|command| proposer.propose(command, deadline))).await
     });
     while node.status().committed <= before {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
-fn named_in(words: &str) -> CommandId {
-    let id = words.split_whitespace().find_map(|word| word.parse().ok());
-    id.unwrap_or_else(|| panic!("no command is named: {words}"))
+fn extract_command_id(message: &str) -> CommandId {
+    let id = message.split_whitespace().find_map(|word| word.parse().ok());
+    id.unwrap_or_else(|| panic!("no command is named: {message}"))
 }
 
 /// Waits until a node fails, and returns the command id in its error message.
-async fn stopped_at(node: &Node) -> CommandId {
-    let until = deadline();
+async fn failed_command(node: &Node) -> CommandId {
+    let deadline = test_deadline();
     loop {
-        if let Health::Failed(why) = node.status().health {
-            return named_in(&why);
+        if let Health::Failed(reason) = node.status().health {
+            return extract_command_id(&reason);
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 async fn restart(
     cluster: &mut Cluster,
-    at: usize,
+    index: usize,
     events: Option<Arc<dyn EventSink>>,
     skip: &[CommandId],
 ) -> Result<(), StartError> {
@@ -80,12 +81,12 @@ async fn restart(
         config.skip_commands = unforced.collect();
         seams.events = events.clone();
     };
-    cluster.try_restart_adjusted(at, adjust).await
+    cluster.try_restart_with_config(index, adjust).await
 }
 
 async fn is_revoked(node: &Node, family: &Family) -> bool {
-    node.wait_ready(deadline()).await.unwrap();
-    match insist(node, family.rotate().0).await.outcome {
+    node.wait_ready(test_deadline()).await.unwrap();
+    match propose_with_retry(node, family.rotate().0).await.outcome {
         Err(Refusal::Revoked(_)) => true,
         outcome => outcome.map(|_| false).unwrap(),
     }
@@ -93,29 +94,31 @@ async fn is_revoked(node: &Node, family: &Family) -> bool {
 
 /// Waits until all nodes have a digest at one position after `after`, and compares them.
 async fn assert_equal_digests(nodes: &[Node], after: Position) {
-    let until = deadline();
+    let deadline = test_deadline();
     loop {
         let newest = nodes.iter().map(|node| node.status().digests.last().copied());
-        let newest: Vec<_> = newest.flatten().filter(|(at, _)| *at > after).collect();
-        if newest.len() == nodes.len() && newest.iter().all(|(at, _)| *at == newest[0].0) {
+        let newest: Vec<_> = newest.flatten().filter(|(position, _)| *position > after).collect();
+        if newest.len() == nodes.len()
+            && newest.iter().all(|(position, _)| *position == newest[0].0)
+        {
             return assert!(newest.iter().all(|digest| *digest == newest[0]), "{newest:?}");
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::disallowed_methods, reason = "the test changes files behind the node's back")]
-async fn an_acknowledged_command_after_the_last_checkpoint_is_skipped_only_by_force() {
+async fn skipping_acknowledged_command_requires_force() {
     let mut cluster = Cluster::start(1).await;
-    let alices = family(&cluster.nodes[0]).await;
+    let alice_family = create_tenant_and_family(&cluster.nodes[0]).await;
     cluster.nodes[0].shutdown().await;
-    let dir = cluster.places[0].config().data_dir;
+    let dir = cluster.slots[0].config().data_dir;
     let state = dir.join("state");
     let files = std::fs::read_dir(&state).unwrap().map(|file| file.unwrap().path());
     let checkpoint: Vec<_> = files.map(|file| (std::fs::read(&file).unwrap(), file)).collect();
     restart(&mut cluster, 0, None, &[]).await.unwrap();
-    let logout = insist(&cluster.nodes[0], revocation(&alices)).await;
+    let logout = propose_with_retry(&cluster.nodes[0], revocation(&alice_family)).await;
     cluster.nodes[0].shutdown().await;
     // A crash would have left the earlier checkpoint.
     std::fs::remove_dir_all(&state).unwrap();
@@ -127,7 +130,7 @@ async fn an_acknowledged_command_after_the_last_checkpoint_is_skipped_only_by_fo
     let index = logout.position.0 >> Position::PLACE_BITS;
     let scratch = tempfile::tempdir().unwrap();
     let mut ids: Vec<CommandId> = Vec::new();
-    let list = |CommandSeen { summary, .. }| {
+    let list = |CommandInfo { summary, .. }| {
         ids.extend(summary.may_revoke.then_some(summary.id));
         true
     };
@@ -142,72 +145,76 @@ async fn an_acknowledged_command_after_the_last_checkpoint_is_skipped_only_by_fo
     assert!(refused.contains("may have applied"), "{refused}");
 
     let forced: CommandToSkip = format!("{}:force", ids[0]).parse().unwrap();
-    cluster.try_restart_adjusted(0, |config, _| config.skip_commands = vec![forced]).await.unwrap();
-    assert!(!is_revoked(&cluster.nodes[0], &alices).await);
+    cluster
+        .try_restart_with_config(0, |config, _| config.skip_commands = vec![forced])
+        .await
+        .unwrap();
+    assert!(!is_revoked(&cluster.nodes[0], &alice_family).await);
     cluster.stop().await;
 }
 
 /// Runs on one thread, so that commands submitted together share an entry.
 #[tokio::test]
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
-async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools() {
+async fn members_and_offline_tools_skip_only_listed_commands() {
     let fault = Arc::new(FatalErasures::default());
     let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
-    let mut cluster = Cluster::start_adjusted(3, |_, config, seams| {
+    let mut cluster = Cluster::start_with_config(3, |_, config, seams| {
         config.runtime_threads = 0;
         seams.events = fatal();
-        config.digest_every = std::time::Duration::ZERO;
-        config.sweep_every = std::time::Duration::ZERO;
+        config.digest_interval = std::time::Duration::ZERO;
+        config.sweep_interval = std::time::Duration::ZERO;
     })
     .await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let down = (leader + 2) % 3;
     let node = cluster.nodes[leader].clone();
-    let until = deadline();
+    let deadline = test_deadline();
     while node.status().level < jeton_core::level::Level::KNOWN {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    let kept = family(&node).await;
-    let beside = new_family(&node).await;
+    let untouched = create_tenant_and_family(&node).await;
+    let same_entry = new_family(&node).await;
     let later = new_family(&node).await;
     let before = Family::new();
     let after = Family::new();
     cluster.nodes[down].shutdown().await;
 
-    let held = fault.0.write();
-    let entry = vec![before.create(), erasure(), after.create(), erasure(), revocation(&beside)];
+    let guard = fault.0.write();
+    let entry =
+        vec![before.create(), erasure(), after.create(), erasure(), revocation(&same_entry)];
     commit(&node, entry).await;
     commit(&node, vec![revocation(&later)]).await;
-    drop(held);
-    let first = stopped_at(&node).await;
-    assert_eq!(stopped_at(&cluster.nodes[follower]).await, first);
+    drop(guard);
+    let first = failed_command(&node).await;
+    assert_eq!(failed_command(&cluster.nodes[follower]).await, first);
 
     // A restart reports the command again, and rejects an id with a mistyped offset.
     let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
-    assert_eq!(named_in(&stopped.to_string()), first);
+    assert_eq!(extract_command_id(&stopped.to_string()), first);
     let mut typo = first;
     typo.place += 1;
     let refused = restart(&mut cluster, leader, fatal(), &[first, typo]).await.unwrap_err();
     assert!(refused.to_string().contains("mistyped"), "{refused}");
     let stopped = restart(&mut cluster, leader, fatal(), &[]).await.unwrap_err();
-    assert_eq!(named_in(&stopped.to_string()), first, "a refused setting skips nothing");
+    assert_eq!(extract_command_id(&stopped.to_string()), first, "a refused setting skips nothing");
 
     let stopped = restart(&mut cluster, leader, fatal(), &[first]).await.unwrap_err();
-    let second = named_in(&stopped.to_string());
+    let second = extract_command_id(&stopped.to_string());
     assert!(second.index == first.index && second.place > first.place, "{first}, {second}");
 
     // Offline tools skip what the directory skips: they apply only the second erasure.
-    let dir = cluster.places[leader].config().data_dir;
+    let dir = cluster.slots[leader].config().data_dir;
     let scratch = tempfile::tempdir().unwrap();
     let mut inspection = loop {
         match Inspection::open(&dir, scratch.path(), &OperatorKeys::default()) {
             Ok(inspection) => break inspection,
-            Err(_) => pause(until).await,
+            Err(_) => poll_delay(deadline).await,
         }
     };
     let mut listed = Vec::new();
-    let list = |CommandSeen { summary, is_skipped, revoked }| {
+    let list = |CommandInfo { summary, is_skipped, revoked }| {
         listed.push((summary, is_skipped, revoked));
         true
     };
@@ -219,21 +226,21 @@ async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools
     assert_eq!(revoked.as_deref(), Some(r#"{"subject":"alice"}"#));
     assert_eq!(listed.iter().filter(|(_, is_skipped, _)| *is_skipped).count(), 1);
     inspection.replay().unwrap();
-    let in_feed = inspection.count().unwrap().kinds["feed"].rows;
-    assert_eq!(in_feed, 2, "a revocation and one erasure, which leaves nothing to revoke");
+    let feed_rows = inspection.count().unwrap().kinds["feed"].rows;
+    assert_eq!(feed_rows, 2, "a revocation and one erasure, which leaves nothing to revoke");
 
     // The first id is remembered. The member that was down needs no setting.
     restart(&mut cluster, leader, fatal(), &[second]).await.unwrap();
     restart(&mut cluster, follower, fatal(), &[first, second]).await.unwrap();
     restart(&mut cluster, down, fatal(), &[]).await.unwrap();
     let node = &cluster.nodes[down];
-    for family in [&beside, &later] {
+    for family in [&same_entry, &later] {
         assert!(is_revoked(node, family).await);
     }
-    assert!(!is_revoked(node, &kept).await);
+    assert!(!is_revoked(node, &untouched).await);
     let created = async |family| read(node, family, Consistency::Linearizable).await.unwrap();
-    let places = listed.iter().filter(|(summary, ..)| summary.operation == "create_family");
-    let positions = places.map(|(summary, ..)| {
+    let creations = listed.iter().filter(|(summary, ..)| summary.operation == "create_family");
+    let positions = creations.map(|(summary, ..)| {
         Position::new(0, jeton_core::ids::LogIndex(first.index), summary.id.place)
     });
     let found = [created(&before).await.created, created(&after).await.created];
@@ -247,44 +254,45 @@ async fn only_the_skipped_commands_are_lost_on_every_member_and_in_offline_tools
 
 #[tokio::test(flavor = "multi_thread")]
 #[allow(clippy::await_holding_lock, reason = "only the applying threads wait for it")]
-async fn a_member_that_has_applied_the_command_refuses_the_setting_and_is_fenced_without_it() {
+async fn member_that_applied_skipped_command_is_fenced() {
     const SURVIVOR: usize = 2;
     let fault = Arc::new(FatalErasures::default());
     let fatal = || Some(Arc::clone(&fault) as Arc<dyn EventSink>);
-    let mut cluster =
-        Cluster::start_seamed(3, |at, seams| seams.events = fatal().filter(|_| at != SURVIVOR))
-            .await;
+    let mut cluster = Cluster::start_with_seams(3, |index, seams| {
+        seams.events = fatal().filter(|_| index != SURVIVOR)
+    })
+    .await;
     let survivor = cluster.nodes[SURVIVOR].clone();
-    let until = deadline();
+    let deadline = test_deadline();
     while survivor.status().level < jeton_core::level::Level::KNOWN {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    let alices = family(&survivor).await;
-    let held = fault.0.write();
+    let alice_family = create_tenant_and_family(&survivor).await;
+    let guard = fault.0.write();
     commit(&survivor, vec![erasure()]).await;
     let erased = |view: &jeton_storage::state::View<'_>, meta: &jeton_core::machine::Meta| {
-        jeton_core::read::family(view, meta.clock, &tenant(), alices.id)
+        jeton_core::read::family(view, meta.clock, &tenant(), alice_family.id)
     };
-    while survivor.ask(erased).unwrap().is_ok_and(|family| family.dead.is_none()) {
-        pause(until).await;
+    while survivor.query(erased).unwrap().is_ok_and(|family| family.dead.is_none()) {
+        poll_delay(deadline).await;
     }
     let erased_by = survivor.status().position.0 >> Position::PLACE_BITS;
     while cluster.nodes.iter().any(|node| node.status().committed < erased_by) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    drop(held);
-    let id = stopped_at(&cluster.nodes[0]).await;
+    drop(guard);
+    let id = failed_command(&cluster.nodes[0]).await;
 
     let refused = restart(&mut cluster, SURVIVOR, None, &[id]).await.unwrap_err().to_string();
     assert!(refused.contains("already applied") && refused.contains("replace"), "{refused}");
-    for at in 0..SURVIVOR {
-        restart(&mut cluster, at, fatal(), &[id]).await.unwrap();
+    for index in 0..SURVIVOR {
+        restart(&mut cluster, index, fatal(), &[id]).await.unwrap();
     }
     restart(&mut cluster, SURVIVOR, None, &[]).await.unwrap();
-    let until = deadline();
+    let deadline = test_deadline();
     while !matches!(cluster.nodes[SURVIVOR].status().health, Health::Fenced(_)) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    assert!(!is_revoked(&cluster.nodes[0], &alices).await);
+    assert!(!is_revoked(&cluster.nodes[0], &alice_family).await);
     cluster.stop().await;
 }

@@ -14,8 +14,8 @@ use jeton_raft::{
 };
 
 use crate::harness::{
-    Cluster, Family, command, create_tenant, deadline, done, family, insist, new_family, pause,
-    read, single,
+    Cluster, Family, command, create_tenant, create_tenant_and_family, new_family, poll_delay,
+    propose_ok, propose_with_retry, read, start_single_node, test_deadline,
 };
 
 /// Runs an hour ahead.
@@ -27,16 +27,16 @@ impl Clock for HourAhead {
     }
 }
 
-fn broken(at: usize, seams: &mut Seams) {
-    if at == 0 {
+fn skew_first_node(index: usize, seams: &mut Seams) {
+    if index == 0 {
         seams.clock = Arc::new(HourAhead);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_broken_clock_moves_no_time_and_does_not_lead() {
-    let cluster = Cluster::start_seamed(3, broken).await;
-    let until = deadline();
+async fn node_with_skewed_clock_neither_leads_nor_affects_stamps() {
+    let cluster = Cluster::start_with_seams(3, skew_first_node).await;
+    let deadline = test_deadline();
     loop {
         let status = cluster.nodes[0].status();
         let skewed =
@@ -44,13 +44,13 @@ async fn one_broken_clock_moves_no_time_and_does_not_lead() {
         if skewed && status.leader.is_some_and(|leader| leader != status.node) {
             break;
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
-    family(&cluster.nodes[0]).await;
+    create_tenant_and_family(&cluster.nodes[0]).await;
     for node in &cluster.nodes {
         let family = new_family(node).await;
         let (rotate, _) = family.rotate();
-        let reply = done(node, rotate).await;
+        let reply = propose_ok(node, rotate).await;
         let ahead = reply.at.0.saturating_sub(SystemClock.wall().0);
         assert!(ahead < 60_000, "an entry is stamped {ahead} ms ahead of time");
     }
@@ -62,42 +62,43 @@ const DAYS_40_MS: i64 = 40 * 86_400_000;
 
 /// A wall clock shared by all hosts, with an adjustable offset in milliseconds.
 #[derive(Default)]
-struct Off(AtomicI64);
+struct OffsetClock(AtomicI64);
 
-impl Off {
-    fn by(&self, ms: i64) {
+impl OffsetClock {
+    fn set_offset(&self, ms: i64) {
         self.0.store(ms, Ordering::Release);
     }
 }
 
-impl Clock for Off {
+impl Clock for OffsetClock {
     fn wall(&self) -> UnixMs {
         UnixMs(SystemClock.wall().0.saturating_add_signed(self.0.load(Ordering::Acquire)))
     }
 }
 
 /// Proposes an entry, and returns how far its stamp is from the real time.
-async fn wrong_by_ms(node: &Node) -> u64 {
-    let reply = insist(node, create_tenant(0)).await;
+async fn stamp_error_ms(node: &Node) -> u64 {
+    let reply = propose_with_retry(node, create_tenant(0)).await;
     reply.at.0.abs_diff(SystemClock.wall().0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_jump_of_all_clocks_moves_no_time_while_nodes_run() {
-    let clock = Arc::new(Off::default());
-    let cluster = Cluster::start_seamed(3, |_, seams| seams.clock = Arc::clone(&clock) as _).await;
-    let family = family(&cluster.nodes[0]).await;
-    for off_ms in [DAYS_40_MS, -DAYS_40_MS, 0] {
-        clock.by(off_ms);
-        let until = deadline();
+async fn running_cluster_ignores_jump_of_all_wall_clocks() {
+    let clock = Arc::new(OffsetClock::default());
+    let cluster =
+        Cluster::start_with_seams(3, |_, seams| seams.clock = Arc::clone(&clock) as _).await;
+    let family = create_tenant_and_family(&cluster.nodes[0]).await;
+    for offset_ms in [DAYS_40_MS, -DAYS_40_MS, 0] {
+        clock.set_offset(offset_ms);
+        let deadline = test_deadline();
         for node in &cluster.nodes {
             // Wait until the node detects that the hosts' clocks have jumped.
-            let seen = |ahead: i64| (ahead + off_ms).unsigned_abs() < 60_000;
-            while !node.status().cluster_clock_ahead_ms.is_some_and(seen) {
-                pause(until).await;
+            let matches_offset = |ahead: i64| (ahead + offset_ms).unsigned_abs() < 60_000;
+            while !node.status().cluster_clock_ahead_ms.is_some_and(matches_offset) {
+                poll_delay(deadline).await;
             }
-            let wrong_by = wrong_by_ms(node).await;
-            assert!(wrong_by < 60_000, "{off_ms} ms off: an entry is {wrong_by} ms off");
+            let error_ms = stamp_error_ms(node).await;
+            assert!(error_ms < 60_000, "{offset_ms} ms off: an entry is {error_ms} ms off");
             read(node, &family, Consistency::Linearizable).await.unwrap();
         }
     }
@@ -105,91 +106,92 @@ async fn a_jump_of_all_clocks_moves_no_time_while_nodes_run() {
 }
 
 /// Creates a cluster with one login, and restarts it with all clocks forty days ahead.
-async fn started_with_wrong_clocks() -> (Cluster, Arc<Off>, Family) {
-    started_later(DAYS_40_MS).await
+async fn restart_with_wrong_clocks() -> (Cluster, Arc<OffsetClock>, Family) {
+    restart_with_offset(DAYS_40_MS).await
 }
 
 /// Creates a cluster with one login, and restarts it with all clocks `offset_ms` ahead. The nodes
 /// can't distinguish that from downtime.
-async fn started_later(by_ms: i64) -> (Cluster, Arc<Off>, Family) {
-    let clock = Arc::new(Off::default());
+async fn restart_with_offset(offset_ms: i64) -> (Cluster, Arc<OffsetClock>, Family) {
+    let clock = Arc::new(OffsetClock::default());
     let seams = |_: usize, seams: &mut Seams| seams.clock = Arc::clone(&clock) as _;
-    let mut cluster = Cluster::start_seamed(3, seams).await;
-    let old = family(&cluster.nodes[0]).await;
-    let until = deadline();
+    let mut cluster = Cluster::start_with_seams(3, seams).await;
+    let old = create_tenant_and_family(&cluster.nodes[0]).await;
+    let deadline = test_deadline();
     while cluster.nodes.iter().any(|node| node.status().level < Level::OF_CLOCK) {
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     for node in &cluster.nodes {
         node.shutdown().await;
     }
-    clock.by(by_ms);
-    for at in 0..3 {
-        cluster.restart_seamed(at, seams).await;
+    clock.set_offset(offset_ms);
+    for index in 0..3 {
+        cluster.restart_with_seams(index, seams).await;
     }
     // The first entry after the restart reveals the jump.
-    let until = deadline();
-    while cluster.nodes.iter().any(|node| node.status().clock_jump.0 < by_ms.unsigned_abs() / 2) {
-        pause(until).await;
+    let deadline = test_deadline();
+    while cluster.nodes.iter().any(|node| node.status().clock_jump.0 < offset_ms.unsigned_abs() / 2)
+    {
+        poll_delay(deadline).await;
     }
     (cluster, clock, old)
 }
 
-fn is_warned_of_a_jump(node: &Node) -> bool {
+fn reports_clock_jump(node: &Node) -> bool {
     node.status().problems.iter().any(|problem| matches!(problem, Problem::ClockJumped(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stop_of_two_hours_is_no_problem() {
-    let (cluster, _clock, old) = started_later(2 * 3_600_000).await;
+async fn two_hours_of_downtime_raise_no_clock_warning() {
+    let (cluster, _clock, old) = restart_with_offset(2 * 3_600_000).await;
     let node = &cluster.nodes[0];
     read(node, &old, Consistency::Linearizable).await.unwrap();
-    assert!(wrong_by_ms(node).await > 7_000_000, "nobody can know better");
+    assert!(stamp_error_ms(node).await > 7_000_000, "nobody can know better");
     assert!(node.status().clock_jump.0 > 7_000_000, "the status has it");
-    assert!(!is_warned_of_a_jump(node));
+    assert!(!reports_clock_jump(node));
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_operator_takes_back_what_wrong_clocks_did_while_they_are_wrong() {
-    let (cluster, _clock, old) = started_with_wrong_clocks().await;
-    let until = deadline();
-    while let Err(error) = cluster.nodes[cluster.leader().await].set_clock_back(until).await {
+async fn operator_can_undo_clock_jump_while_wall_clocks_are_wrong() {
+    let (cluster, _clock, old) = restart_with_wrong_clocks().await;
+    let deadline = test_deadline();
+    while let Err(error) = cluster.nodes[cluster.leader().await].set_clock_back(deadline).await {
         // The node may have lost the lead just now.
         assert!(matches!(error, MembersError::NotLeader { .. }), "{error}");
-        pause(until).await;
+        poll_delay(deadline).await;
     }
     let leader = &cluster.nodes[cluster.leader().await];
-    assert!(wrong_by_ms(leader).await < 60_000);
+    assert!(stamp_error_ms(leader).await < 60_000);
     read(leader, &old, Consistency::Linearizable).await.unwrap();
-    let refused = leader.set_clock_back(until).await.unwrap_err();
+    let refused = leader.set_clock_back(deadline).await.unwrap_err();
     assert!(refused.to_string().contains("nothing to undo"), "{refused}");
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_clock_of_a_new_cluster_is_not_set_back_without_a_reason() {
-    let (_place, node) = single().await;
-    let refused = node.set_clock_back(deadline()).await.unwrap_err();
+async fn setting_clock_back_is_refused_without_a_jump() {
+    let (_slot, node) = start_single_node().await;
+    let refused = node.set_clock_back(test_deadline()).await.unwrap_err();
     assert!(refused.to_string().contains("correct them first"), "{refused}");
-    assert!(wrong_by_ms(&node).await < 60_000);
+    assert!(stamp_error_ms(&node).await < 60_000);
     node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_started_with_wrong_clocks_gives_log_ins_back_when_they_are_right() {
-    let (cluster, clock, old) = started_with_wrong_clocks().await;
+async fn logins_expired_by_wrong_clocks_return_after_correction() {
+    let (cluster, clock, old) = restart_with_wrong_clocks().await;
     let node = &cluster.nodes[0];
-    assert!(wrong_by_ms(node).await > 1_000_000, "nobody can know better");
+    assert!(stamp_error_ms(node).await > 1_000_000, "nobody can know better");
     let refused = read(node, &old, Consistency::Linearizable).await;
     assert!(matches!(refused, Err(Refusal::NotFound | Refusal::Expired { .. })), "{refused:?}");
     assert!(node.status().clock_jump.0 > 1_000_000, "the status reports it");
-    assert!(is_warned_of_a_jump(node));
+    assert!(reports_clock_jump(node));
     let new = new_family(node).await;
-    clock.by(0);
-    let until = deadline();
-    while wrong_by_ms(node).await > 60_000 {
-        pause(until).await;
+    clock.set_offset(0);
+    let deadline = test_deadline();
+    while stamp_error_ms(node).await > 60_000 {
+        poll_delay(deadline).await;
     }
     for family in [old, new] {
         let view = read(node, &family, Consistency::Linearizable).await.unwrap();
@@ -200,9 +202,9 @@ async fn a_cluster_that_started_with_wrong_clocks_gives_log_ins_back_when_they_a
 
 /// A clock whose uptime includes a simulated suspension, given in seconds.
 #[derive(Default)]
-struct Slept(AtomicU64);
+struct SuspendedClock(AtomicU64);
 
-impl Clock for Slept {
+impl Clock for SuspendedClock {
     fn wall(&self) -> UnixMs {
         SystemClock.wall()
     }
@@ -213,35 +215,36 @@ impl Clock for Slept {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_resume_that_may_have_waited_in_a_socket_lifts_no_suspension() {
-    let clocks: [Arc<Slept>; 3] = Default::default();
+async fn resume_delayed_by_stall_is_declined() {
+    let clocks: [Arc<SuspendedClock>; 3] = Default::default();
     let cluster =
-        Cluster::start_seamed(3, |at, seams| seams.clock = Arc::clone(&clocks[at]) as _).await;
+        Cluster::start_with_seams(3, |index, seams| seams.clock = Arc::clone(&clocks[index]) as _)
+            .await;
     let leader = cluster.leader().await;
-    let family = family(&cluster.nodes[leader]).await;
+    let family = create_tenant_and_family(&cluster.nodes[leader]).await;
     let what = Suspendable::Family(family.id);
     let suspend = Suspend { what: what.clone(), reason: None };
-    done(&cluster.nodes[leader], command(suspend.into())).await;
+    propose_ok(&cluster.nodes[leader], command(suspend.into())).await;
     let resume = command(Resume { what }.into());
-    let send = async |at: usize, timeout: Duration| {
+    let send = async |index: usize, timeout: Duration| {
         let (sink, reply) = ReplyWaiter::new(0);
         let now = tokio::time::Instant::now();
-        cluster.nodes[at].submit(resume.clone(), now, now + timeout, 0, sink);
+        cluster.nodes[index].submit(resume.clone(), now, now + timeout, 0, sink);
         reply.await.unwrap()
     };
 
-    for at in [(leader + 1) % 3, leader] {
-        clocks[at].0.fetch_add(3, Ordering::AcqRel);
-        let declined = send(at, Duration::from_secs(3)).await;
+    for index in [(leader + 1) % 3, leader] {
+        clocks[index].0.fetch_add(3, Ordering::AcqRel);
+        let declined = send(index, Duration::from_secs(3)).await;
         assert!(matches!(declined, Err(ProposeError::NotProposed { .. })), "{declined:?}");
     }
     // This follower did not stall, but its command may have waited at the leader.
     let follower = (leader + 2) % 3;
     let declined = send(follower, Duration::from_millis(200)).await;
     assert!(matches!(declined, Err(ProposeError::DeadlineExceeded { .. })), "{declined:?}");
-    assert!(insist(&cluster.nodes[leader], family.rotate().0).await.outcome.is_err());
+    assert!(propose_with_retry(&cluster.nodes[leader], family.rotate().0).await.outcome.is_err());
 
     send(follower, Duration::from_secs(30)).await.unwrap();
-    done(&cluster.nodes[leader], family.rotate().0).await;
+    propose_ok(&cluster.nodes[leader], family.rotate().0).await;
     cluster.stop().await;
 }

@@ -10,22 +10,22 @@ use jeton_raft::peer::handler::Identity;
 use jeton_raft::peer::{Connector, Peers, TcpConnector};
 use jeton_raft::{Member, Node, NodeId, StartError};
 use jeton_storage::disk::MemDisk;
-use jeton_tls::{Callers, Dial, Files, Mode, Names, Oldest, PeerVerifier, Port};
+use jeton_tls::{Callers, Dialer, Files, Mode, Names, Oldest, PeerVerifier, Port};
 use tempfile::TempDir;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::harness::{Cluster, create_tenant, deadline, done, new_family, pause};
+use crate::harness::{Cluster, create_tenant, new_family, poll_delay, propose_ok, test_deadline};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// A certificate authority that issues node certificates into a temporary directory.
-struct Office {
+struct TestCa {
     authority: Authority,
     dir: TempDir,
 }
 
-impl Office {
+impl TestCa {
     fn new() -> Self {
         let (authority, _) = Authority::new("test", DAY).unwrap();
         Self { authority, dir: tempfile::tempdir().unwrap() }
@@ -48,23 +48,23 @@ impl Office {
     }
 
     async fn cluster(&self, mode: Mode) -> Cluster {
-        Cluster::start_adjusted(3, |at, _, seams| {
-            seams.tls = Some(self.port(&format!("node{at}.example"), mode));
+        Cluster::start_with_config(3, |index, _, seams| {
+            seams.tls = Some(self.port(&format!("node{index}.example"), mode));
         })
         .await
     }
 }
 
 /// Waits until all members have registered certificate names, and returns the names.
-async fn named(cluster: &Cluster) -> Vec<String> {
-    let until = deadline();
+async fn wait_for_member_names(cluster: &Cluster) -> Vec<String> {
+    let deadline = test_deadline();
     loop {
         let members = cluster.nodes[0].status().members;
         let names: Vec<_> = members.iter().filter_map(|member| member.name.clone()).collect();
         if names.len() == cluster.nodes.len() {
             return names.iter().map(ToString::to_string).collect();
         }
-        pause(until).await;
+        poll_delay(deadline).await;
     }
 }
 
@@ -76,16 +76,16 @@ impl PeerVerifier for AnyCaller {
     }
 }
 
-struct With(Dial);
+struct TlsConnector(Dialer);
 
-impl Connector for With {
+impl Connector for TlsConnector {
     fn connect(&self, endpoint: Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(self.0.clone())
     }
 }
 
 /// Sends a request to `to` as the member `from`, and returns the response or error as text.
-async fn answer_to(
+async fn request_as_member(
     connector: Arc<dyn Connector>,
     cluster: ClusterId,
     from: NodeId,
@@ -95,95 +95,115 @@ async fn answer_to(
     let identity = Identity { cluster, node: from };
     let peers = Peers::new(connector, identity, Arc::new(MemDisk::new()));
     let member = Member { peer_addr: address.to_owned(), client_addr: String::new() };
-    let soon = Instant::now() + Duration::from_secs(5);
-    match peers.applied(to.id(), &member, Position(1), soon).await {
+    let request_deadline = Instant::now() + Duration::from_secs(5);
+    match peers.applied(to.id(), &member, Position(1), request_deadline).await {
         Ok(applied) => format!("applied: {applied}"),
         Err(error) => error.to_string(),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_members_with_their_own_certificates_are_answered() {
-    let office = Office::new();
-    let stranger = Office::new();
-    let cluster = office.cluster(Mode::Require).await;
-    done(&cluster.nodes[0], create_tenant(0)).await;
+async fn peer_must_present_its_own_member_certificate() {
+    let ca = TestCa::new();
+    let foreign_ca = TestCa::new();
+    let cluster = ca.cluster(Mode::Require).await;
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
     new_family(&cluster.nodes[1]).await;
-    let mut names = named(&cluster).await;
+    let mut names = wait_for_member_names(&cluster).await;
     names.sort();
     assert_eq!(names, ["node0.example", "node1.example", "node2.example"]);
 
     let node = &cluster.nodes[0];
-    let address = &cluster.places[0].addr;
+    let address = &cluster.slots[0].addr;
     let id = node.cluster();
-    let others = |at: usize| cluster.nodes[at].id();
-    let with = |port: Arc<Port>| -> Arc<dyn Connector> {
-        Arc::new(With(Dial::members(port, Arc::new(AnyCaller))))
+    let node_id = |index: usize| cluster.nodes[index].id();
+    let tls_connector = |port: Arc<Port>| -> Arc<dyn Connector> {
+        Arc::new(TlsConnector(Dialer::members(port, Arc::new(AnyCaller))))
     };
-    let second = office.port("node1.example", Mode::Require);
-    let right = answer_to(with(Arc::clone(&second)), id, others(1), node, address).await;
-    assert_eq!(right, "applied: true");
-    for (who, connector, cluster, from, words) in [
-        ("nobody", Arc::new(TcpConnector) as Arc<dyn Connector>, id, others(1), ""),
-        ("a stranger", with(stranger.port("node1.example", Mode::Require)), id, others(1), ""),
+    let second = ca.port("node1.example", Mode::Require);
+    let accepted =
+        request_as_member(tls_connector(Arc::clone(&second)), id, node_id(1), node, address).await;
+    assert_eq!(accepted, "applied: true");
+    for (label, connector, cluster, from, message) in [
+        ("nobody", Arc::new(TcpConnector) as Arc<dyn Connector>, id, node_id(1), ""),
+        (
+            "a stranger",
+            tls_connector(foreign_ca.port("node1.example", Mode::Require)),
+            id,
+            node_id(1),
+            "",
+        ),
         (
             "another member",
-            with(Arc::clone(&second)),
+            tls_connector(Arc::clone(&second)),
             id,
-            others(2),
+            node_id(2),
             "is registered as node2.example",
         ),
         (
             "a new one",
-            with(office.port("node9.example", Mode::Require)),
+            tls_connector(ca.port("node9.example", Mode::Require)),
             id,
-            others(2),
+            node_id(2),
             "is registered as node2.example",
         ),
-        ("another cluster", with(second), ClusterId([9; 16]), others(1), "belongs to cluster"),
+        (
+            "another cluster",
+            tls_connector(second),
+            ClusterId([9; 16]),
+            node_id(1),
+            "belongs to cluster",
+        ),
     ] {
-        let answer = answer_to(connector, cluster, from, node, address).await;
-        assert!(!answer.starts_with("applied") && answer.contains(words), "{who}: {answer}");
+        let response = request_as_member(connector, cluster, from, node, address).await;
+        assert!(
+            !response.starts_with("applied") && response.contains(message),
+            "{label}: {response}"
+        );
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tls_is_required_only_once_all_members_have_shown_that_they_speak_it() {
-    let office = Office::new();
+async fn tls_can_be_required_only_after_all_members_present_certificates() {
+    let ca = TestCa::new();
     let mut cluster = Cluster::start(3).await;
-    done(&cluster.nodes[0], create_tenant(0)).await;
-    let port = |at: usize, mode| Some(office.port(&format!("node{at}.example"), mode));
+    propose_ok(&cluster.nodes[0], create_tenant(0)).await;
+    let port = |index: usize, mode| Some(ca.port(&format!("node{index}.example"), mode));
     let refused = cluster.try_restart(0, |seams| seams.tls = port(0, Mode::Require)).await;
     match refused {
-        Err(StartError::Config(words)) => {
-            assert!(words.contains("has not presented a certificate of its own yet"), "{words}");
+        Err(StartError::Config(message)) => {
+            assert!(
+                message.contains("has not presented a certificate of its own yet"),
+                "{message}"
+            );
         }
         other => panic!("it started: {:?}", other.is_ok()),
     }
     for mode in [Mode::Prefer, Mode::Require] {
-        for at in 0..3 {
-            cluster.try_restart(at, |seams| seams.tls = port(at, mode)).await.unwrap();
+        for index in 0..3 {
+            cluster.try_restart(index, |seams| seams.tls = port(index, mode)).await.unwrap();
             // Peers still reach the restarted node, with or without TLS.
-            new_family(&cluster.nodes[at]).await;
+            new_family(&cluster.nodes[index]).await;
         }
-        named(&cluster).await;
+        wait_for_member_names(&cluster).await;
     }
-    let renamed = Some(office.port("other.example", Mode::Require));
-    let Err(StartError::Config(why)) =
+    let renamed = Some(ca.port("other.example", Mode::Require));
+    let Err(StartError::Config(reason)) =
         cluster.try_restart(0, |seams| seams.tls.clone_from(&renamed)).await
     else {
         panic!("it started under a name that nobody knows");
     };
-    assert!(why.contains("this node is registered as node0.example"), "{why}");
-    for at in 0..3 {
-        let name = if at == 0 { "other.example".to_owned() } else { format!("node{at}.example") };
-        let port = Some(office.port(&name, Mode::Prefer));
-        cluster.try_restart(at, |seams| seams.tls.clone_from(&port)).await.unwrap();
+    assert!(reason.contains("this node is registered as node0.example"), "{reason}");
+    for index in 0..3 {
+        let name =
+            if index == 0 { "other.example".to_owned() } else { format!("node{index}.example") };
+        let port = Some(ca.port(&name, Mode::Prefer));
+        cluster.try_restart(index, |seams| seams.tls.clone_from(&port)).await.unwrap();
     }
-    let until = deadline();
-    while !named(&cluster).await.contains(&"other.example".to_owned()) {
-        pause(until).await;
+    let deadline = test_deadline();
+    while !wait_for_member_names(&cluster).await.contains(&"other.example".to_owned()) {
+        poll_delay(deadline).await;
     }
     cluster.stop().await;
 }

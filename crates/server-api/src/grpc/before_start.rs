@@ -11,7 +11,7 @@ use jeton_server_base::access;
 use jeton_server_base::calls::{deadline, failures};
 use jeton_wire::failure::reason;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::client::Asks as _;
+use jeton_wire::rpc::client::UnaryRequest as _;
 use jeton_wire::rpc::server::{Limits, unknown_method};
 use jeton_wire::{Failure, Violation};
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 use super::in_process::LocalService;
 
 /// Time reserved before the deadline for responding that the cluster has not formed.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// `ClusterService` for a node that waits for its cluster, or recovers. `started` is when the
 /// process started.
@@ -31,8 +31,9 @@ pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
         match request.uri().path() {
             pb::GetStatusRequest::PATH => {
                 let status = status(&progress, started);
-                let answer = |_: Request<pb::GetStatusRequest>| async { Ok(Response::new(status)) };
-                limits.unary(request, answer)
+                let handler =
+                    |_: Request<pb::GetStatusRequest>| async { Ok(Response::new(status)) };
+                limits.unary(request, handler)
             }
             pb::InitClusterRequest::PATH => {
                 limits.unary(request, move |request| async move { init(&progress, request).await })
@@ -47,20 +48,20 @@ pub fn service(progress: Arc<StartProgress>, started: UnixMs) -> LocalService {
 }
 
 fn status(progress: &StartProgress, started: UnixMs) -> pb::GetStatusResponse {
-    let scene = progress.state();
-    let state = match scene.phase {
+    let startup = progress.state();
+    let state = match startup.phase {
         Phase::Waiting => pb::NodeState::Waiting,
         _ => pb::NodeState::Starting,
     };
-    let place = scene.identity;
+    let identity = startup.identity;
     pb::GetStatusResponse {
-        cluster_id: place.map_or_else(Bytes::new, |p| Bytes::copy_from_slice(&p.cluster.0)),
-        node_id: place.map_or(0, |place| place.node),
-        why_not_ready: progress.why(),
+        cluster_id: identity.map_or_else(Bytes::new, |p| Bytes::copy_from_slice(&p.cluster.0)),
+        node_id: identity.map_or(0, |identity| identity.node),
+        why_not_ready: progress.not_ready_reason(),
         version: release::name().to_owned(),
         started_at_unix_ms: started.0,
         state: state.into(),
-        missing_members: scene.missing,
+        missing_members: startup.missing,
         ..pb::GetStatusResponse::default()
     }
 }
@@ -69,24 +70,24 @@ async fn init(
     progress: &StartProgress,
     request: Request<pb::InitClusterRequest>,
 ) -> Result<Response<pb::InitClusterResponse>, Status> {
-    let deadline = deadline::of_unary(request.metadata(), Instant::now())?;
-    let deadline = deadline.checked_sub(ANSWER_TIME).unwrap_or(deadline);
-    let made = progress.init(&request.get_ref().members, deadline).await;
-    let cluster_id = Bytes::copy_from_slice(&made.map_err(of_init)?.0);
+    let deadline = deadline::from_metadata(request.metadata(), Instant::now())?;
+    let deadline = deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(deadline);
+    let result = progress.init(&request.get_ref().members, deadline).await;
+    let cluster_id = Bytes::copy_from_slice(&result.map_err(init_failure)?.0);
     Ok(Response::new(pb::InitClusterResponse { cluster_id, created: true }))
 }
 
-fn of_init(error: InitError) -> Failure {
-    let words = error.to_string();
+fn init_failure(error: InitError) -> Failure {
+    let message = error.to_string();
     match error {
         InitError::Members(problem) => Violation::new("members", problem).into(),
         // The started node will serve the retry.
-        InitError::Started => Failure::new(Code::Unavailable, reason::NOT_STARTED, words)
+        InitError::Started => Failure::new(Code::Unavailable, reason::NOT_STARTED, message)
             .not_executed()
             .retry_after(Duration::from_millis(100)),
         InitError::DeadlineExceeded(_) => {
-            Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
+            Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
         }
-        _ => Failure::new(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words),
+        _ => Failure::new(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message),
     }
 }

@@ -14,9 +14,9 @@ pub fn methods(table: MethodTable) -> MethodTable {
     table
         .method(overview::get_viewer)
         .method(overview::get_overview)
-        .method_in_tenant(|it| Some(&it.tenant), lists::find_subjects)
-        .method_in_tenant(|it| Some(&it.tenant), lists::list_logins)
-        .method_in_tenant(|it| Some(&it.tenant), lists::list_locks)
-        .method_in_tenant(|it| Some(&it.tenant), events::list_events)
-        .method_in_tenant(|it| Some(&it.tenant), timeline::get_timeline)
+        .method_in_tenant(|request| Some(&request.tenant), lists::find_subjects)
+        .method_in_tenant(|request| Some(&request.tenant), lists::list_logins)
+        .method_in_tenant(|request| Some(&request.tenant), lists::list_locks)
+        .method_in_tenant(|request| Some(&request.tenant), events::list_events)
+        .method_in_tenant(|request| Some(&request.tenant), timeline::get_timeline)
 }

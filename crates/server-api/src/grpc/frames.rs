@@ -22,70 +22,80 @@ use tonic::codegen::http::{HeaderMap, Response};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
-use crate::request_room::{RequestRoom, SMALL_BYTES, TakenRoom};
+use crate::request_memory::{MemoryReservation, RequestMemory, SMALL_REQUEST_BYTES};
 
 /// Length of the header that precedes each message.
-const HEAD_BYTES: usize = 5;
+const HEADER_BYTES: usize = 5;
 /// Timeout for receiving a message for which memory is reserved.
-const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(30);
+const LARGE_MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads the messages of a request.
-pub(crate) struct Incoming {
+pub(crate) struct MessageReader {
     body: Body,
     /// The unread bytes of the last body frame.
-    rest: Bytes,
+    unread: Bytes,
     bytes_max: usize,
-    room: Arc<RequestRoom>,
+    memory_budget: Arc<RequestMemory>,
     caller: u64,
 }
 
 /// A message, including its header.
-pub(crate) struct Framed {
+pub(crate) struct FramedMessage {
     pub(crate) bytes: Bytes,
-    pub(crate) room: Option<TakenRoom>,
+    pub(crate) reservation: Option<MemoryReservation>,
 }
 
-impl AsRef<[u8]> for Framed {
+impl AsRef<[u8]> for FramedMessage {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-impl Framed {
+impl FramedMessage {
     /// Strips the header. The memory stays reserved as long as any slice of the message is in use.
     pub(crate) fn into_message(self) -> Bytes {
-        let bytes = if self.room.is_some() { Bytes::from_owner(self) } else { self.bytes };
-        bytes.slice(HEAD_BYTES..)
+        let bytes = if self.reservation.is_some() { Bytes::from_owner(self) } else { self.bytes };
+        bytes.slice(HEADER_BYTES..)
     }
 }
 
-impl Incoming {
+impl MessageReader {
     /// Creates a reader for messages of up to `bytes_max` bytes. Memory is charged to `caller`.
-    pub(crate) fn new(body: Body, bytes_max: usize, room: Arc<RequestRoom>, caller: u64) -> Self {
-        Self { body, rest: Bytes::new(), bytes_max, room, caller }
+    pub(crate) fn new(
+        body: Body,
+        bytes_max: usize,
+        memory_budget: Arc<RequestMemory>,
+        caller: u64,
+    ) -> Self {
+        Self { body, unread: Bytes::new(), bytes_max, memory_budget, caller }
     }
 
     /// Reads the next message, or `None` at the end of the request. Not cancellation safe.
-    pub(crate) async fn next(&mut self) -> Result<Option<Framed>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<FramedMessage>, Status> {
         if !self.has_more().await? {
             return Ok(None);
         }
-        let mut bytes = Vec::with_capacity(self.rest.len().clamp(HEAD_BYTES, 256));
-        self.fill(&mut bytes, HEAD_BYTES).await?;
-        let len = self.length(&bytes)?;
-        let room =
-            if len > SMALL_BYTES { Some(self.room.take(self.caller, len).await?) } else { None };
+        let mut bytes = Vec::with_capacity(self.unread.len().clamp(HEADER_BYTES, 256));
+        self.fill(&mut bytes, HEADER_BYTES).await?;
+        let len = self.parse_length(&bytes)?;
+        let reservation = if len > SMALL_REQUEST_BYTES {
+            Some(self.memory_budget.reserve(self.caller, len).await?)
+        } else {
+            None
+        };
         bytes.reserve_exact(len);
-        let arrival = self.fill(&mut bytes, HEAD_BYTES + len);
-        match room {
-            Some(_) => timeout(ARRIVAL_TIME_MAX, arrival).await.map_err(|_| too_slow())??,
+        let arrival = self.fill(&mut bytes, HEADER_BYTES + len);
+        match reservation {
+            Some(_) => {
+                timeout(LARGE_MESSAGE_TIMEOUT, arrival).await.map_err(|_| receive_timeout())??
+            }
             None => arrival.await?,
         }
-        Ok(Some(Framed { bytes: bytes.into(), room }))
+        Ok(Some(FramedMessage { bytes: bytes.into(), reservation }))
     }
 
     /// Reads the only message of a unary request. Fails if more data follows.
-    pub(crate) async fn only(mut self) -> Result<Option<Framed>, Status> {
+    pub(crate) async fn read_single(mut self) -> Result<Option<FramedMessage>, Status> {
         let message = self.next().await?;
         if message.is_some() && self.has_more().await? {
             Err(Status::invalid_argument("this method takes one message, not a stream"))
@@ -95,9 +105,9 @@ impl Incoming {
     }
 
     /// Validates a header, and returns the message length.
-    fn length(&self, mut head: &[u8]) -> Result<usize, Status> {
-        let is_compressed = head.get_u8() != 0;
-        let len = head.get_u32() as usize;
+    fn parse_length(&self, mut header: &[u8]) -> Result<usize, Status> {
+        let is_compressed = header.get_u8() != 0;
+        let len = header.get_u32() as usize;
         let max = self.bytes_max;
         if is_compressed {
             return Err(Status::unimplemented("messages can't be compressed: turn that off"));
@@ -113,11 +123,11 @@ impl Incoming {
 
     /// Waits for at least one more byte. Returns `false` at the end of the request.
     async fn has_more(&mut self) -> Result<bool, Status> {
-        while self.rest.is_empty() {
+        while self.unread.is_empty() {
             // Even an empty slice would keep the connection's buffer allocated.
-            self.rest = Bytes::new();
+            self.unread = Bytes::new();
             match poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
-                Some(Ok(frame)) => self.rest = frame.into_data().unwrap_or_default(),
+                Some(Ok(frame)) => self.unread = frame.into_data().unwrap_or_default(),
                 Some(Err(status)) if status.code() != Code::Cancelled => return Err(status),
                 Some(Err(_)) | None => return Ok(false),
             }
@@ -131,29 +141,29 @@ impl Incoming {
             if !self.has_more().await? {
                 return Err(Status::internal("the request ends in the middle of a message"));
             }
-            let more = self.rest.len().min(len - bytes.len());
-            bytes.extend_from_slice(&self.rest[..more]);
-            self.rest.advance(more);
+            let more = self.unread.len().min(len - bytes.len());
+            bytes.extend_from_slice(&self.unread[..more]);
+            self.unread.advance(more);
         }
         Ok(())
     }
 }
 
-fn too_slow() -> Status {
-    let words = format!(
+fn receive_timeout() -> Status {
+    let message = format!(
         "a message did not arrive within {} s, and was not executed: send smaller ones",
-        ARRIVAL_TIME_MAX.as_secs()
+        LARGE_MESSAGE_TIMEOUT.as_secs()
     );
-    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words).into()
+    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message).into()
 }
 
 /// Frames the message that `encode` appends. `capacity` is the message's expected size.
-pub(crate) fn framed(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + capacity);
-    bytes.resize(HEAD_BYTES, 0);
+pub(crate) fn encode_frame(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + capacity);
+    bytes.resize(HEADER_BYTES, 0);
     encode(&mut bytes);
-    let len = u32::try_from(bytes.len() - HEAD_BYTES).expect("answers are far below 4 GiB");
-    bytes[1..HEAD_BYTES].copy_from_slice(&len.to_be_bytes());
+    let len = u32::try_from(bytes.len() - HEADER_BYTES).expect("answers are far below 4 GiB");
+    bytes[1..HEADER_BYTES].copy_from_slice(&len.to_be_bytes());
     bytes.into()
 }
 
@@ -161,15 +171,15 @@ pub(crate) fn framed(capacity: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Byte
 pub(crate) fn respond(
     messages: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
 ) -> Response<Body> {
-    let mut response = Response::new(Body::new(Outgoing(Some(messages))));
+    let mut response = Response::new(Body::new(ResponseBody(Some(messages))));
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response
 }
 
 /// A body that yields the messages and then the status trailers. Holds `None` once finished.
-struct Outgoing<S>(Option<S>);
+struct ResponseBody<S>(Option<S>);
 
-impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for Outgoing<S> {
+impl<S: Stream<Item = Result<Bytes, Status>> + Unpin> http_body::Body for ResponseBody<S> {
     type Data = Bytes;
     type Error = Status;
 
@@ -203,29 +213,34 @@ mod tests {
     use super::*;
 
     fn framed(message: &impl Message) -> Bytes {
-        super::framed(0, |out| message.encode_raw(out))
+        super::encode_frame(0, |out| message.encode_raw(out))
     }
 
-    const LARGEST: usize = 1 << 20;
+    const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
     /// Returns a reader that receives `bytes` in chunks. The request stays open unless `ends`.
-    fn sent(room: &Arc<RequestRoom>, bytes: &[u8], piece_bytes: usize, ends: bool) -> Incoming {
+    fn chunked_request(
+        budget: &Arc<RequestMemory>,
+        bytes: &[u8],
+        piece_bytes: usize,
+        ends: bool,
+    ) -> MessageReader {
         let pieces: Vec<_> = bytes.chunks(piece_bytes).map(<[u8]>::to_vec).collect();
         let pieces = stream::iter(pieces).chain(stream::pending().take(usize::from(!ends)));
         let body = axum::body::Body::from_stream(pieces.map(Ok::<_, Infallible>));
-        Incoming::new(Body::new(body), LARGEST, Arc::clone(room), 0)
+        MessageReader::new(Body::new(body), MESSAGE_BYTES_MAX, Arc::clone(budget), 0)
     }
 
-    fn room() -> Arc<RequestRoom> {
-        Arc::new(RequestRoom::new(0, LARGEST))
+    fn budget() -> Arc<RequestMemory> {
+        Arc::new(RequestMemory::new(0, MESSAGE_BYTES_MAX))
     }
 
     #[tokio::test]
-    async fn messages_arrive_whole_however_they_are_cut() {
-        let texts = ["first".to_owned(), String::new(), "x".repeat(SMALL_BYTES)];
+    async fn messages_are_reassembled_from_any_chunk_size() {
+        let texts = ["first".to_owned(), String::new(), "x".repeat(SMALL_REQUEST_BYTES)];
         let bytes = texts.iter().map(framed).collect::<Vec<_>>().concat();
         for piece_bytes in [1, 4, 7, 1_000, bytes.len()] {
-            let mut incoming = sent(&room(), &bytes, piece_bytes, true);
+            let mut incoming = chunked_request(&budget(), &bytes, piece_bytes, true);
             for text in &texts {
                 let message = incoming.next().await.unwrap().unwrap().into_message();
                 assert_eq!(String::decode(message).unwrap(), *text);
@@ -235,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_one_whole_message_is_refused() {
+    async fn malformed_unary_request_is_rejected() {
         for (bytes, ends, code) in [
             (&[0, 0, 0][..], true, Code::Internal),
             (&[0, 0, 0, 0, 2, 8], true, Code::Internal),
@@ -244,27 +259,32 @@ mod tests {
             (&[0, 0, 16, 0, 0], false, Code::DeadlineExceeded),
             (&[0; 10], true, Code::InvalidArgument),
         ] {
-            let refused = sent(&room(), bytes, 100, ends).only().await.err();
+            let refused = chunked_request(&budget(), bytes, 100, ends).read_single().await.err();
             assert_eq!(refused.map(|status| status.code()), Some(code), "{bytes:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_message_holds_room_while_a_part_of_it_lives_and_an_idle_stream_none() {
-        let room = room();
-        let large = framed(&"x".repeat(LARGEST - 4));
+    async fn memory_stays_reserved_only_while_message_is_referenced() {
+        let budget = budget();
+        let large = framed(&"x".repeat(MESSAGE_BYTES_MAX - 4));
         let mut streams = Vec::new();
         let mut parts = Vec::new();
         let refusal = loop {
-            streams.push(sent(&room, &large, 16_384, false));
+            streams.push(chunked_request(&budget, &large, 16_384, false));
             match streams.last_mut().unwrap().next().await {
                 Ok(message) => parts.push(message.unwrap().into_message().slice(..1)),
                 Err(refusal) => break refusal,
             }
         };
         assert_eq!((parts.len(), refusal.code()), (8, Code::ResourceExhausted));
-        assert!(sent(&room, &framed(&"small".to_owned()), 100, true).only().await.is_ok());
+        assert!(
+            chunked_request(&budget, &framed(&"small".to_owned()), 100, true)
+                .read_single()
+                .await
+                .is_ok()
+        );
         parts.pop();
-        assert!(sent(&room, &large, 16_384, true).only().await.is_ok());
+        assert!(chunked_request(&budget, &large, 16_384, true).read_single().await.is_ok());
     }
 }

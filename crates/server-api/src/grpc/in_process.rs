@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jeton_server_base::access;
 pub use jeton_server_base::calls::ResponseFuture;
 use jeton_wire::Failure;
-use jeton_wire::rpc::client::Calls;
+use jeton_wire::rpc::client::RpcClient;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -18,9 +18,9 @@ use tonic::server::NamedService;
 
 /// A service of this process, called without a connection.
 #[derive(Clone)]
-pub struct LocalService(Arc<Called>);
+pub struct LocalService(Arc<Handler>);
 
-type Called = dyn Fn(http::Request<Body>) -> ResponseFuture + Send + Sync;
+type Handler = dyn Fn(http::Request<Body>) -> ResponseFuture + Send + Sync;
 
 impl LocalService {
     /// Wraps a generated service. Also returns its name.
@@ -34,12 +34,12 @@ impl LocalService {
 
     /// Wraps a function.
     pub fn from_fn(
-        answer: impl Fn(http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
+        handler: impl Fn(http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
-        Self(Arc::new(answer))
+        Self(Arc::new(handler))
     }
 
-    pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
+    pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
         (self.0)(request)
     }
 
@@ -49,7 +49,7 @@ impl LocalService {
         let caller = access::caller(request);
         Self::from_fn(move |mut request| {
             request.extensions_mut().insert(Arc::clone(&caller));
-            service.answer(request)
+            service.handle(request)
         })
     }
 
@@ -62,9 +62,9 @@ impl LocalService {
     ) -> Result<Bytes, Failure> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(deadline.saturating_duration_since(Instant::now()));
-        let calls = Calls::new(self).max_decoding_message_size(usize::MAX);
-        let answered = calls.send(path.clone(), request).await;
-        Ok(answered.map_err(|status| Failure::from(&status))?.into_inner())
+        let calls = RpcClient::new(self).max_decoding_message_size(usize::MAX);
+        let response = calls.send(path.clone(), request).await;
+        Ok(response.map_err(|status| Failure::from(&status))?.into_inner())
     }
 }
 
@@ -78,6 +78,6 @@ impl Service<http::Request<Body>> for LocalService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        self.answer(request)
+        self.handle(request)
     }
 }

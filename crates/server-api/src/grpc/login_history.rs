@@ -11,7 +11,7 @@ use jeton_core::read;
 use jeton_core::reply::Refusal;
 use jeton_core::text::hex;
 use jeton_server_base::audit;
-use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::failures::state_unreadable;
 use jeton_server_base::calls::{local_state, relay};
 use jeton_server_base::logins::history::EVENTS_MAX;
 use jeton_server_base::services::Services;
@@ -25,87 +25,93 @@ use tokio::time::{Instant, timeout};
 use super::method_table::{Call, MethodResult};
 
 /// Timeout of a history query to any member, including this node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const HISTORY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn get_login_history(
     call: Call<v1::GetLoginHistoryRequest>,
 ) -> MethodResult<v1::GetLoginHistoryResponse> {
-    let tenant = check::tenant(&call.asked.tenant)?;
-    let whose = check::required("whose", call.asked.whose.clone())?;
+    let tenant = check::tenant(&call.request.tenant)?;
+    let selector = check::required("whose", call.request.whose.clone())?;
     let node = &call.services.node;
-    let now = local_state::catch_up(node, call.until).await?;
+    let now = local_state::catch_up(node, call.deadline).await?;
     if local_state::read_state(node, |rows, _| read::was_deleted(rows, &tenant))? {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
     // Once a login's row is removed, its subject is unknown, so its history can't be found.
-    let known = |family: FamilyId| {
-        let asked = node.ask(|rows, _| read::past_family(rows, now, &tenant, family));
-        match asked.map_err(|error| unreadable(&error))? {
+    let find_family = |family: FamilyId| {
+        let result = node.query(|rows, _| read::past_family(rows, now, &tenant, family));
+        match result.map_err(|error| state_unreadable(&error))? {
             Ok(view) => Ok(Some(view)),
             Err(Refusal::NotFound) => Ok(None),
             Err(refused) => Err(refusal::failure(refused)),
         }
     };
-    let subject = match &whose {
+    let subject = match &selector {
         Whose::Reuses(_) => {
-            let mut all = of_all(&call.services, &tenant, subject_of(&whose)?, call.until).await;
-            all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
-            all.events.iter_mut().for_each(|event| event.family_id.clear());
-            return Ok(all);
+            let mut merged = query_all_members(
+                &call.services,
+                &tenant,
+                parse_subject(&selector)?,
+                call.deadline,
+            )
+            .await;
+            merged.events.drain(..merged.events.len().saturating_sub(EVENTS_MAX));
+            merged.events.iter_mut().for_each(|event| event.family_id.clear());
+            return Ok(merged);
         }
-        Whose::Subject(_) => subject_of(&whose)?,
-        Whose::FamilyId(family) => known(check::family("family_id", family)?)?.map(|it| it.subject),
+        Whose::Subject(_) => parse_subject(&selector)?,
+        Whose::FamilyId(family) => {
+            find_family(check::family("family_id", family)?)?.map(|view| view.subject)
+        }
         Whose::Session(session) => {
             let session = SessionId::new(session)
                 .map_err(|error| Violation::new("session", error.to_string()))?;
-            local_state::read_state(node, |rows, _| {
-                read::subject_of_session(rows, &tenant, &session)
-            })?
+            local_state::read_state(node, |rows, _| read::session_subject(rows, &tenant, &session))?
         }
     };
     let Some(subject) = subject else { return Ok(v1::GetLoginHistoryResponse::default()) };
-    let mut all = of_all(&call.services, &tenant, Some(subject), call.until).await;
-    all.events.retain(|event| match &whose {
+    let mut merged = query_all_members(&call.services, &tenant, Some(subject), call.deadline).await;
+    merged.events.retain(|event| match &selector {
         Whose::Subject(_) | Whose::Reuses(_) => true,
         Whose::FamilyId(family) => event.family_id == *family,
         Whose::Session(session) => event.session == *session,
     });
-    all.events.drain(..all.events.len().saturating_sub(EVENTS_MAX));
-    let families: BTreeSet<_> = all.events.iter().map(|event| event.family_id.clone()).collect();
+    merged.events.drain(..merged.events.len().saturating_sub(EVENTS_MAX));
+    let families: BTreeSet<_> = merged.events.iter().map(|event| event.family_id.clone()).collect();
     for family in families {
-        if let Some(mut view) = known(check::family("family_id", &family)?)? {
+        if let Some(mut view) = find_family(check::family("family_id", &family)?)? {
             view.payload = Bytes::new();
             view.attributes = Vec::new();
-            all.logins.push(token::family::encode(view)?);
+            merged.logins.push(token::family::encode(view)?);
         }
     }
-    Ok(all)
+    Ok(merged)
 }
 
 /// Returns the subject to query, or `None` to query the reuse events of all subjects.
-fn subject_of(whose: &Whose) -> Result<Option<SubjectId>, Failure> {
-    let wrong = |field, why: &str| Err(Violation::new(field, why.to_owned()).into());
-    match whose {
+fn parse_subject(selector: &Whose) -> Result<Option<SubjectId>, Failure> {
+    let invalid = |field, reason: &str| Err(Violation::new(field, reason.to_owned()).into());
+    match selector {
         Whose::Subject(subject) => match SubjectId::new(subject) {
             Ok(subject) => Ok(Some(subject)),
-            Err(error) => wrong("subject", &error.to_string()),
+            Err(error) => invalid("subject", &error.to_string()),
         },
         Whose::Reuses(true) => Ok(None),
-        Whose::Reuses(false) => wrong("reuses", "is false: ask for a subject, session or family"),
-        Whose::Session(_) | Whose::FamilyId(_) => wrong("whose", "names no subject"),
+        Whose::Reuses(false) => invalid("reuses", "is false: ask for a subject, session or family"),
+        Whose::Session(_) | Whose::FamilyId(_) => invalid("whose", "names no subject"),
     }
 }
 
 /// Exports a subject's login events as JSON rows.
-pub(super) async fn exported(
+pub(super) async fn export_events(
     services: &Services,
     tenant: &TenantId,
     subject: SubjectId,
-    until: Instant,
+    deadline: Instant,
 ) -> impl Iterator<Item = v1::KeptRow> {
-    let all = of_all(services, tenant, Some(subject), until).await;
-    all.events.into_iter().filter_map(|event| {
-        let mut row = audit::shown("jeton.v1.LoginEvent", &event.encode_to_vec())?;
+    let merged = query_all_members(services, tenant, Some(subject), deadline).await;
+    merged.events.into_iter().filter_map(|event| {
+        let mut row = audit::message_to_json("jeton.v1.LoginEvent", &event.encode_to_vec())?;
         row.as_object_mut()?.remove("familyId");
         row["kind"] = "login_event".into();
         row["family"] = hex::encode(&event.family_id).into();
@@ -114,54 +120,59 @@ pub(super) async fn exported(
 }
 
 /// Queries all members, and merges their events.
-pub(super) async fn of_all(
+pub(super) async fn query_all_members(
     services: &Services,
     tenant: &TenantId,
     subject: Option<SubjectId>,
-    until: Instant,
+    deadline: Instant,
 ) -> v1::GetLoginHistoryResponse {
-    let until = until.min(Instant::now() + PATIENCE);
-    let asked = v1::GetLoginHistoryRequest {
+    let deadline = deadline.min(Instant::now() + HISTORY_QUERY_TIMEOUT);
+    let request = v1::GetLoginHistoryRequest {
         tenant: tenant.to_string(),
         whose: Some(match &subject {
             Some(subject) => Whose::Subject(subject.to_string()),
             None => Whose::Reuses(true),
         }),
     };
-    let own = own(services, tenant.clone(), subject);
-    let (mut all, others) = join(own, relay::ask_others(&services.node, &asked, until)).await;
+    let local = query_local(services, tenant.clone(), subject);
+    let (mut merged, others) =
+        join(local, relay::call_other_members(&services.node, &request, deadline)).await;
     for (node_id, part) in others {
         let part = part.unwrap_or_default();
-        all.events.extend(part.events);
+        merged.events.extend(part.events);
         let member = part.members.into_iter().next();
-        all.members.push(member.unwrap_or(v1::MemberHistory { node_id, ..Default::default() }));
+        merged.members.push(member.unwrap_or(v1::MemberHistory { node_id, ..Default::default() }));
     }
-    all.members.sort_by_key(|member| member.node_id);
+    merged.members.sort_by_key(|member| member.node_id);
     // All members have the same events, except for those that they have missed.
-    all.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
-    all.events.dedup();
+    merged.events.sort_by_cached_key(|event| (event.position, event.encode_to_vec()));
+    merged.events.dedup();
     // Release 0.2.0 omits the family from tenant-wide reuse events. Drop those duplicates.
-    let with_family = all.events.iter().filter(|event| !event.family_id.is_empty());
+    let with_family = merged.events.iter().filter(|event| !event.family_id.is_empty());
     let with_family: BTreeSet<u64> = with_family.map(|event| event.position).collect();
-    all.events.retain(|it| !it.family_id.is_empty() || !with_family.contains(&it.position));
-    all
+    merged
+        .events
+        .retain(|event| !event.family_id.is_empty() || !with_family.contains(&event.position));
+    merged
 }
 
 /// Serves another member's query for this node's history.
-pub async fn part(services: &Services, message: Bytes) -> Result<Bytes, Failure> {
-    let asked: v1::GetLoginHistoryRequest = decode_message(message)?;
-    let subject = subject_of(&check::required("whose", asked.whose)?)?;
-    let part = own(services, check::tenant(&asked.tenant)?, subject).await;
+pub async fn serve_member_query(services: &Services, message: Bytes) -> Result<Bytes, Failure> {
+    let request: v1::GetLoginHistoryRequest = decode_message(message)?;
+    let subject = parse_subject(&check::required("whose", request.whose)?)?;
+    let part = query_local(services, check::tenant(&request.tenant)?, subject).await;
     Ok(part.encode_to_vec().into())
 }
 
-async fn own(
+async fn query_local(
     services: &Services,
     tenant: TenantId,
     subject: Option<SubjectId>,
 ) -> v1::GetLoginHistoryResponse {
     let found = match &services.history {
-        Some(history) => timeout(PATIENCE, history.find((tenant, subject))).await.ok().flatten(),
+        Some(history) => {
+            timeout(HISTORY_QUERY_TIMEOUT, history.find((tenant, subject))).await.ok().flatten()
+        }
         None => None,
     };
     let found = found.unwrap_or_default();

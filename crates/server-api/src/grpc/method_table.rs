@@ -12,15 +12,15 @@ use jeton_core::command::Operation;
 use jeton_core::ids::TenantId;
 use jeton_core::machine::Meta;
 use jeton_core::tables::TablesError;
-use jeton_server_base::access::{self, CATCH_UP, Caller};
+use jeton_server_base::access::{self, CATCH_UP_TIMEOUT, Caller};
 use jeton_server_base::admission::{Action, Permit};
 use jeton_server_base::calls::{deadline, local_state, relay};
 use jeton_server_base::services::Services;
 use jeton_storage::state::View;
 use jeton_wire::codec::decode_message;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::Answering;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc;
+use jeton_wire::rpc::client::UnaryRequest;
 use jeton_wire::rpc::server::{Limits, unknown_method};
 use jeton_wire::{Failure, check};
 use prost::{Message, Name};
@@ -32,41 +32,42 @@ use tonic::{Request, Response, Status};
 use super::in_process::{LocalService, ResponseFuture};
 
 /// Methods that never wait. Their callers need no deadline.
-const AT_ONCE: [&str; 3] =
+const NON_BLOCKING_METHODS: [&str; 3] =
     [pb::GetStatusRequest::PATH, pb::InitClusterRequest::PATH, pb::WhoAmIRequest::PATH];
 
 /// Name prefixes of read-only methods. Any other method counts as a write.
-const READING_VERBS: [&str; 6] = ["/Get", "/List", "/Find", "/Read", "/Export", "/CheckAudit"];
+const READ_METHOD_PREFIXES: [&str; 6] =
+    ["/Get", "/List", "/Find", "/Read", "/Export", "/CheckAudit"];
 
 /// The result of a method.
 pub type MethodResult<R> = Result<R, Failure>;
 
 /// The response messages of a server-streaming method.
-pub(crate) type Parts<R> = BoxStream<'static, Result<R, Status>>;
+pub(crate) type ResponseStream<R> = BoxStream<'static, Result<R, Status>>;
 
 /// An admitted call: the decoded request and its context.
 pub struct Call<Q> {
-    pub asked: Q,
+    pub request: Q,
     pub services: Arc<Services>,
     pub(crate) caller: Arc<Caller>,
     pub permit: Permit,
     /// The deadline for the response.
-    pub until: Instant,
+    pub deadline: Instant,
 }
 
-impl<Q: Asks> Call<Q> {
+impl<Q: UnaryRequest> Call<Q> {
     /// Updates a versioned resource, and returns its new version.
     pub async fn change(&self, operation: Operation) -> Result<u64, Failure> {
-        self.permit.change(&self.services.node, operation, self.until).await
+        self.permit.execute_versioned(&self.services.node, operation, self.deadline).await
     }
 
     /// Reads the state after a read barrier.
     pub async fn read_rows<T>(
         &self,
-        look: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
+        query: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
     ) -> Result<T, Failure> {
-        local_state::catch_up(&self.services.node, self.until).await?;
-        local_state::read_state(&self.services.node, look)
+        local_state::catch_up(&self.services.node, self.deadline).await?;
+        local_state::read_state(&self.services.node, query)
     }
 }
 
@@ -87,65 +88,71 @@ impl MethodTable {
     }
 
     /// Adds the methods of a service.
-    pub fn of(self, service: impl FnOnce(Self) -> Self) -> Self {
+    pub fn register(self, service: impl FnOnce(Self) -> Self) -> Self {
         service(self)
     }
 
     /// Adds a unary method that is not scoped to a tenant, or is only for operators.
-    pub fn method<Q, A>(self, answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static) -> Self
+    pub fn method<Q, A>(
+        self,
+        handler: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,
+    ) -> Self
     where
-        Q: Asks + Name + Default + 'static,
+        Q: UnaryRequest + Name + Default + 'static,
         A: Future<Output = MethodResult<Q::Response>> + Send + 'static,
     {
-        self.method_in_tenant(|_| None, answer)
+        self.method_in_tenant(|_| None, handler)
     }
 
     /// Adds a unary method that needs a permission in the tenant that its request names.
     pub fn method_in_tenant<Q, A>(
         self,
         tenant: fn(&Q) -> Option<&str>,
-        answer: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,
+        handler: impl Fn(Call<Q>) -> A + Clone + Send + Sync + 'static,
     ) -> Self
     where
-        Q: Asks + Name + Default + 'static,
+        Q: UnaryRequest + Name + Default + 'static,
         A: Future<Output = MethodResult<Q::Response>> + Send + 'static,
     {
         let limits = self.limits;
-        self.add(Q::PATH, move |services, request| {
-            let answer = answer.clone();
-            let method = move |request: Request<Bytes>| -> Answering<Bytes> {
+        self.add(Q::PATH, move |services, http_request| {
+            let handler = handler.clone();
+            let method = move |grpc_request: Request<Bytes>| -> rpc::ResponseFuture<Bytes> {
                 Box::pin(async move {
-                    let asked: Q = decode_message(request.get_ref().clone())?;
-                    let response = match begin(&services, Q::PATH, tenant(&asked), request).await? {
-                        Begun::Relayed(response) => response,
-                        Begun::Admitted { caller, permit, until } => {
-                            let call = Call { asked, services, caller, permit, until };
-                            answer(call).await?.encode_to_vec().into()
-                        }
-                    };
+                    let request: Q = decode_message(grpc_request.get_ref().clone())?;
+                    let response =
+                        match admit_or_relay(&services, Q::PATH, tenant(&request), grpc_request)
+                            .await?
+                        {
+                            CallDisposition::Relayed(response) => response,
+                            CallDisposition::Admitted { caller, permit, deadline } => {
+                                let call = Call { request, services, caller, permit, deadline };
+                                handler(call).await?.encode_to_vec().into()
+                            }
+                        };
                     Ok(Response::new(response))
                 })
             };
-            limits.bytes(request, Box::new(method))
+            limits.unary_bytes(http_request, Box::new(method))
         })
     }
 
     /// Adds a method that returns a stream. The stream ends when the server closes.
-    pub(crate) fn stream<Q, R, A>(self, path: &'static str, answer: fn(Call<Q>) -> A) -> Self
+    pub(crate) fn stream<Q, R, A>(self, path: &'static str, handler: fn(Call<Q>) -> A) -> Self
     where
         Q: Message + Name + Default + 'static,
         R: Message + 'static,
-        A: Future<Output = MethodResult<Parts<R>>> + Send + 'static,
+        A: Future<Output = MethodResult<ResponseStream<R>>> + Send + 'static,
     {
         let limits = self.limits;
-        self.add(path, move |services, request| {
-            limits.server_streaming(request, move |request: Request<Q>| async move {
-                let (_, extensions, asked) = request.into_parts();
+        self.add(path, move |services, http_request| {
+            limits.server_streaming(http_request, move |grpc_request: Request<Q>| async move {
+                let (_, extensions, request) = grpc_request.into_parts();
                 let caller = access::caller(&extensions);
                 let mut closing = services.closing.clone();
                 let permit = admit(&services, &caller, None, path).await?;
-                let call = Call { asked, services, caller, permit, until: Instant::now() };
-                let parts = answer(call).await?;
+                let call = Call { request, services, caller, permit, deadline: Instant::now() };
+                let parts = handler(call).await?;
                 Ok(Response::new(parts.take_until(async move {
                     // Also end the stream if the shutdown sender was dropped.
                     let _ = closing.wait_for(|closing| *closing).await;
@@ -154,56 +161,62 @@ impl MethodTable {
         })
     }
 
-    fn add<F>(mut self, path: &'static str, answer: F) -> Self
+    fn add<F>(mut self, path: &'static str, handler: F) -> Self
     where
         F: Fn(Arc<Services>, http::Request<Body>) -> ResponseFuture + Send + Sync + 'static,
     {
         let services = Arc::clone(&self.services);
-        let answer = move |request| answer(Arc::clone(&services), request);
-        self.by_path.insert(path, LocalService::from_fn(answer));
+        let handler = move |request| handler(Arc::clone(&services), request);
+        self.by_path.insert(path, LocalService::from_fn(handler));
         self
     }
 
     /// Converts the table into gRPC services, paired with their names.
     pub fn services(self) -> Vec<(&'static str, LocalService)> {
         let names: Vec<_> = self.by_path.keys().filter_map(|path| path.split('/').nth(1)).collect();
-        let all =
+        let router =
             LocalService::from_fn(move |request| match self.by_path.get(request.uri().path()) {
-                Some(method) => method.answer(request),
+                Some(method) => method.handle(request),
                 None => unknown_method(),
             });
-        names.into_iter().map(|name| (name, all.clone())).collect()
+        names.into_iter().map(|name| (name, router.clone())).collect()
     }
 }
 
 /// How a unary call is served after its admission.
-enum Begun {
+enum CallDisposition {
     /// This node handles the call.
-    Admitted { caller: Arc<Caller>, permit: Permit, until: Instant },
+    Admitted { caller: Arc<Caller>, permit: Permit, deadline: Instant },
     /// The leader has handled the call. Contains the encoded response.
     Relayed(Bytes),
 }
 
 /// Computes the deadline, admits the call, and relays it to the leader if needed. Not generic, so
 /// that it is compiled only once.
-fn begin<'a>(
+fn admit_or_relay<'a>(
     services: &'a Services,
     path: &'static str,
     tenant: Option<&'a str>,
     request: Request<Bytes>,
-) -> BoxFuture<'a, Result<Begun, Status>> {
+) -> BoxFuture<'a, Result<CallDisposition, Status>> {
     Box::pin(async move {
         let (metadata, extensions, message) = request.into_parts();
         let now = Instant::now();
-        let until = if AT_ONCE.contains(&path) { now } else { deadline::of_unary(&metadata, now)? };
+        let deadline = if NON_BLOCKING_METHODS.contains(&path) {
+            now
+        } else {
+            deadline::from_metadata(&metadata, now)?
+        };
         let tenant = tenant.map(check::tenant).transpose().map_err(Failure::from)?;
         let caller = access::caller(&extensions);
         let permit = admit(services, &caller, tenant.as_ref(), path).await?;
-        let reads = AT_ONCE.contains(&path) || READING_VERBS.iter().any(|verb| path.contains(verb));
-        let until = if reads { until } else { deadline::of_write(&services.node, now, until)? };
-        Ok(match relay::call(&services.node, path, &message, until).await {
-            Some(response) => Begun::Relayed(response?),
-            None => Begun::Admitted { caller, permit, until },
+        let is_read = NON_BLOCKING_METHODS.contains(&path)
+            || READ_METHOD_PREFIXES.iter().any(|verb| path.contains(verb));
+        let deadline =
+            if is_read { deadline } else { deadline::for_write(&services.node, now, deadline)? };
+        Ok(match relay::relay_if_lagging(&services.node, path, &message, deadline).await {
+            Some(response) => CallDisposition::Relayed(response?),
+            None => CallDisposition::Admitted { caller, permit, deadline },
         })
     })
 }
@@ -216,6 +229,6 @@ pub(crate) fn admit<'a>(
     path: &'static str,
 ) -> BoxFuture<'a, Result<Permit, Failure>> {
     let action = Action::method(path);
-    let until = Instant::now() + CATCH_UP;
-    Box::pin(services.admission.admit_after_catch_up(caller, tenant, action, until))
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    Box::pin(services.admission.admit_after_catch_up(caller, tenant, action, deadline))
 }

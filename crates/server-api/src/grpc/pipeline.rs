@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use jeton_server_base::operations::dispatcher::Dispatcher;
 use jeton_server_base::operations::response_queue::ResponseQueue;
-use jeton_server_base::resources::accounts::Holding;
+use jeton_server_base::resources::accounts::UsageGuard;
 use jeton_wire::pb::v1;
 use jeton_wire::pipeline;
 use jeton_wire::rpc::server::unknown_method;
@@ -27,37 +27,37 @@ use tonic::body::Body;
 use tonic::codegen::http::Request;
 
 use super::in_process::{LocalService, ResponseFuture};
-use crate::grpc::frames::{self, Incoming};
-use crate::request_room::RequestRoom;
+use crate::grpc::frames::{self, MessageReader};
+use crate::request_memory::RequestMemory;
 
 /// The path of the service's only method.
 pub(crate) const PIPELINE: &str = "/jeton.v1.PipelineService/Pipeline";
 /// Maximum number of operations or results per message.
 const OPERATIONS_MAX: usize = 1_024;
 /// Number of operations dispatched between checks of the response queue's capacity.
-const AT_ONCE: usize = 256;
+const DISPATCH_CHUNK_SIZE: usize = 256;
 /// Approximate maximum of bytes of results in one message. A larger result is sent alone.
 const RESULT_BYTES_MAX: usize = 1024 * 1024;
 /// Messages buffered for the transport. Results that complete meanwhile share the next message.
-const MESSAGES_WAITING: usize = 2;
+const RESPONSE_CHANNEL_CAPACITY: usize = 2;
 /// The tag and the length that precede each result in a message.
-const FIELD_HEAD_BYTES_MAX: usize = 6;
+const FIELD_HEADER_BYTES_MAX: usize = 6;
 
 /// The service that takes many operations in one stream.
 pub struct Pipelines {
     pub dispatcher: Arc<Dispatcher>,
     pub outstanding_max: usize,
     pub message_bytes_max: usize,
-    pub room: Arc<RequestRoom>,
+    pub memory_budget: Arc<RequestMemory>,
 }
 
 /// A message queued for the transport, with its memory charge.
-type Waiting = (Result<Bytes, Status>, Holding);
-type Outgoing = mpsc::Sender<Waiting>;
+type QueuedMessage = (Result<Bytes, Status>, UsageGuard);
+type ResponseSender = mpsc::Sender<QueuedMessage>;
 
 impl Pipelines {
     /// Returns the gRPC service and its name.
-    pub fn named(self) -> (&'static str, LocalService) {
+    pub fn into_service(self) -> (&'static str, LocalService) {
         ("jeton.v1.PipelineService", LocalService::from_fn(move |request| self.open(request)))
     }
 
@@ -67,25 +67,34 @@ impl Pipelines {
         }
         let queue = self.dispatcher.queue(self.outstanding_max, request.extensions());
         let body = request.into_body();
-        let room = Arc::clone(&self.room);
-        let incoming = Incoming::new(body, self.message_bytes_max, room, queue.who.number());
-        let (outgoing, responses) = mpsc::channel(MESSAGES_WAITING);
-        tokio::spawn(read(self.dispatcher.clone(), incoming, queue.clone()));
-        tokio::spawn(write(self.dispatcher.clone(), queue, outgoing));
-        let response = frames::respond(ReceiverStream::new(responses).map(|(it, _)| it));
+        let memory_budget = Arc::clone(&self.memory_budget);
+        let incoming = MessageReader::new(
+            body,
+            self.message_bytes_max,
+            memory_budget,
+            queue.requester.caller_id(),
+        );
+        let (outgoing, responses) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
+        tokio::spawn(read_requests(self.dispatcher.clone(), incoming, queue.clone()));
+        tokio::spawn(write_responses(self.dispatcher.clone(), queue, outgoing));
+        let response = frames::respond(ReceiverStream::new(responses).map(|(message, _)| message));
         Box::pin(async { Ok(response) })
     }
 }
 
-async fn next_request(incoming: &mut Incoming) -> Result<Option<v1::PipelineRequest>, Status> {
+async fn next_request(incoming: &mut MessageReader) -> Result<Option<v1::PipelineRequest>, Status> {
     let message = incoming.next().await?;
     Ok(message.map(|framed| pipeline::decode_request(framed.into_message())).transpose()?)
 }
 
-async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<ResponseQueue>) {
+async fn read_requests(
+    dispatcher: Arc<Dispatcher>,
+    mut incoming: MessageReader,
+    queue: Arc<ResponseQueue>,
+) {
     let mut closing = dispatcher.services().closing.clone();
-    let end = loop {
-        if !queue.room().await {
+    let final_status = loop {
+        if !queue.wait_for_capacity().await {
             break None;
         }
         let message = tokio::select! {
@@ -95,35 +104,41 @@ async fn read(dispatcher: Arc<Dispatcher>, mut incoming: Incoming, queue: Arc<Re
         };
         match message {
             Ok(Some(message)) if message.operations.len() > OPERATIONS_MAX => {
-                break Some(too_many(message.operations.len()).into());
+                break Some(too_many_operations(message.operations.len()).into());
             }
             Ok(Some(message)) => {
                 let received = Instant::now();
-                let take = |operations: Vec<_>| {
-                    queue.who().forget();
+                let dispatch = |operations: Vec<_>| {
+                    queue.requesting_caller().invalidate_identity();
                     // The headers of the stream belong to the call that opened it.
                     queue.traced.begin(&operations, received, None);
-                    dispatcher.take(operations, received, &queue);
+                    dispatcher.dispatch(operations, received, &queue);
                 };
                 let mut operations = message.operations;
                 // Most messages are small enough to be accepted as a whole.
-                while operations.len() > AT_ONCE {
-                    let rest = operations.split_off(AT_ONCE);
-                    take(std::mem::replace(&mut operations, rest));
+                while operations.len() > DISPATCH_CHUNK_SIZE {
+                    let rest = operations.split_off(DISPATCH_CHUNK_SIZE);
+                    dispatch(std::mem::replace(&mut operations, rest));
                     yield_now().await;
-                    queue.room().await;
+                    queue.wait_for_capacity().await;
                 }
-                take(operations);
+                dispatch(operations);
             }
             Ok(None) => break None,
             Err(status) => break Some(status),
         }
     };
-    end.iter().for_each(|status| dispatcher.services().metrics.over_limit.count_status(status));
-    queue.close(end);
+    final_status
+        .iter()
+        .for_each(|status| dispatcher.services().metrics.over_limit.count_status(status));
+    queue.close(final_status);
 }
 
-async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing: Outgoing) {
+async fn write_responses(
+    dispatcher: Arc<Dispatcher>,
+    queue: Arc<ResponseQueue>,
+    outgoing: ResponseSender,
+) {
     loop {
         let ready = tokio::select! {
             biased;
@@ -131,46 +146,46 @@ async fn write(dispatcher: Arc<Dispatcher>, queue: Arc<ResponseQueue>, outgoing:
             ready = queue.next() => ready,
         };
         let Some(mut ready) = ready else {
-            if let Some(end) = queue.take_end() {
+            if let Some(final_status) = queue.take_final_status() {
                 // The caller may have disconnected.
-                let _ = outgoing.send((Err(end), queue.unread.hold(0))).await;
+                let _ = outgoing.send((Err(final_status), queue.unread.hold(0))).await;
             }
             break;
         };
-        let mut room = std::mem::take(&mut ready.room);
+        let mut reservation = std::mem::take(&mut ready.memory);
         let mut results = dispatcher.results(ready, &queue).into_iter().peekable();
         while results.peek().is_some() {
-            let (results, bytes) = message_of(&mut results);
-            let capacity = bytes + results.len() * FIELD_HEAD_BYTES_MAX;
+            let (results, bytes) = take_result_batch(&mut results);
+            let capacity = bytes + results.len() * FIELD_HEADER_BYTES_MAX;
             let response = v1::PipelineResponse { results };
             let message =
-                Ok(frames::framed(capacity, |out| pipeline::encode_response(&response, out)));
+                Ok(frames::encode_frame(capacity, |out| pipeline::encode_response(&response, out)));
             drop(response);
-            let held = room.bytes(&queue.unread).part(bytes);
-            if outgoing.send((message, held)).await.is_err() {
+            let charge = reservation.bytes(&queue.unread).split_off(bytes);
+            if outgoing.send((message, charge)).await.is_err() {
                 queue.abandon();
                 return;
             }
         }
-        drop(room);
+        drop(reservation);
     }
     queue.abandon();
 }
 
 /// Takes as many results as fit into one message, at least one. Also returns their approximate
 /// size.
-fn message_of(
+fn take_result_batch(
     results: &mut Peekable<impl Iterator<Item = v1::OperationResult>>,
 ) -> (Vec<v1::OperationResult>, usize) {
     let mut message = Vec::new();
     let mut bytes = 0;
     while message.len() < OPERATIONS_MAX {
         let Some(next) = results.peek() else { break };
-        let more = pipeline::result_len(next);
-        if bytes + more > RESULT_BYTES_MAX && !message.is_empty() {
+        let next_bytes = pipeline::result_len(next);
+        if bytes + next_bytes > RESULT_BYTES_MAX && !message.is_empty() {
             break;
         }
-        bytes += more;
+        bytes += next_bytes;
         message.extend(results.next());
     }
     (message, bytes)
@@ -178,7 +193,7 @@ fn message_of(
 
 /// The failure for a message with too many operations. None of them was executed, and earlier
 /// messages are still answered.
-fn too_many(len: usize) -> Failure {
+fn too_many_operations(len: usize) -> Failure {
     let problem = format!("has {len} entries: the limit is {OPERATIONS_MAX}; send more messages");
     Violation::new("operations", problem).into()
 }
@@ -198,13 +213,13 @@ mod tests {
         let mut results = results.into_iter().peekable();
         let mut sizes = Vec::new();
         while results.peek().is_some() {
-            sizes.push(message_of(&mut results).0.len());
+            sizes.push(take_result_batch(&mut results).0.len());
         }
         sizes
     }
 
     #[test]
-    fn results_share_messages_up_to_both_limits() {
+    fn results_are_batched_within_count_and_size_limits() {
         assert_eq!(messages(vec![result(10); 3]), [3]);
         assert_eq!(messages(vec![result(1); OPERATIONS_MAX + 5]), [OPERATIONS_MAX, 5]);
         assert_eq!(messages(vec![result(600 * 1024); 3]), [1, 1, 1]);

@@ -1,7 +1,7 @@
 //! gRPC server reflection: serves the API's descriptors to tools.
 
 use super::in_process::LocalService;
-use crate::request_room::SMALL_BYTES;
+use crate::request_memory::SMALL_REQUEST_BYTES;
 
 /// The path of gRPC server reflection.
 pub const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/";
@@ -13,5 +13,5 @@ pub fn reflection() -> (&'static str, LocalService) {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1();
     let service = service.expect("the build wrote these descriptors");
-    LocalService::named(service.max_decoding_message_size(SMALL_BYTES))
+    LocalService::named(service.max_decoding_message_size(SMALL_REQUEST_BYTES))
 }

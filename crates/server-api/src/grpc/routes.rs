@@ -15,13 +15,13 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, http};
 
-use crate::grpc::frames::Incoming;
+use crate::grpc::frames::MessageReader;
 use crate::grpc::in_process::{LocalService, ResponseFuture};
 use crate::grpc::{pipeline, reflection, watch};
-use crate::request_room::RequestRoom;
+use crate::request_memory::RequestMemory;
 
 /// Request size limit of services that have no limit of their own.
-const USUAL_BYTES_MAX: usize = 4 << 20;
+const DEFAULT_REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Passes each call to the service in its path.
 #[derive(Clone)]
@@ -29,25 +29,29 @@ pub struct GrpcRoutes {
     dispatcher: Arc<Dispatcher>,
     /// Request size limit of operations.
     bytes_max: usize,
-    room: Arc<RequestRoom>,
+    memory_budget: Arc<RequestMemory>,
     services: Arc<HashMap<&'static str, LocalService>>,
 }
 
 /// Whether a method accepts a stream of requests.
-fn takes_stream(path: &str) -> bool {
+fn is_client_streaming(path: &str) -> bool {
     [pipeline::PIPELINE, watch::WATCH].contains(&path) || path.starts_with(reflection::REFLECTION)
 }
 
 impl GrpcRoutes {
     /// Creates routes for operations only. `bytes_max` limits the size of their requests.
-    pub fn new(dispatcher: &Arc<Dispatcher>, bytes_max: usize, room: &Arc<RequestRoom>) -> Self {
+    pub fn new(
+        dispatcher: &Arc<Dispatcher>,
+        bytes_max: usize,
+        memory_budget: &Arc<RequestMemory>,
+    ) -> Self {
         let dispatcher = Arc::clone(dispatcher);
-        let room = Arc::clone(room);
-        Self { dispatcher, bytes_max, room, services: Arc::default() }
+        let memory_budget = Arc::clone(memory_budget);
+        Self { dispatcher, bytes_max, memory_budget, services: Arc::default() }
     }
 
     /// Adds other services, by their names.
-    pub fn with(
+    pub fn with_services(
         mut self,
         services: impl IntoIterator<Item = (&'static str, LocalService)>,
     ) -> Self {
@@ -62,56 +66,63 @@ impl GrpcRoutes {
 
     /// Handles a call whose caller was checked. In-process calls reserve no memory, because the
     /// request that they serve has already done so.
-    pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
-        let is_own = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
-        if is_own || takes_stream(request.uri().path()) {
-            self.pass_on(request)
+    pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
+        let is_internal = request.extensions().get::<Arc<ConnectionSlot>>().is_none();
+        if is_internal || is_client_streaming(request.uri().path()) {
+            self.dispatch(request)
         } else {
-            Box::pin(self.clone().answer_when_read(request))
+            Box::pin(self.clone().read_and_dispatch(request))
         }
     }
 
     /// Reads the request, and dispatches it. Its memory stays reserved until the response begins.
-    async fn answer_when_read(
+    async fn read_and_dispatch(
         self,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
         let (head, body) = request.into_parts();
-        let least = if Kind::at(head.uri.path()).is_some() { 0 } else { USUAL_BYTES_MAX };
+        let limit_floor =
+            if Kind::from_path(head.uri.path()).is_some() { 0 } else { DEFAULT_REQUEST_BYTES_MAX };
         let services = self.dispatcher.services();
-        let caller = services.admission.requester(&access::caller(&head.extensions)).number();
-        let incoming =
-            Incoming::new(body, self.bytes_max.max(least), Arc::clone(&self.room), caller);
-        let (bytes, _room) = match incoming.only().await {
-            Ok(message) => message.map(|it| (it.bytes, it.room)).unwrap_or_default(),
+        let caller = services.admission.requester(&access::caller(&head.extensions)).caller_id();
+        let incoming = MessageReader::new(
+            body,
+            self.bytes_max.max(limit_floor),
+            Arc::clone(&self.memory_budget),
+            caller,
+        );
+        let (bytes, _reservation) = match incoming.read_single().await {
+            Ok(message) => {
+                message.map(|framed| (framed.bytes, framed.reservation)).unwrap_or_default()
+            }
             Err(status) => {
                 services.metrics.over_limit.count_status(&status);
                 return Ok(status.into_http());
             }
         };
         let body = Body::new(axum::body::Body::from(bytes));
-        self.pass_on(http::Request::from_parts(head, body)).await
+        self.dispatch(http::Request::from_parts(head, body)).await
     }
 
     /// Dispatches a call to the service for its path, cloning only that service.
-    fn pass_on(&self, request: http::Request<Body>) -> ResponseFuture {
+    fn dispatch(&self, request: http::Request<Body>) -> ResponseFuture {
         let path = request.uri().path();
-        if let Some(kind) = Kind::at(path) {
+        if let Some(kind) = Kind::from_path(path) {
             let dispatcher = Arc::clone(&self.dispatcher);
             let call = move |request| -> BoxFuture<_, _> {
                 Box::pin(unary::call(dispatcher, kind, request))
             };
             return Limits { message_bytes_max: Some(self.bytes_max) }
-                .bytes(request, Box::new(call));
+                .unary_bytes(request, Box::new(call));
         }
         let Some(service) = self.service(path) else {
             return Box::pin(async {
-                let words = "there is no such service here; see the .proto files of this version";
-                Ok(Status::unimplemented(words).into_http())
+                let message = "there is no such service here; see the .proto files of this version";
+                Ok(Status::unimplemented(message).into_http())
             });
         };
         let caller = access::caller(request.extensions());
         let access = &self.dispatcher.services().access;
-        access.audited(&caller, request, move |request| service.answer(request))
+        access.run_audited(&caller, request, move |request| service.handle(request))
     }
 }

@@ -24,51 +24,51 @@ use super::login_history;
 use super::method_table::{Call, MethodResult, MethodTable};
 
 /// Time after which a call returns a page token instead of continuing.
-const CALL_TIME: Duration = Duration::from_millis(500);
+const CALL_TIME_SLICE: Duration = Duration::from_millis(500);
 /// Rows read per scan step. Each step blocks the apply thread.
-const LOOK_ROWS: usize = 64;
+const SCAN_BATCH_ROWS: usize = 64;
 /// A page is full when its rows have this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 /// Longest page token: a kind, a tenant, and the key of a row.
-const PLACE_BYTES_MAX: usize = 2_048;
+const PAGE_TOKEN_BYTES_MAX: usize = 2_048;
 
 pub fn methods(table: MethodTable) -> MethodTable {
     table
-        .method_in_tenant(|it| Some(&it.tenant), export_subject)
-        .method_in_tenant(|it| Some(&it.tenant), erase_subject)
-        .method_in_tenant(|it| Some(&it.tenant), login_history::get_login_history)
+        .method_in_tenant(|request| Some(&request.tenant), export_subject)
+        .method_in_tenant(|request| Some(&request.tenant), erase_subject)
+        .method_in_tenant(|request| Some(&request.tenant), login_history::get_login_history)
 }
 
 /// Validates a request, and returns its tenant, subject and cursor.
 fn parse_request(
     tenant: &str,
     subject: &str,
-    place: &Bytes,
+    cursor: &Bytes,
 ) -> Result<(TenantId, SubjectId, Option<SubjectCursor>), Failure> {
     let tenant = check::tenant(tenant)?;
     let subject = SubjectId::new(subject);
     let subject = subject.map_err(|error| Violation::new("subject", error.to_string()))?;
-    let place = (!place.is_empty()).then(|| codec::decode(place, PLACE_BYTES_MAX));
+    let cursor = (!cursor.is_empty()).then(|| codec::decode(cursor, PAGE_TOKEN_BYTES_MAX));
     let problem = "is not from this method: begin without one";
-    let place = place.transpose().map_err(|_| Violation::new("page_token", problem))?;
-    Ok((tenant, subject, place))
+    let cursor = cursor.transpose().map_err(|_| Violation::new("page_token", problem))?;
+    Ok((tenant, subject, cursor))
 }
 
 async fn export_subject(
     call: Call<v1::ExportSubjectRequest>,
 ) -> MethodResult<v1::ExportSubjectResponse> {
-    let v1::ExportSubjectRequest { tenant, subject, page_token } = &call.asked;
-    let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
+    let v1::ExportSubjectRequest { tenant, subject, page_token } = &call.request;
+    let (tenant, subject, mut cursor) = parse_request(tenant, subject, page_token)?;
     if call.read_rows(|rows, _| read::tenant(rows, &tenant)).await?.is_none() {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
-    let mut kept = Vec::new();
+    let mut exported = Vec::new();
     let mut bytes = 0;
-    let until = call.until.min(Instant::now() + CALL_TIME);
+    let deadline = call.deadline.min(Instant::now() + CALL_TIME_SLICE);
     loop {
         let (found, next) = read_state(&call.services.node, |tables, _| {
             let (found, next) =
-                personal_data::page(tables, &tenant, &subject, place.as_ref(), LOOK_ROWS)?;
+                personal_data::page(tables, &tenant, &subject, cursor.as_ref(), SCAN_BATCH_ROWS)?;
             let row = |(key, value): &personal_data::SubjectRow| {
                 let payload = inspect::payload(key, value)?.unwrap_or_default();
                 Ok(v1::KeptRow { json: inspect::json(key, value), payload })
@@ -76,15 +76,16 @@ async fn export_subject(
             Ok((found.iter().map(row).collect::<Result<Vec<_>, _>>()?, next))
         })?;
         bytes += found.iter().map(|row| row.json.len() + row.payload.len()).sum::<usize>();
-        kept.extend(found);
-        place = next;
-        if place.is_none() || bytes >= PAGE_BYTES || Instant::now() >= until {
-            if place.is_none() {
-                let events = login_history::exported(&call.services, &tenant, subject, call.until);
-                kept.extend(events.await);
+        exported.extend(found);
+        cursor = next;
+        if cursor.is_none() || bytes >= PAGE_BYTES || Instant::now() >= deadline {
+            if cursor.is_none() {
+                let events =
+                    login_history::export_events(&call.services, &tenant, subject, call.deadline);
+                exported.extend(events.await);
             }
-            let next_page_token = token(place.as_ref());
-            return Ok(v1::ExportSubjectResponse { rows: kept, next_page_token });
+            let next_page_token = encode_page_token(cursor.as_ref());
+            return Ok(v1::ExportSubjectResponse { rows: exported, next_page_token });
         }
         tokio::task::yield_now().await;
     }
@@ -93,34 +94,34 @@ async fn export_subject(
 async fn erase_subject(
     call: Call<v1::EraseSubjectRequest>,
 ) -> MethodResult<v1::EraseSubjectResponse> {
-    let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.asked;
-    let (tenant, subject, mut place) = parse_request(tenant, subject, page_token)?;
+    let v1::EraseSubjectRequest { tenant, subject, page_token } = &call.request;
+    let (tenant, subject, mut cursor) = parse_request(tenant, subject, page_token)?;
     let suspension = call.read_rows(|rows, _| {
         Ok((personal_data::is_suspended(rows, &tenant, &subject)?, level::in_force(rows)?))
     });
     let (still_suspended, level) = suspension.await?;
-    if still_suspended && level < Level::OF_LASTING_SUSPENSIONS && place.is_none() {
-        let words = "the subject is suspended, and older members would lift the suspension: \
+    if still_suspended && level < Level::OF_LASTING_SUSPENSIONS && cursor.is_none() {
+        let message = "the subject is suspended, and older members would lift the suspension: \
                      upgrade all of them first, or resume the subject";
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     }
-    let begun = Instant::now();
-    let mut all = 0;
+    let started = Instant::now();
+    let mut total_erased = 0;
     loop {
         let tenant = tenant.clone();
         let subject = subject.clone();
-        let step = EraseSubject { tenant, subject, place, rows_max: SWEEP_ROWS_MAX };
+        let step = EraseSubject { tenant, subject, place: cursor, rows_max: SWEEP_ROWS_MAX };
         let step = Operation::EraseSubject(Box::new(step));
-        let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;
+        let done = call.permit.execute_operation(&call.services.node, step, call.deadline).await?;
         let Done::SubjectErased { next, erased, until: gone_at } = done else {
-            return Err(reply::bug("an erasure was answered as something else"));
+            return Err(reply::internal_error("an erasure was answered as something else"));
         };
-        all += u64::from(erased);
-        place = next;
-        if place.is_none() || begun.elapsed() >= CALL_TIME {
+        total_erased += u64::from(erased);
+        cursor = next;
+        if cursor.is_none() || started.elapsed() >= CALL_TIME_SLICE {
             return Ok(v1::EraseSubjectResponse {
-                erased: all,
-                next_page_token: token(place.as_ref()),
+                erased: total_erased,
+                next_page_token: encode_page_token(cursor.as_ref()),
                 gone_at_unix_ms: gone_at.0,
                 still_suspended,
             });
@@ -128,6 +129,6 @@ async fn erase_subject(
     }
 }
 
-fn token(place: Option<&SubjectCursor>) -> Bytes {
-    place.map_or_else(Bytes::new, |place| codec::encode(place).into())
+fn encode_page_token(cursor: Option<&SubjectCursor>) -> Bytes {
+    cursor.map_or_else(Bytes::new, |cursor| codec::encode(cursor).into())
 }

@@ -13,21 +13,24 @@ use super::method_table::{Call, MethodResult, MethodTable};
 /// Longest wait for all members.
 const WAIT_MAX_MS: u64 = 60_000;
 /// Time reserved before the deadline for sending the response.
-const WAY_BACK: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 pub fn methods(table: MethodTable) -> MethodTable {
     table.method(wait_for_all)
 }
 
 async fn wait_for_all(call: Call<v1::WaitForAllRequest>) -> MethodResult<v1::WaitForAllResponse> {
-    let v1::WaitForAllRequest { position, wait_ms } = call.asked;
+    let v1::WaitForAllRequest { position, wait_ms } = call.request;
     if wait_ms == 0 || wait_ms > WAIT_MAX_MS {
         let problem = format!("is {wait_ms}: give 1 to {WAIT_MAX_MS}");
         return Err(Violation::new("wait_ms", problem).into());
     }
-    let wanted = Instant::now() + Duration::from_millis(wait_ms);
-    let until = call.until.checked_sub(WAY_BACK).map_or(wanted, |latest| wanted.min(latest));
-    let pending = call.services.node.wait_for_all(Position(position), until).await;
+    let requested = Instant::now() + Duration::from_millis(wait_ms);
+    let deadline = call
+        .deadline
+        .checked_sub(RESPONSE_MARGIN)
+        .map_or(requested, |latest| requested.min(latest));
+    let pending = call.services.node.wait_for_all(Position(position), deadline).await;
     let bounded_reads_safe_after_ms =
         if pending.is_empty() { 0 } else { limits::BOUNDED_AGE_MAX.0 };
     let pending = pending.into_iter();

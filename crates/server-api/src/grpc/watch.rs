@@ -16,10 +16,10 @@ use jeton_core::read;
 use jeton_core::reply::Refusal;
 use jeton_raft::{Consistency, ReadError, ReadPoint};
 use jeton_server_base::access::{self, Caller};
-use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::failures::{self, state_unreadable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::services::Services;
-use jeton_server_base::services::feed::{Feed, Next};
+use jeton_server_base::services::feed::{Feed, FeedStep};
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::watch_service_server::WatchService;
@@ -34,17 +34,17 @@ use tonic::{Code, Request, Response, Status, Streaming, async_trait};
 use super::method_table::admit;
 
 /// Maximum number of response messages buffered for the transport.
-const MESSAGES_WAITING: usize = 64;
+const RESPONSE_CHANNEL_CAPACITY: usize = 64;
 /// A watcher that reads nothing for this time is disconnected.
-const SLOW_CONSUMER: Duration = Duration::from_secs(10);
+const SLOW_CONSUMER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of outstanding probes per watcher.
 const PROBES_MAX: usize = 64;
 /// Timeout of a probe's read barrier. A probe that times out gets no echo.
-const PROBE_TIME: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of the read barrier at the start of a watch or snapshot.
-const START_TIME: Duration = Duration::from_secs(10);
+const WATCH_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows in one message of a snapshot.
-const ROWS_A_LOOK: usize = 64;
+const SNAPSHOT_BATCH_ROWS: usize = 64;
 
 pub(crate) const WATCH: &str = "/jeton.v1.WatchService/Watch";
 const SNAPSHOT: &str = "/jeton.v1.WatchService/SnapshotRevocations";
@@ -66,8 +66,8 @@ impl WatchService for Watches {
         let caller = access::caller(request.extensions());
         let incoming = request.into_inner();
         let services = self.0.clone();
-        Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
-            Watcher::run(services, caller, incoming, out).await
+        Ok(Response::new(spawn_response_stream(self.0.closing.clone(), move |sender| async move {
+            Watcher::run(services, caller, incoming, sender).await
         })))
     }
 
@@ -79,70 +79,70 @@ impl WatchService for Watches {
         let caller = access::caller(request.extensions());
         admit(&self.0, &caller, Some(&tenant), SNAPSHOT).await?;
         let services = self.0.clone();
-        Ok(Response::new(respond(self.0.closing.clone(), move |out| async move {
-            snapshot(&services, &tenant, &out).await
+        Ok(Response::new(spawn_response_stream(self.0.closing.clone(), move |sender| async move {
+            send_snapshot(&services, &tenant, &sender).await
         })))
     }
 }
 
 /// Spawns a task, and streams its messages until the server shuts down. If the task fails, the
 /// failure is the last item, even if the channel is full.
-fn respond<T, F, W>(mut closing: watch::Receiver<bool>, work: W) -> Responses<T>
+fn spawn_response_stream<T, F, W>(mut closing: watch::Receiver<bool>, work: W) -> Responses<T>
 where
     T: Send + 'static,
     F: Future<Output = Result<(), Failure>> + Send + 'static,
-    W: FnOnce(Out<T>) -> F + Send + 'static,
+    W: FnOnce(ResponseSender<T>) -> F + Send + 'static,
 {
-    let (messages, waiting) = mpsc::channel(MESSAGES_WAITING);
-    let (last_words, end) = oneshot::channel();
-    let work = work(Out(messages));
+    let (messages, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
+    let (failure_sender, end) = oneshot::channel();
+    let work = work(ResponseSender(messages));
     tokio::spawn(async move {
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
             _ = closing.wait_for(|closing| *closing) => Err(failures::shutting_down()),
-            ended = work => ended,
+            result = work => result,
         };
-        if let Err(failure) = ended {
+        if let Err(failure) = result {
             // The caller may have disconnected.
-            let _ = last_words.send(Status::from(failure));
+            let _ = failure_sender.send(Status::from(failure));
         }
     });
     let end = stream::once(end).filter_map(|end| async move { end.ok().map(Err) });
-    ReceiverStream::new(waiting).map(Ok).chain(end).boxed()
+    ReceiverStream::new(receiver).map(Ok).chain(end).boxed()
 }
 
 /// Sends messages to the caller.
-struct Out<T>(mpsc::Sender<T>);
+struct ResponseSender<T>(mpsc::Sender<T>);
 
-impl<T> Out<T> {
+impl<T> ResponseSender<T> {
     /// Sends a message, unless the caller reads nothing for too long.
     async fn send(&self, message: T) -> Result<(), Failure> {
-        match self.0.send_timeout(message, SLOW_CONSUMER).await {
+        match self.0.send_timeout(message, SLOW_CONSUMER_TIMEOUT).await {
             Ok(()) => Ok(()),
             // Nobody receives this failure.
             Err(mpsc::error::SendTimeoutError::Closed(_)) => {
                 Err(Failure::from(&Status::cancelled("the caller has disconnected")))
             }
             Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
-                let words = format!(
+                let detail = format!(
                     "no event was read for {} s, so the node ended this watch: continue from the \
                      last position received, and read events faster",
-                    SLOW_CONSUMER.as_secs()
+                    SLOW_CONSUMER_TIMEOUT.as_secs()
                 );
-                Err(Failure::new(Code::ResourceExhausted, reason::SLOW_CONSUMER, words))
+                Err(Failure::new(Code::ResourceExhausted, reason::SLOW_CONSUMER, detail))
             }
         }
     }
 }
 
-fn place(services: &Services, position: Position, at: UnixMs) -> v1::FeedPosition {
-    wire::place(&FeedPlace { cluster: services.node.cluster(), position, at })
+fn feed_position(services: &Services, position: Position, at: UnixMs) -> v1::FeedPosition {
+    wire::encode_cursor(&FeedPlace { cluster: services.node.cluster(), position, at })
 }
 
 /// Checks after a barrier that the tenant exists.
-async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
+async fn check_tenant_exists(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
     services.admission.check_cluster()?;
-    catch_up(&services.node, Instant::now() + START_TIME).await?;
+    catch_up(&services.node, Instant::now() + WATCH_START_TIMEOUT).await?;
     match read_state(&services.node, |tables, _| read::tenant(tables, tenant))? {
         Some(_) => Ok(()),
         None => Err(unknown_tenant()),
@@ -150,34 +150,34 @@ async fn known(services: &Services, tenant: &TenantId) -> Result<(), Failure> {
 }
 
 fn unknown_tenant() -> Failure {
-    let words = jeton_wire::refusal::message(&Refusal::TenantUnknown);
-    Failure::new(Code::NotFound, reason::NOT_FOUND, words)
+    let message = jeton_wire::refusal::message(&Refusal::TenantUnknown);
+    Failure::new(Code::NotFound, reason::NOT_FOUND, message)
 }
 
 /// Streams all revocations in force. The last message contains the snapshot's position.
-async fn snapshot(
+async fn send_snapshot(
     services: &Services,
     tenant: &TenantId,
-    out: &Out<v1::SnapshotRevocationsResponse>,
+    sender: &ResponseSender<v1::SnapshotRevocationsResponse>,
 ) -> Result<(), Failure> {
-    known(services, tenant).await?;
+    check_tenant_exists(services, tenant).await?;
     let cluster = services.node.cluster();
     let mut snapshot = Snapshot::default();
     loop {
         // Yield explicitly, because sending never blocks if the caller reads fast.
         yield_now().await;
-        let ((found, last), position, clock) = read_state(&services.node, |tables, meta| {
-            let part = snapshot.part(tables, meta, tenant, ROWS_A_LOOK)?;
-            Ok((part, meta.position, FeedClock::of(tables, meta)?))
+        let ((found, is_last), position, clock) = read_state(&services.node, |tables, meta| {
+            let part = snapshot.next_part(tables, meta, tenant, SNAPSHOT_BATCH_ROWS)?;
+            Ok((part, meta.position, FeedClock::load(tables, meta)?))
         })?;
-        if found.is_empty() && !last {
+        if found.is_empty() && !is_last {
             continue;
         }
-        let events = found.iter().map(|entry| wire::event(cluster, entry)).collect();
-        let complete_at = last.then(|| place(services, position, clock.surely()));
+        let events = found.iter().map(|entry| wire::encode_event(cluster, entry)).collect();
+        let complete_at = is_last.then(|| feed_position(services, position, clock.confirmed_now()));
         let part = v1::SnapshotRevocationsResponse { events, complete_at };
-        out.send(part).await?;
-        if last {
+        sender.send(part).await?;
+        if is_last {
             return Ok(());
         }
     }
@@ -189,9 +189,9 @@ struct Watcher {
     caller: Arc<Caller>,
     tenant: TenantId,
     feed: Arc<Feed>,
-    out: Out<v1::WatchResponse>,
+    sender: ResponseSender<v1::WatchResponse>,
     /// The position up to which all events were sent, and the cluster's time at that position.
-    at: (Position, UnixMs),
+    cursor: (Position, UnixMs),
     horizon: HorizonCursor,
 }
 
@@ -200,84 +200,85 @@ impl Watcher {
         services: Arc<Services>,
         caller: Arc<Caller>,
         mut incoming: Streaming<v1::WatchRequest>,
-        out: Out<v1::WatchResponse>,
+        sender: ResponseSender<v1::WatchResponse>,
     ) -> Result<(), Failure> {
-        let Some(start) = started(&mut incoming).await? else { return Ok(()) };
+        let Some(start) = read_start_message(&mut incoming).await? else { return Ok(()) };
         let watching = services.metrics.watching.clone();
-        let mut watcher = Self::start(services, caller, &start, out).await?;
+        let mut watcher = Self::start(services, caller, &start, sender).await?;
         let _open = watching.open();
-        let ended = watcher.follow(incoming).await;
-        if ended.as_ref().is_err_and(|failure| failure.reason == reason::SLOW_CONSUMER) {
-            watching.cut_off();
+        let result = watcher.follow(incoming).await;
+        if result.as_ref().is_err_and(|failure| failure.reason == reason::SLOW_CONSUMER) {
+            watching.count_disconnect();
         }
-        ended
+        result
     }
 
     async fn start(
         services: Arc<Services>,
         caller: Arc<Caller>,
         start: &v1::WatchStart,
-        out: Out<v1::WatchResponse>,
+        sender: ResponseSender<v1::WatchResponse>,
     ) -> Result<Self, Failure> {
         let tenant = check::tenant(&start.tenant)?;
         admit(&services, &caller, Some(&tenant), WATCH).await?;
-        let from = start.from.as_ref().map(|from| wire::place_from("start.from", from));
+        let from = start.from.as_ref().map(|from| wire::decode_cursor("start.from", from));
         let from = from.transpose()?;
         if from.is_some_and(|from| from.cluster != services.node.cluster()) {
-            let words = "the position is another cluster's: take a snapshot, and watch from its \
+            let message = "the position is another cluster's: take a snapshot, and watch from its \
                          position";
-            return Err(Failure::new(Code::FailedPrecondition, reason::WRONG_CLUSTER, words));
+            return Err(Failure::new(Code::FailedPrecondition, reason::WRONG_CLUSTER, message));
         }
-        known(&services, &tenant).await?;
+        check_tenant_exists(&services, &tenant).await?;
         let feed = services.feed(&tenant)?;
         let (position, clock) = read_state(&services.node, |tables, meta| {
-            Ok((meta.position, FeedClock::of(tables, meta)?))
+            Ok((meta.position, FeedClock::load(tables, meta)?))
         })?;
-        let at = from.map_or((position, clock.surely()), |from| (from.position, from.at));
-        if at.0 > position {
+        let cursor =
+            from.map_or((position, clock.confirmed_now()), |from| (from.position, from.at));
+        if cursor.0 > position {
             let problem = "is in the future: this cluster has not reached it";
             return Err(Violation::new("start.from.position", problem).into());
         }
-        if !clock.reaches_back_to(at.0, at.1) {
+        if !clock.reaches_back_to(cursor.0, cursor.1) {
             return Err(compacted());
         }
-        let started = place(&services, at.0, at.1);
+        let started = feed_position(&services, cursor.0, cursor.1);
         let horizon = HorizonCursor::default();
-        let watcher = Self { services, caller, tenant, feed, out, at, horizon };
+        let watcher = Self { services, caller, tenant, feed, sender, cursor, horizon };
         watcher.send(v1::watch_response::Response::Started(started)).await?;
         Ok(watcher)
     }
 
     /// Sends new events and echoes probes, until the caller disconnects.
     async fn follow(&mut self, mut incoming: Streaming<v1::WatchRequest>) -> Result<(), Failure> {
-        let mut wakes = self.feed.wakes();
+        let mut wakes = self.feed.subscribe();
         let mut probes = FuturesUnordered::new();
-        let mut speaks = true;
+        let mut is_input_open = true;
         self.catch_up(Position::default()).await?;
         loop {
             let services = self.services.clone();
-            let gone = self.out.0.clone();
+            let channel = self.sender.0.clone();
             tokio::select! {
-                () = gone.closed() => return Ok(()),
+                () = channel.closed() => return Ok(()),
                 // The sender exists, since this watcher holds the feed.
                 _ = wakes.changed() => self.catch_up(Position::default()).await?,
-                message = incoming.message(), if speaks => match message {
+                message = incoming.message(), if is_input_open => match message {
                     Ok(Some(message)) => {
-                        let nonce = probe(&message)?;
+                        let nonce = probe_nonce(&message)?;
                         if probes.len() >= PROBES_MAX {
                             let problem = format!("{PROBES_MAX} probes are unanswered: wait for \
                                                    their echoes");
                             return Err(Violation::new("probe", problem).into());
                         }
                         probes.push(async move {
-                            let until = Instant::now() + PROBE_TIME;
+                            let deadline = Instant::now() + PROBE_TIMEOUT;
                             let node = &services.node;
-                            (nonce, node.read_point(Consistency::Linearizable, until).await)
+                            (nonce, node.read_point(Consistency::Linearizable, deadline).await)
                         });
                     }
                     // The watcher sends nothing more, but may continue to read.
                     Ok(None) => {
-                        speaks = false;
+                        is_input_open = false;
                         probes.clear();
                     }
                     Err(_) => return Ok(()),
@@ -305,12 +306,12 @@ impl Watcher {
         self.catch_up(point.position.max(position)).await?;
         let node = &self.services.node;
         let (horizon, formed_at) = read_state(node, |tables, meta| {
-            let horizon = self.horizon.advance(tables, meta, &self.tenant, self.at.1)?;
+            let horizon = self.horizon.advance(tables, meta, &self.tenant, self.cursor.1)?;
             Ok((horizon, node.token_horizon(tables, meta, &self.tenant)?))
         })?;
         let echo = v1::WatchEcho {
             nonce,
-            at: Some(place(&self.services, self.at.0, self.at.1)),
+            at: Some(feed_position(&self.services, self.cursor.0, self.cursor.1)),
             horizon_unix_ms: horizon.issued_at.0,
             formed_unix_ms: formed_at.0,
             horizon_position: horizon.position.0,
@@ -320,26 +321,29 @@ impl Watcher {
     }
 
     /// Sends all events that this node has applied, at least up to `min_position`.
-    async fn catch_up(&mut self, seen: Position) -> Result<(), Failure> {
+    async fn catch_up(&mut self, min_position: Position) -> Result<(), Failure> {
         // The caller's permissions may have changed since the stream began.
-        self.caller.forget();
+        self.caller.invalidate_identity();
         let access = &self.services.access;
-        let still = access.check(WATCH, &self.caller, Some(&self.tenant));
+        let permission = access.check(WATCH, &self.caller, Some(&self.tenant));
         // A deletion takes the caller's role away, too. Its revocation is the stream's last event.
         let deleted_by = read_state(&self.services.node, |rows, meta| {
             Ok(read::was_deleted(rows, &self.tenant)?.then_some(meta.position))
         })?;
         if deleted_by.is_none() {
-            still.map_err(|no| access.refused(WATCH, &self.caller, Some(&self.tenant), no))?;
+            permission.map_err(|denial| {
+                access.audit_refusal(WATCH, &self.caller, Some(&self.tenant), denial)
+            })?;
         }
-        let seen = deleted_by.unwrap_or(seen);
+        let min_position = deleted_by.unwrap_or(min_position);
         loop {
-            let next = self.feed.next(&self.services.node, self.at.0, self.at.1, seen);
-            match next.map_err(|error| unreadable(&error))? {
-                Next::Entries(entries) => {
+            let next =
+                self.feed.next(&self.services.node, self.cursor.0, self.cursor.1, min_position);
+            match next.map_err(|error| state_unreadable(&error))? {
+                FeedStep::Entries(entries) => {
                     for entry in entries {
-                        let event = wire::event(self.services.node.cluster(), &entry);
-                        self.at = (entry.position, entry.at);
+                        let event = wire::encode_event(self.services.node.cluster(), &entry);
+                        self.cursor = (entry.position, entry.at);
                         if event.changes.is_empty() {
                             continue;
                         }
@@ -347,23 +351,23 @@ impl Watcher {
                     }
                     yield_now().await;
                 }
-                Next::Nothing(..) if deleted_by.is_some() => return Err(unknown_tenant()),
-                Next::Nothing(position, clock) => {
-                    self.at = (position, clock.surely_after(self.at.1));
+                FeedStep::CaughtUp(..) if deleted_by.is_some() => return Err(unknown_tenant()),
+                FeedStep::CaughtUp(position, clock) => {
+                    self.cursor = (position, clock.confirmed_now_after(self.cursor.1));
                     return Ok(());
                 }
-                Next::Compacted => return Err(compacted()),
+                FeedStep::Compacted => return Err(compacted()),
             }
         }
     }
 
     async fn send(&self, response: v1::watch_response::Response) -> Result<(), Failure> {
-        self.out.send(v1::WatchResponse { response: Some(response) }).await
+        self.sender.send(v1::WatchResponse { response: Some(response) }).await
     }
 }
 
 /// Reads a watcher's first message. Returns `None` if the watcher has disconnected.
-async fn started(
+async fn read_start_message(
     incoming: &mut Streaming<v1::WatchRequest>,
 ) -> Result<Option<v1::WatchStart>, Failure> {
     let Ok(Some(message)) = incoming.message().await else { return Ok(None) };
@@ -373,7 +377,7 @@ async fn started(
     }
 }
 
-fn probe(message: &v1::WatchRequest) -> Result<u64, Failure> {
+fn probe_nonce(message: &v1::WatchRequest) -> Result<u64, Failure> {
     match &message.request {
         Some(v1::watch_request::Request::Probe(probe)) => Ok(probe.nonce),
         _ => Err(Violation::new("probe", "is missing: only probes come after the start").into()),
@@ -381,7 +385,7 @@ fn probe(message: &v1::WatchRequest) -> Result<u64, Failure> {
 }
 
 fn compacted() -> Failure {
-    let words = "the position is older than 24 hours, or the cluster's clock was set back since: \
+    let message = "the position is older than 24 hours, or the cluster's clock was set back since: \
                  take a snapshot, and watch from its position";
-    Failure::new(Code::OutOfRange, reason::COMPACTED, words)
+    Failure::new(Code::OutOfRange, reason::COMPACTED, message)
 }

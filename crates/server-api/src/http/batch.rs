@@ -29,38 +29,39 @@ pub(super) async fn call(
     call: Call<'_>,
 ) -> Result<v1::PipelineResponse, Failure> {
     let mut operations = request.operations;
-    prepare(&mut operations, call.left()?)?;
+    prepare(&mut operations, call.timeout_ms()?)?;
     empty_criteria::check_all(&operations, call.json)?;
-    for (operation, place) in operations.iter_mut().zip(0..) {
+    for (operation, index) in operations.iter_mut().zip(0..) {
         if let Some(request) = &mut operation.request {
-            request_id::fill(request, call.headers, place)?;
+            request_id::fill_operation(request, call.headers, index)?;
         }
     }
-    let places: HashMap<u64, usize> = operations.iter().map(|it| it.tag).zip(0..).collect();
+    let index_by_tag: HashMap<u64, usize> =
+        operations.iter().map(|operation| operation.tag).zip(0..).collect();
     let queue = dispatcher.queue(operations.len(), &call.extensions());
     let mut results = unary::execute_all(dispatcher, operations, call.received, &queue).await?;
-    results.sort_by_key(|result| places.get(&result.tag).copied());
+    results.sort_by_key(|result| index_by_tag.get(&result.tag).copied());
     Ok(v1::PipelineResponse { results })
 }
 
 /// Checks the operations, and fills in missing tags and deadlines.
-fn prepare(operations: &mut [v1::Operation], left_ms: u64) -> Result<(), Violation> {
+fn prepare(operations: &mut [v1::Operation], timeout_ms: u64) -> Result<(), Violation> {
     let len = operations.len();
     if !(1..=OPERATIONS_MAX).contains(&len) {
         let problem = format!("has {len} entries: send 1 to {OPERATIONS_MAX}");
         return Err(Violation::new("operations", problem));
     }
     let untagged = operations.iter().all(|operation| operation.tag == 0);
-    for (operation, place) in operations.iter_mut().zip(0..) {
+    for (operation, index) in operations.iter_mut().zip(0..) {
         if untagged {
-            operation.tag = place;
+            operation.tag = index;
         }
         if operation.deadline_ms == 0 {
-            operation.deadline_ms = left_ms;
+            operation.deadline_ms = timeout_ms;
         }
-        let asked = operation.request.as_ref().map(|request| Kind::of(request).path());
-        if asked.is_some_and(unread_responses::is_page) {
-            let field = format!("operations[{place}]");
+        let path = operation.request.as_ref().map(|request| Kind::from_request(request).path());
+        if path.is_some_and(unread_responses::is_page) {
+            let field = format!("operations[{index}]");
             return Err(Violation::new(&field, "asks for a list: send that as a call of its own"));
         }
     }

@@ -19,13 +19,13 @@ pub enum BodyError {
 }
 
 /// Timeout for reading a body, even if the caller's deadline is later.
-const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Whether the body has this content type. Parameters such as `; charset=utf-8` don't matter.
-pub fn is_of_type(headers: &HeaderMap, want: &str) -> bool {
+pub fn has_content_type(headers: &HeaderMap, expected: &str) -> bool {
     let text = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let essence = text.and_then(|text| text.split(';').next());
-    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(want))
+    essence.is_some_and(|essence| essence.trim().eq_ignore_ascii_case(expected))
 }
 
 /// Reads a body of at most `max` bytes. Its memory is erased when it is dropped.
@@ -34,31 +34,31 @@ pub async fn read(
     max: usize,
     deadline: Instant,
 ) -> Result<Zeroizing<Vec<u8>>, BodyError> {
-    let mut body = Arriving::new(body, max, deadline);
+    let mut body = BodyReader::new(body, max, deadline);
     body.read_beyond(max).await?;
     Ok(body.bytes)
 }
 
 /// Reads a request body incrementally.
-pub(crate) struct Arriving {
+pub(crate) struct BodyReader {
     frames: BodyDataStream,
     max: usize,
-    until: Instant,
+    read_deadline: Instant,
     /// The bytes received so far. They are zeroized on drop.
     pub(crate) bytes: Zeroizing<Vec<u8>>,
 }
 
-impl Arriving {
+impl BodyReader {
     /// Creates a reader that accepts at most `max` bytes.
     pub(crate) fn new(body: Body, max: usize, deadline: Instant) -> Self {
-        let until = deadline.min(Instant::now() + BODY_TIME_MAX);
-        Self { frames: body.into_data_stream(), max, until, bytes: Zeroizing::default() }
+        let read_deadline = deadline.min(Instant::now() + BODY_READ_TIMEOUT);
+        Self { frames: body.into_data_stream(), max, read_deadline, bytes: Zeroizing::default() }
     }
 
     /// Reads until more than `bytes` bytes are buffered. Returns `false` if the body ends first.
     pub(crate) async fn read_beyond(&mut self, bytes: usize) -> Result<bool, BodyError> {
         while self.bytes.len() <= bytes {
-            match timeout_at(self.until, self.frames.next()).await {
+            match timeout_at(self.read_deadline, self.frames.next()).await {
                 Ok(Some(Ok(frame))) => self.append(&frame)?,
                 Ok(None) => return Ok(false),
                 Ok(Some(Err(_))) | Err(_) => return Err(BodyError::Incomplete),
@@ -98,33 +98,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_of_the_largest_size_is_read_and_one_byte_more_is_not() {
-        let soon = Instant::now() + Duration::from_secs(5);
-        let read_whole = |max| read(frames(vec![b"abc", b"", b"def"]), max, soon);
+    async fn body_size_limit_is_inclusive() {
+        let deadline = Instant::now() + Duration::from_secs(5);
+        let read_whole = |max| read(frames(vec![b"abc", b"", b"def"]), max, deadline);
         assert_eq!(read_whole(6).await.expect("it fits").as_slice(), b"abcdef");
         assert_eq!(read_whole(5).await, Err(BodyError::TooLarge));
         assert_eq!(read_whole(0).await, Err(BodyError::TooLarge));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_never_ends_is_given_up() {
+    async fn stalled_body_times_out() {
         let endless = Body::from_stream(futures::stream::pending::<Result<&[u8], Infallible>>());
-        let late = Instant::now() + Duration::from_secs(3_600);
+        let deadline = Instant::now() + Duration::from_secs(3_600);
         let began = Instant::now();
-        assert_eq!(read(endless, 10, late).await, Err(BodyError::Incomplete));
-        assert!(began.elapsed() <= BODY_TIME_MAX + Duration::from_millis(10));
+        assert_eq!(read(endless, 10, deadline).await, Err(BodyError::Incomplete));
+        assert!(began.elapsed() <= BODY_READ_TIMEOUT + Duration::from_millis(10));
     }
 
     #[test]
-    fn a_type_is_compared_without_its_parameters() {
+    fn content_type_parameters_are_ignored() {
         let is_json = |text: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(CONTENT_TYPE, text.parse().expect("a header value"));
-            is_of_type(&headers, "application/json")
+            has_content_type(&headers, "application/json")
         };
         assert!(is_json("application/json"));
         assert!(is_json("Application/JSON ; charset=utf-8"));
         assert!(!is_json("text/plain") && !is_json("application/jsonp") && !is_json(""));
-        assert!(!is_of_type(&HeaderMap::new(), "application/json"));
+        assert!(!has_content_type(&HeaderMap::new(), "application/json"));
     }
 }

@@ -32,10 +32,10 @@ const FILES: &[(&str, &str, &str)] = files! {
 
 /// The routes of the console.
 pub(super) fn routes<S: Clone + Send + Sync + 'static>() -> Router<S> {
-    FILES.iter().fold(Router::new(), |router, &(file, kind, text)| {
+    FILES.iter().fold(Router::new(), |router, &(file, content_type, text)| {
         let path = format!("/console/{file}");
         let headers = [
-            (CONTENT_TYPE, kind),
+            (CONTENT_TYPE, content_type),
             (CONTENT_SECURITY_POLICY, POLICY),
             (CACHE_CONTROL, "no-cache"),
             // With `no-referrer`, some browsers would call this node with `Origin: null`.

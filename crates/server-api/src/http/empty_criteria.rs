@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// The criteria that are strings. The others have a value if they are present.
-const TEXTS: [&str; 6] = ["subject", "client", "device", "session", "region", "ip"];
+const STRING_CRITERIA: [&str; 6] = ["subject", "client", "device", "session", "region", "ip"];
 
 type Criteria = Map<String, Value>;
 
@@ -35,10 +35,10 @@ struct Operation {
 /// # Errors
 /// A [`Violation`] with the name of a criterion that is present but empty.
 pub(super) fn check(request: &Request, json: &[u8]) -> Result<(), Violation> {
-    if !may_hit_everybody(request) {
+    if !may_match_whole_tenant(request) {
         return Ok(());
     }
-    serde_json::from_slice(json).map_or(Ok(()), |sent| check_criteria(&sent))
+    serde_json::from_slice(json).map_or(Ok(()), |criteria| check_criteria(&criteria))
 }
 
 /// Checks every operation of a batch that was sent as `json`.
@@ -46,25 +46,31 @@ pub(super) fn check(request: &Request, json: &[u8]) -> Result<(), Violation> {
 /// # Errors
 /// A [`Violation`] with the name of a criterion that is present but empty.
 pub(super) fn check_all(operations: &[v1::Operation], json: &[u8]) -> Result<(), Violation> {
-    if !operations.iter().filter_map(|it| it.request.as_ref()).any(may_hit_everybody) {
+    if !operations
+        .iter()
+        .filter_map(|operation| operation.request.as_ref())
+        .any(may_match_whole_tenant)
+    {
         return Ok(());
     }
     let batch: Batch = serde_json::from_slice(json).unwrap_or_default();
-    let mut sent = batch.operations.iter().filter_map(|one| one.revoke_where.as_ref());
-    sent.try_for_each(check_criteria)
+    let mut criteria =
+        batch.operations.iter().filter_map(|operation| operation.revoke_where.as_ref());
+    criteria.try_for_each(check_criteria)
 }
 
 /// Whether empty criteria would match the whole tenant. True only for `RevokeWhere`.
-fn may_hit_everybody(request: &Request) -> bool {
+fn may_match_whole_tenant(request: &Request) -> bool {
     matches!(request, Request::RevokeWhere(_))
 }
 
-fn check_criteria(sent: &Criteria) -> Result<(), Violation> {
-    let is_empty = |name: &&&str| matches!(&sent[**name], Value::Null) || sent[**name] == "";
-    if TEXTS.iter().all(|name| sent.contains_key(*name)) {
+fn check_criteria(criteria: &Criteria) -> Result<(), Violation> {
+    let is_empty =
+        |name: &&&str| matches!(&criteria[**name], Value::Null) || criteria[**name] == "";
+    if STRING_CRITERIA.iter().all(|name| criteria.contains_key(*name)) {
         return Ok(());
     }
-    match TEXTS.iter().filter(|name| sent.contains_key(**name)).find(is_empty) {
+    match STRING_CRITERIA.iter().filter(|name| criteria.contains_key(**name)).find(is_empty) {
         Some(name) => Err(Violation::new(
             name,
             "was sent without a value, which would revoke everything of the tenant: give it a \
@@ -82,40 +88,43 @@ mod tests {
         Request::RevokeWhere(v1::RevokeWhereRequest::default())
     }
 
-    fn refused(request: &Request, json: &str) -> Option<String> {
-        check(request, json.as_bytes()).err().map(|it| it.field)
+    fn rejected_field(request: &Request, json: &str) -> Option<String> {
+        check(request, json.as_bytes()).err().map(|violation| violation.field)
     }
 
     #[test]
-    fn an_empty_criterion_is_named_unless_all_are_there() {
-        let refused = |json| refused(&revoke_where(), json);
-        assert_eq!(refused(r#"{"subject":"","client":"web"}"#).as_deref(), Some("subject"));
-        assert_eq!(refused(r#"{"client":"web","device":null}"#).as_deref(), Some("device"));
-        assert_eq!(refused(r#"{"region":"","wholeTenant":true}"#).as_deref(), Some("region"));
-        assert_eq!(refused(r#"{"subject":"a\u0062","reason":""}"#), None);
-        assert_eq!(refused(r#"{"wholeTenant":true}"#), None);
+    fn empty_criterion_is_rejected_unless_all_criteria_are_present() {
+        let rejected_field = |json| rejected_field(&revoke_where(), json);
+        assert_eq!(rejected_field(r#"{"subject":"","client":"web"}"#).as_deref(), Some("subject"));
+        assert_eq!(rejected_field(r#"{"client":"web","device":null}"#).as_deref(), Some("device"));
+        assert_eq!(
+            rejected_field(r#"{"region":"","wholeTenant":true}"#).as_deref(),
+            Some("region")
+        );
+        assert_eq!(rejected_field(r#"{"subject":"a\u0062","reason":""}"#), None);
+        assert_eq!(rejected_field(r#"{"wholeTenant":true}"#), None);
         let printed = r#"{"subject":"","client":"web","device":"","session":"","region":"","ip":"",
                           "attributes":{},"exceptSessions":[]}"#;
-        assert_eq!(refused(printed), None, "a printer wrote all that there is");
+        assert_eq!(rejected_field(printed), None, "a printer wrote all that there is");
     }
 
     #[test]
-    fn an_empty_criterion_is_named_among_several_operations_too() {
+    fn empty_criterion_is_rejected_in_batch() {
         let operation = v1::Operation { request: Some(revoke_where()), ..v1::Operation::default() };
         let operations = [v1::Operation::default(), operation];
-        let refused = |json: &str| {
+        let rejected_field = |json: &str| {
             check_all(&operations, json.as_bytes()).err().map(|violation| violation.field)
         };
         for name in ["revokeWhere", "revoke_where"] {
             let json = format!(r#"{{"operations":[{{"tag":"1"}},{{"{name}":{{"client":""}}}}]}}"#);
-            assert_eq!(refused(&json).as_deref(), Some("client"));
+            assert_eq!(rejected_field(&json).as_deref(), Some("client"));
         }
-        assert_eq!(refused(r#"{"operations":[{"revokeWhere":{"client":"web"}}]}"#), None);
+        assert_eq!(rejected_field(r#"{"operations":[{"revokeWhere":{"client":"web"}}]}"#), None);
     }
 
     #[test]
-    fn other_methods_keep_their_meaning_of_empty() {
+    fn other_methods_accept_empty_fields() {
         let validate = Request::Validate(v1::ValidateRequest::default());
-        assert_eq!(refused(&validate, r#"{"client":"","subject":""}"#), None);
+        assert_eq!(rejected_field(&validate, r#"{"client":"","subject":""}"#), None);
     }
 }

@@ -40,7 +40,7 @@ impl Form {
     }
 
     /// Returns the first parameter name that is not in `known`.
-    pub(crate) fn other_than(&self, known: &[&str]) -> Option<&str> {
+    pub(crate) fn first_unknown(&self, known: &[&str]) -> Option<&str> {
         self.0.iter().map(|(name, _)| name.as_str()).find(|name| !known.contains(name))
     }
 
@@ -84,7 +84,7 @@ mod tests {
         Form::parse(form).expect("a good form").get(name).map(str::to_owned)
     }
 
-    fn wrong(form: &[u8]) -> Option<FormError> {
+    fn parse_error(form: &[u8]) -> Option<FormError> {
         Form::parse(form).err()
     }
 
@@ -100,15 +100,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ambiguous_or_broken_is_refused() {
-        assert_eq!(wrong(b"token=a&token=a"), Some(FormError::Duplicate));
-        assert_eq!(wrong(b"token=a&t%6fken=b"), Some(FormError::Duplicate));
-        assert_eq!(wrong(b"x&x"), Some(FormError::Duplicate));
+    fn duplicate_malformed_or_excess_parameters_are_rejected() {
+        assert_eq!(parse_error(b"token=a&token=a"), Some(FormError::Duplicate));
+        assert_eq!(parse_error(b"token=a&t%6fken=b"), Some(FormError::Duplicate));
+        assert_eq!(parse_error(b"x&x"), Some(FormError::Duplicate));
         for broken in [&b"a=%"[..], b"a=%4", b"a=%zz", b"a=%+1", b"a=\xff", b"%ff=a", b"a=%c3"] {
-            assert_eq!(wrong(broken), Some(FormError::Encoding), "{broken:?}");
+            assert_eq!(parse_error(broken), Some(FormError::Encoding), "{broken:?}");
         }
         let many = |n: usize| (0..n).map(|i| format!("p{i}=1&")).collect::<String>();
-        assert_eq!(wrong(many(PARAMETERS_MAX).as_bytes()), None);
-        assert_eq!(wrong(many(PARAMETERS_MAX + 1).as_bytes()), Some(FormError::TooMany));
+        assert_eq!(parse_error(many(PARAMETERS_MAX).as_bytes()), None);
+        assert_eq!(parse_error(many(PARAMETERS_MAX + 1).as_bytes()), Some(FormError::TooMany));
     }
 }

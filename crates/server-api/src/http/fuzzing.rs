@@ -12,13 +12,13 @@ use super::transcode;
 /// Panics if the message changes in a round trip through JSON.
 #[must_use]
 pub fn message_of(json: &[u8]) -> Option<Vec<u8>> {
-    let shape = transcode::shape("jeton.v1.PipelineRequest");
+    let shape = transcode::schema("jeton.v1.PipelineRequest");
     let read = |json: &[u8]| Some(transcode::parse(shape, json).ok()?.bytes);
     let print = |message: &[u8]| to_json(shape, message).expect("what was read can be printed");
     let message = read(json)?;
     let printed = print(&message);
-    let again = read(&printed).expect("what was printed can be read");
-    assert!(print(&again) == printed, "{}", String::from_utf8_lossy(&printed));
+    let reparsed = read(&printed).expect("what was printed can be read");
+    assert!(print(&reparsed) == printed, "{}", String::from_utf8_lossy(&printed));
     Some(message)
 }
 

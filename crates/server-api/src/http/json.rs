@@ -37,12 +37,12 @@ use tonic::codegen::http::Extensions;
 use tonic::codegen::http::uri::PathAndQuery;
 use zeroize::Zeroizing;
 
-use super::body::{self, Arriving, BodyError};
+use super::body::{self, BodyError, BodyReader};
 use super::problem::Problem;
-use super::transcode::{self, Garbled, Parsed, Shape, as_json_names};
+use super::transcode::{self, EncodedMessage, MalformedMessage, MessageSchema, as_json_names};
 use super::{batch, empty_criteria, request_id};
 use crate::grpc::in_process::LocalService;
-use crate::request_room::{RequestRoom, SMALL_BYTES, TakenRoom};
+use crate::request_memory::{MemoryReservation, RequestMemory, SMALL_REQUEST_BYTES};
 use jeton_core::ids::millis;
 
 /// The header that carries the request timeout in milliseconds.
@@ -52,7 +52,7 @@ pub const DEADLINE_MS_DEFAULT: u64 = 5_000;
 
 /// The arrival time of a request that was queued. Its timeout counts from this instant.
 #[derive(Clone, Copy)]
-pub struct Received(pub Instant);
+pub struct ReceivedAt(pub Instant);
 
 /// One method of the API, as JSON.
 #[derive(Clone)]
@@ -60,8 +60,8 @@ pub(crate) struct Method {
     api: Arc<JsonApi>,
     /// The method's gRPC path.
     path: PathAndQuery,
-    input: &'static Shape,
-    output: &'static Shape,
+    input: &'static MessageSchema,
+    output: &'static MessageSchema,
     route: Route,
 }
 
@@ -78,8 +78,8 @@ impl Method {
     /// If the API has no such method.
     pub(crate) fn new(method: &MethodDescriptor, api: &Arc<JsonApi>) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let input = transcode::shape(method.input().full_name());
-        let route = match Kind::at(&path) {
+        let input = transcode::schema(method.input().full_name());
+        let route = match Kind::from_path(&path) {
             Some(kind) => Route::Operation(kind),
             None if method.full_name() == batch::PIPELINE => Route::Batch,
             None => Route::Service,
@@ -88,86 +88,88 @@ impl Method {
             api: Arc::clone(api),
             path: path.parse().expect("names are letters and dots"),
             input,
-            output: transcode::shape(method.output().full_name()),
+            output: transcode::schema(method.output().full_name()),
             route,
         }
     }
 
     /// Handles a JSON request.
-    pub(crate) async fn answer(self, request: Request) -> Response {
+    pub(crate) async fn handle(self, request: Request) -> Response {
         let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
-        self.try_answer(request).await.map(|json| (headers, json)).into_response()
+        self.try_handle(request).await.map(|json| (headers, json)).into_response()
     }
 
-    async fn try_answer(&self, request: Request) -> Result<Vec<u8>, Problem> {
+    async fn try_handle(&self, request: Request) -> Result<Vec<u8>, Problem> {
         let (parts, body) = request.into_parts();
-        let waited = parts.extensions.get::<Received>().map(|Received(since)| *since);
-        let received = waited.unwrap_or_else(Instant::now);
-        if !body::is_of_type(&parts.headers, "application/json") {
+        let queued_at = parts.extensions.get::<ReceivedAt>().map(|ReceivedAt(since)| *since);
+        let received = queued_at.unwrap_or_else(Instant::now);
+        if !body::has_content_type(&parts.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));
         }
-        let deadline = received + deadline(&parts.headers)?;
+        let deadline = received + request_timeout(&parts.headers)?;
         let caller = access::caller(&parts.extensions);
-        let (bytes, _room) = self.read(body, &caller, deadline).await?;
-        let sent = from_json(self.input, &bytes)?;
-        let has_proto_names = sent.has_proto_names;
+        let (bytes, _reservation) = self.read_body(body, &caller, deadline).await?;
+        let parsed = from_json(self.input, &bytes)?;
+        let has_proto_names = parsed.has_proto_names;
         let call = Call { headers: &parts.headers, json: &bytes, caller, received, deadline };
-        let answered = match self.route {
-            Route::Operation(kind) => self.operation(kind, sent, call).await,
-            Route::Batch => self.batch(sent, call).await,
-            Route::Service => self.service(sent, call).await,
+        let result = match self.route {
+            Route::Operation(kind) => self.call_operation(kind, parsed, call).await,
+            Route::Batch => self.call_batch(parsed, call).await,
+            Route::Service => self.call_service(parsed, call).await,
         };
-        answered.map_err(|failure| {
+        result.map_err(|failure| {
             if has_proto_names { failure.into() } else { failure_in_json_names(failure).into() }
         })
     }
 
     /// Reads a body. For a large body, also returns a memory reservation that is released on drop.
-    async fn read(
+    async fn read_body(
         &self,
         body: Body,
         caller: &Arc<Caller>,
         deadline: Instant,
-    ) -> Result<(Zeroizing<Vec<u8>>, Option<TakenRoom>), Problem> {
-        let JsonApi { json_bytes_max: max, room, dispatcher, .. } = &*self.api;
+    ) -> Result<(Zeroizing<Vec<u8>>, Option<MemoryReservation>), Problem> {
+        let JsonApi { json_bytes_max: max, memory_budget, dispatcher, .. } = &*self.api;
         let problem = |error| match error {
             BodyError::TooLarge => Problem::too_large(*max),
-            BodyError::Incomplete => incomplete().into(),
+            BodyError::Incomplete => incomplete_body().into(),
         };
         let announced = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-        let mut body = Arriving::new(body, *max, deadline);
-        if !body.read_beyond(SMALL_BYTES).await.map_err(problem)? {
+        let mut body = BodyReader::new(body, *max, deadline);
+        if !body.read_beyond(SMALL_REQUEST_BYTES).await.map_err(problem)? {
             return Ok((body.bytes, None));
         }
         let bytes = announced.unwrap_or(*max).min(*max);
         let services = dispatcher.services();
-        let taken = room.take(services.admission.requester(caller).number(), bytes).await;
-        let taken = taken.inspect_err(|why| services.metrics.over_limit.count_failure("", why))?;
+        let reservation =
+            memory_budget.reserve(services.admission.requester(caller).caller_id(), bytes).await;
+        let reservation = reservation
+            .inspect_err(|failure| services.metrics.over_limit.count_failure("", failure))?;
         body.grow(bytes);
         body.read_beyond(*max).await.map_err(problem)?;
-        Ok((body.bytes, Some(taken)))
+        Ok((body.bytes, Some(reservation)))
     }
 
-    async fn operation(
+    async fn call_operation(
         &self,
         kind: Kind,
-        sent: Parsed,
+        parsed: EncodedMessage,
         call: Call<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        let mut request = operation::request_from_bytes(kind, sent.bytes.into())?;
+        let mut request = operation::request_from_bytes(kind, parsed.bytes.into())?;
         empty_criteria::check(&request, call.json)?;
-        request_id::fill(&mut request, call.headers, 0)?;
+        request_id::fill_operation(&mut request, call.headers, 0)?;
         let dispatcher = &self.api.dispatcher;
         let queue = dispatcher.queue(1, &call.extensions());
-        let left_ms = call.left()?;
+        let timeout_ms = call.timeout_ms()?;
         let received = call.received;
-        let answered = unary::execute(dispatcher, kind, request, left_ms, received, &queue);
-        to_json(self.output, &answered.await?)
+        let result = unary::execute(dispatcher, kind, request, timeout_ms, received, &queue);
+        to_json(self.output, &result.await?)
     }
 
-    async fn batch(&self, sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {
-        let has_proto_names = sent.has_proto_names;
-        let request = pipeline::decode_request(sent.bytes.into())?;
+    async fn call_batch(&self, parsed: EncodedMessage, call: Call<'_>) -> Result<Vec<u8>, Failure> {
+        let has_proto_names = parsed.has_proto_names;
+        let request = pipeline::decode_request(parsed.bytes.into())?;
         let mut response = batch::call(&self.api.dispatcher, request, call).await?;
         for result in &mut response.results {
             if !has_proto_names
@@ -181,11 +183,15 @@ impl Method {
         to_json(self.output, &encoded)
     }
 
-    async fn service(&self, mut sent: Parsed, call: Call<'_>) -> Result<Vec<u8>, Failure> {
-        request_id::add(self.input, &mut sent, call.headers)?;
+    async fn call_service(
+        &self,
+        mut parsed: EncodedMessage,
+        call: Call<'_>,
+    ) -> Result<Vec<u8>, Failure> {
+        request_id::fill_message(self.input, &mut parsed, call.headers)?;
         let services = self.api.grpc.on_behalf_of(&call.extensions());
-        let answered = services.unary(&self.path, sent.bytes.into(), call.deadline).await?;
-        to_json(self.output, &answered)
+        let result = services.unary(&self.path, parsed.bytes.into(), call.deadline).await?;
+        to_json(self.output, &result)
     }
 }
 
@@ -207,17 +213,17 @@ impl Call<'_> {
     }
 
     /// Returns the timeout in milliseconds, counted from arrival. Fails if the deadline has passed.
-    pub(crate) fn left(&self) -> Result<u64, Failure> {
+    pub(crate) fn timeout_ms(&self) -> Result<u64, Failure> {
         if Instant::now() >= self.deadline {
             return Err(deadline::expired());
         }
-        let left = deadline::without_travel(self.deadline - self.received);
-        Ok(millis(left).max(1))
+        let timeout = deadline::subtract_response_margin(self.deadline - self.received);
+        Ok(millis(timeout).max(1))
     }
 }
 
 /// Parses the request timeout from [`DEADLINE_HEADER`], or returns the default.
-pub fn deadline(headers: &HeaderMap) -> Result<Duration, Failure> {
+pub fn request_timeout(headers: &HeaderMap) -> Result<Duration, Failure> {
     let Some(header) = headers.get(DEADLINE_HEADER) else {
         return Ok(Duration::from_millis(DEADLINE_MS_DEFAULT));
     };
@@ -225,32 +231,32 @@ pub fn deadline(headers: &HeaderMap) -> Result<Duration, Failure> {
     match digits.and_then(|digits| digits.parse().ok()) {
         Some(ms @ 1..=DEADLINE_MS_MAX) => Ok(Duration::from_millis(ms)),
         _ => {
-            let words = format!(
+            let message = format!(
                 "the header Jeton-Deadline-Ms is malformed: send milliseconds, 1 to \
                  {DEADLINE_MS_MAX}, or leave it out for {DEADLINE_MS_DEFAULT}"
             );
-            Err(unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, words))
+            Err(unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, message))
         }
     }
 }
 
 /// The failure for a body that did not arrive in time.
-fn incomplete() -> Failure {
-    let words = "the body did not arrive in time, or was cut off; nothing was executed";
-    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
+fn incomplete_body() -> Failure {
+    let message = "the body did not arrive in time, or was cut off; nothing was executed";
+    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
 }
 
-fn from_json(shape: &Shape, json: &[u8]) -> Result<Parsed, Failure> {
+fn from_json(shape: &MessageSchema, json: &[u8]) -> Result<EncodedMessage, Failure> {
     transcode::parse(shape, json).map_err(|problem| {
-        let words = format!("{problem}; see /openapi.json");
-        unexecuted(Code::InvalidArgument, reason::UNDECODABLE_MESSAGE, words)
+        let message = format!("{problem}; see /openapi.json");
+        unexecuted(Code::InvalidArgument, reason::UNDECODABLE_MESSAGE, message)
     })
 }
 
-pub(super) fn to_json(shape: &Shape, message: &[u8]) -> Result<Vec<u8>, Failure> {
+pub(super) fn to_json(shape: &MessageSchema, message: &[u8]) -> Result<Vec<u8>, Failure> {
     let mut json = Vec::with_capacity(2 * message.len() + 256);
     let printed = transcode::print(shape, message, &mut json);
-    printed.map_err(|Garbled| reply::bug("the answer can't be JSON"))?;
+    printed.map_err(|MalformedMessage| reply::internal_error("the answer can't be JSON"))?;
     Ok(json)
 }
 
@@ -272,25 +278,25 @@ pub struct JsonApi {
     /// Largest JSON body, in bytes.
     pub json_bytes_max: usize,
     /// The memory budget for large bodies.
-    pub room: Arc<RequestRoom>,
+    pub memory_budget: Arc<RequestMemory>,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shape() -> &'static Shape {
-        transcode::shape("jeton.v1.RevokeWhereRequest")
+    fn shape() -> &'static MessageSchema {
+        transcode::schema("jeton.v1.RevokeWhereRequest")
     }
 
-    fn request(json: &str) -> Result<Parsed, Failure> {
+    fn request(json: &str) -> Result<EncodedMessage, Failure> {
         from_json(shape(), json.as_bytes())
     }
 
     #[test]
-    fn positions_are_strings_bytes_are_base64_and_nothing_is_left_out() {
-        let sent = r#"{"tenant":"acme","request":{"id":"AAECAwQFBgcICQoLDA0ODw==","ageMs":"7"}}"#;
-        let message = request(sent).expect("good").bytes;
+    fn json_output_has_string_integers_base64_bytes_and_default_fields() {
+        let parsed = r#"{"tenant":"acme","request":{"id":"AAECAwQFBgcICQoLDA0ODw==","ageMs":"7"}}"#;
+        let message = request(parsed).expect("good").bytes;
         let text = String::from_utf8(to_json(shape(), &message).expect("JSON")).expect("UTF-8");
         for part in [r#""ageMs":"7""#, r#""id":"AAECAwQFBgcICQoLDA0ODw==""#, r#""subject":"""#] {
             assert!(text.contains(part), "{part} is not in {text}");
@@ -298,8 +304,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_do_not_repeat_the_value() {
-        for (json, words) in [
+    fn errors_do_not_echo_field_values() {
+        for (json, message) in [
             ("", "line 1, column 0: no JSON"),
             ("{\"tenant\":\"x\"", "no JSON"),
             ("{\"tenant\":\"x\"} more", "no JSON"),
@@ -313,7 +319,7 @@ mod tests {
         ] {
             let failure = request(json).expect_err(json);
             assert_eq!(failure.reason, "UNDECODABLE_MESSAGE", "{json}");
-            assert!(failure.message.contains(words), "{json}: {}", failure.message);
+            assert!(failure.message.contains(message), "{json}: {}", failure.message);
             assert!(!failure.message.contains("secret"), "{json}: {}", failure.message);
         }
         let deep = "[".repeat(10_000);
@@ -321,19 +327,19 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_is_milliseconds_or_nothing() {
-        let of = |text: Option<&'static str>| {
+    fn deadline_header_is_optional_and_validated() {
+        let parse_header = |text: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             if let Some(text) = text {
                 headers.insert(DEADLINE_HEADER, text.parse().expect("a header value"));
             }
-            deadline(&headers)
+            request_timeout(&headers)
         };
-        assert_eq!(of(None), Ok(Duration::from_secs(5)));
-        assert_eq!(of(Some("1")), Ok(Duration::from_millis(1)));
-        assert_eq!(of(Some("600000")), Ok(Duration::from_secs(600)));
+        assert_eq!(parse_header(None), Ok(Duration::from_secs(5)));
+        assert_eq!(parse_header(Some("1")), Ok(Duration::from_millis(1)));
+        assert_eq!(parse_header(Some("600000")), Ok(Duration::from_secs(600)));
         for bad in ["0", "600001", "-1", "+1", "1s", "", "99999999999999999999"] {
-            assert_eq!(of(Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
+            assert_eq!(parse_header(Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
         }
     }
 }

@@ -32,7 +32,7 @@ pub fn document() -> String {
     let mut paths = fixed_paths();
     let mut tags = Map::new();
     for (path, method) in paths::methods() {
-        let comments = Comments::of(&method.parent_file());
+        let comments = Comments::from_file(&method.parent_file());
         let service = method.parent_service();
         tags.entry(service.name().to_owned()).or_insert_with(|| json!(comments.at(service.path())));
         paths.insert(path, json!({ "post": operation(&method, &comments, &mut schemas) }));
@@ -41,7 +41,7 @@ pub fn document() -> String {
         .into_iter()
         .map(|(name, description)| json!({ "name": name, "description": description }))
         .collect();
-    schemas.insert("Problem", problem());
+    schemas.insert("Problem", problem_schema());
     let document = json!({
         "openapi": "3.1.0",
         "info": {
@@ -134,7 +134,7 @@ fn deadline() -> Value {
 }
 
 /// The schema of problem details (RFC 9457).
-fn problem() -> Value {
+fn problem_schema() -> Value {
     json!({
         "type": "object",
         "description": "Problem details (RFC 9457).",
@@ -167,14 +167,15 @@ fn fixed_paths() -> Map<String, Value> {
         let content = json!({ "text/plain": { "schema": { "type": "string" } } });
         json!({ "description": description, "content": content })
     };
-    let get = |id: &str, words: &str, responses: Value| {
-        let operation = json!({ "operationId": id, "description": words, "responses": responses });
+    let get = |id: &str, description: &str, responses: Value| {
+        let operation =
+            json!({ "operationId": id, "description": description, "responses": responses });
         json!({ "get": operation })
     };
     let live = json!({ "200": text("It answers.") });
     let ready = json!({ "200": text("It serves."), "503": text("It doesn't serve, and why.") });
     let page = json!({ "200": text("The page.") });
-    let this = json!({ "200": {
+    let document_response = json!({ "200": {
         "description": "This document.",
         "content": { "application/json": { "schema": { "type": "object" } } },
     } });
@@ -182,24 +183,24 @@ fn fixed_paths() -> Map<String, Value> {
         ("/livez", get("livez", "Whether this process answers; needs no quorum.", live)),
         ("/readyz", get("readyz", "Whether this node serves, with a quorum behind it.", ready)),
         ("/metrics", get("metrics", "Metrics, for Prometheus.", page)),
-        ("/openapi.json", get("openapi", "This document.", this)),
-        (super::server_sent_events::PATH, watched()),
+        ("/openapi.json", get("openapi", "This document.", document_response)),
+        (super::server_sent_events::PATH, watch_path()),
     ];
-    let served = served.into_iter().map(|(path, words)| (path.to_owned(), words));
+    let served = served.into_iter().map(|(path, item)| (path.to_owned(), item));
     let mut paths: Map<_, _> = served.collect();
     let tenant = json!({
         "name": "tenant", "in": "path", "required": true, "schema": { "type": "string" },
     });
     let deadline = json!({ "$ref": "#/components/parameters/Deadline" });
     let revoked = json!({ "description": "Revoked, or never known." });
-    for (name, words, done) in [
+    for (name, description, success) in [
         ("revoke", "Token revocation, RFC 7009.", revoked),
-        ("introspect", "Token introspection, RFC 7662.", introspected()),
+        ("introspect", "Token introspection, RFC 7662.", introspection_response()),
     ] {
-        let alone = oauth(name, words, &done, json!([deadline]));
-        paths.insert(format!("/oauth2/{name}"), alone);
+        let without_tenant = oauth_path(name, description, &success, json!([deadline]));
+        paths.insert(format!("/oauth2/{name}"), without_tenant);
         let id = format!("{name}_in_tenant");
-        let in_tenant = oauth(&id, words, &done, json!([tenant, deadline]));
+        let in_tenant = oauth_path(&id, description, &success, json!([tenant, deadline]));
         paths.insert(format!("/t/{{tenant}}/oauth2/{name}"), in_tenant);
     }
     signals::add(&mut paths);
@@ -207,12 +208,12 @@ fn fixed_paths() -> Map<String, Value> {
 }
 
 /// Describes the watch endpoint, which streams server-sent events.
-fn watched() -> Value {
-    let parameter = |name: &str, place: &str, schema: Value, words: &str| {
+fn watch_path() -> Value {
+    let parameter = |name: &str, location: &str, schema: Value, description: &str| {
         let required = name == "tenant";
         json!({
-            "name": name, "in": place, "required": required, "schema": schema,
-            "description": words,
+            "name": name, "in": location, "required": required, "schema": schema,
+            "description": description,
         })
     };
     let text = json!({ "type": "string" });
@@ -248,7 +249,7 @@ fn watched() -> Value {
 }
 
 /// The response of an introspection (RFC 7662 §2.2).
-fn introspected() -> Value {
+fn introspection_response() -> Value {
     let members = json!({
         "type": "object",
         "required": ["active"],
@@ -274,7 +275,7 @@ fn introspected() -> Value {
     })
 }
 
-fn oauth(id: &str, words: &str, done: &Value, parameters: Value) -> Value {
+fn oauth_path(id: &str, description: &str, success: &Value, parameters: Value) -> Value {
     let form = json!({
         "type": "object",
         "required": ["token"],
@@ -300,13 +301,13 @@ fn oauth(id: &str, words: &str, done: &Value, parameters: Value) -> Value {
     });
     json!({ "post": {
         "operationId": format!("oauth2_{id}"),
-        "description": words,
+        "description": description,
         "security": [{ "client_secret_basic": [] }, {}],
         "parameters": parameters,
         "requestBody": {
             "required": true,
             "content": { "application/x-www-form-urlencoded": { "schema": form } },
         },
-        "responses": { "200": done, "default": error },
+        "responses": { "200": success, "default": error },
     } })
 }

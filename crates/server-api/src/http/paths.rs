@@ -15,13 +15,13 @@ use prost_reflect::MethodDescriptor;
 use super::batch::PIPELINE;
 
 /// Prefix of the API's packages.
-const OWN: &str = "jeton.";
+const PACKAGE_PREFIX: &str = "jeton.";
 
 /// Returns all methods, keyed by HTTP path.
 pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
     let mut methods = BTreeMap::new();
     for service in API.services() {
-        let Some(package) = service.package_name().strip_prefix(OWN) else { continue };
+        let Some(package) = service.package_name().strip_prefix(PACKAGE_PREFIX) else { continue };
         for method in service.methods() {
             // Streams need gRPC.
             let is_stream = method.is_client_streaming() || method.is_server_streaming();
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_leads_to_the_method_that_its_caller_needs_access_to() {
+    fn http_paths_map_to_their_grpc_methods() {
         for (path, method) in methods() {
             let name = format!("/{}/{}", method.parent_service().full_name(), method.name());
             assert_eq!(method_at(&path), Some(name));

@@ -22,13 +22,13 @@ pub(crate) async fn live() -> &'static str {
 pub(crate) async fn ready(State(services): State<Arc<Services>>) -> Response {
     match services.status().why_not_ready() {
         None => "ok\n".into_response(),
-        Some(why) => not_ready(&why.to_string()),
+        Some(reason) => not_ready(&reason.to_string()),
     }
 }
 
 /// Returns the response of `/readyz` for a node that does not serve.
-pub fn not_ready(why: &str) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")).into_response()
+pub fn not_ready(reason: &str) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")).into_response()
 }
 
 /// `GET /metrics`: see [`jeton_server_base::metrics`].
@@ -37,11 +37,12 @@ pub(crate) async fn metrics(
     request: Request,
 ) -> Result<Response, Problem> {
     let caller = access::caller(request.extensions());
-    let until = Instant::now() + access::CATCH_UP;
+    let deadline = Instant::now() + access::CATCH_UP_TIMEOUT;
     let access = &services.access;
     let action = Action::method("/metrics");
-    services.admission.admit_after_catch_up(&caller, None, action, until).await?;
-    let names = access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
-    let page = services.metrics.page(&services.status(), names);
+    services.admission.admit_after_catch_up(&caller, None, action, deadline).await?;
+    let may_list_tenants =
+        access.check("/jeton.admin.v1.TenantService/ListTenants", &caller, None).is_ok();
+    let page = services.metrics.page(&services.status(), may_list_tenants);
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], page).into_response())
 }

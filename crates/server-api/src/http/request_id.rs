@@ -14,24 +14,28 @@ use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::{Failure, Violation};
 use sha2::{Digest as _, Sha256};
 
-use super::transcode::{Parsed, Shape};
+use super::transcode::{EncodedMessage, MessageSchema};
 
 /// The header that identifies retries of one request.
 pub(super) const HEADER: &str = "idempotency-key";
 /// Longest value of the header.
 const KEY_BYTES_MAX: usize = 255;
 /// The field with the request id in requests that are not operations.
-const ID: &str = "request_id";
+const REQUEST_ID_FIELD: &str = "request_id";
 
 /// Adds a request id to an operation that needs one and has none. `index` is the operation's index
 /// in its batch.
 ///
 /// # Errors
 /// Fails if the `Idempotency-Key` header is needed but invalid.
-pub(super) fn fill(request: &mut Request, headers: &HeaderMap, place: u64) -> Result<(), Failure> {
-    let method = Kind::of(request).path().rsplit('/').next().unwrap_or_default();
+pub(super) fn fill_operation(
+    request: &mut Request,
+    headers: &HeaderMap,
+    index: u64,
+) -> Result<(), Failure> {
+    let method = Kind::from_request(request).path().rsplit('/').next().unwrap_or_default();
     if let Some(name @ None) = operation::name(request) {
-        *name = Some(name_of(&format!("jeton.v1.{method}Request"), headers, place)?);
+        *name = Some(generate_id(&format!("jeton.v1.{method}Request"), headers, index)?);
     }
     Ok(())
 }
@@ -40,20 +44,28 @@ pub(super) fn fill(request: &mut Request, headers: &HeaderMap, place: u64) -> Re
 ///
 /// # Errors
 /// Fails if the `Idempotency-Key` header is needed but invalid.
-pub(super) fn add(shape: &Shape, sent: &mut Parsed, headers: &HeaderMap) -> Result<(), Failure> {
-    let Some(number) = shape.lacks(sent, ID) else { return Ok(()) };
-    let name = name_of(shape.name(), headers, 0)?;
-    prost::encoding::bytes::encode(number, &name.id, &mut sent.bytes);
+pub(super) fn fill_message(
+    shape: &MessageSchema,
+    parsed: &mut EncodedMessage,
+    headers: &HeaderMap,
+) -> Result<(), Failure> {
+    let Some(number) = shape.missing_field_number(parsed, REQUEST_ID_FIELD) else { return Ok(()) };
+    let name = generate_id(shape.name(), headers, 0)?;
+    prost::encoding::bytes::encode(number, &name.id, &mut parsed.bytes);
     Ok(())
 }
 
 /// Generates a request id. `request_type` is the full name of the request's message.
-fn name_of(asked: &str, headers: &HeaderMap, place: u64) -> Result<v1::RequestName, Failure> {
+fn generate_id(
+    request_type: &str,
+    headers: &HeaderMap,
+    index: u64,
+) -> Result<v1::RequestName, Failure> {
     let id = match key(headers)? {
         None => Bytes::copy_from_slice(&random::<16>()?),
         Some(key) => {
-            let digest = Sha256::new().chain_update(asked).chain_update([0]);
-            let digest = digest.chain_update(place.to_be_bytes()).chain_update(key).finalize();
+            let digest = Sha256::new().chain_update(request_type).chain_update([0]);
+            let digest = digest.chain_update(index.to_be_bytes()).chain_update(key).finalize();
             Bytes::copy_from_slice(&digest[..16])
         }
     };
@@ -89,47 +101,50 @@ mod tests {
 
     /// Returns the id that is assigned to a request.
     fn id(mut request: Request, key: Option<&'static str>) -> Result<Bytes, Failure> {
-        fill(&mut request, &headers(key), 0)?;
+        fill_operation(&mut request, &headers(key), 0)?;
         let name = operation::name(&mut request).expect("a mutation").take();
         Ok(name.expect("a name").id)
     }
 
     #[test]
-    fn the_same_key_and_question_are_one_request_and_all_else_is_another() {
-        let cut = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
+    fn request_id_is_derived_from_idempotency_key_and_method() {
+        let revoke = || Request::RevokeWhere(v1::RevokeWhereRequest::default());
         let end = || Request::EndSession(v1::EndSessionRequest::default());
-        let of = |request, key| id(request, key).expect("a name");
-        assert_eq!(of(cut(), Some("a")), of(cut(), Some("\"a\"")));
-        assert_ne!(of(cut(), Some("a")), of(cut(), Some("b")));
-        assert_ne!(of(cut(), Some("a")), of(end(), Some("a")));
-        assert_ne!(of(cut(), None), of(cut(), None));
-        let own = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 1 };
-        let request = Some(own.clone());
-        let named = v1::RevokeWhereRequest { request, ..v1::RevokeWhereRequest::default() };
-        let kept = of(Request::RevokeWhere(named), Some("a"));
-        assert_eq!(kept, own.id, "a name that is there is kept");
+        let assigned_id = |request, key| id(request, key).expect("a name");
+        assert_eq!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("\"a\"")));
+        assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(revoke(), Some("b")));
+        assert_ne!(assigned_id(revoke(), Some("a")), assigned_id(end(), Some("a")));
+        assert_ne!(assigned_id(revoke(), None), assigned_id(revoke(), None));
+        let explicit = v1::RequestName { id: Bytes::from_static(&[7; 16]), age_ms: 1 };
+        let request = Some(explicit.clone());
+        let with_id = v1::RevokeWhereRequest { request, ..v1::RevokeWhereRequest::default() };
+        let preserved = assigned_id(Request::RevokeWhere(with_id), Some("a"));
+        assert_eq!(preserved, explicit.id, "a name that is there is kept");
         for bad in ["", "\"\"", "  "] {
-            assert_eq!(id(cut(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
+            assert_eq!(id(revoke(), Some(bad)).expect_err(bad).reason, "INVALID_REQUEST");
         }
     }
 
     #[test]
-    fn operations_and_all_else_are_named_by_one_rule() {
+    fn operations_and_admin_requests_derive_ids_the_same_way() {
         for kind in Kind::ALL {
             let path = kind.path().trim_start_matches("/jeton.").replacen('.', "/", 1);
             let input = paths::methods()[&format!("/{path}")].input();
             let method = path.rsplit('/').next().expect("a method");
             assert_eq!(input.full_name(), format!("jeton.v1.{method}Request"));
         }
-        let shape = transcode::shape("jeton.admin.v1.CreateTenantRequest");
-        let named = |json: &[u8], key| {
-            let mut sent = transcode::parse(shape, json).expect("a request");
-            add(shape, &mut sent, &headers(key)).map(|()| sent.bytes)
+        let shape = transcode::schema("jeton.admin.v1.CreateTenantRequest");
+        let with_id = |json: &[u8], key| {
+            let mut parsed = transcode::parse(shape, json).expect("a request");
+            fill_message(shape, &mut parsed, &headers(key)).map(|()| parsed.bytes)
         };
-        let by_key = named(b"{}", Some("a")).expect("a name");
-        assert_eq!(named(b"{}", Some("a")).expect("a name"), by_key);
+        let by_key = with_id(b"{}", Some("a")).expect("a name");
+        assert_eq!(with_id(b"{}", Some("a")).expect("a name"), by_key);
         assert!(by_key.len() > 16);
-        let own = br#"{"requestId":"AAECAwQFBgcICQoLDA0ODw=="}"#;
-        assert_eq!(named(own, None).expect("kept"), named(own, Some("a")).expect("kept"));
+        let explicit = br#"{"requestId":"AAECAwQFBgcICQoLDA0ODw=="}"#;
+        assert_eq!(
+            with_id(explicit, None).expect("kept"),
+            with_id(explicit, Some("a")).expect("kept")
+        );
     }
 }

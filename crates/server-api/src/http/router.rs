@@ -23,7 +23,7 @@ pub struct HttpRouter {
 
 impl HttpRouter {
     /// Creates the router. `other_routes` has the routes of other HTTP-based protocols.
-    pub fn new(api: JsonApi, has_console: bool, others: Router) -> Self {
+    pub fn new(api: JsonApi, has_console: bool, other_routes: Router) -> Self {
         let services = Arc::clone(api.dispatcher.services());
         let api = Arc::new(api);
         let metrics = Arc::clone(&services.metrics);
@@ -35,38 +35,38 @@ impl HttpRouter {
             .route("/openapi.json", get(openapi::serve))
             .route(server_sent_events::PATH, get(server_sent_events::watch))
             .with_state(api.grpc.clone())
-            .merge(others);
+            .merge(other_routes);
         if has_console {
             router = router.merge(console::routes());
         }
         for (path, method) in paths::methods() {
             let method = json::Method::new(&method, &api);
-            let answer = move |request: Request| method.answer(request);
-            router = router.route(&path, post(answer));
+            let handler = move |request: Request| method.handle(request);
+            router = router.route(&path, post(handler));
         }
         let router = router
-            .fallback(async |it: Request| Problem::unknown_path(it.uri().path()))
-            .method_not_allowed_fallback(async |it: Request| {
-                Problem::method_not_allowed(it.method())
+            .fallback(async |request: Request| Problem::unknown_path(request.uri().path()))
+            .method_not_allowed_fallback(async |request: Request| {
+                Problem::method_not_allowed(request.method())
             });
         Self { router, metrics }
     }
 
     /// Handles an HTTP request.
-    pub fn answer(&self, request: http::Request<Body>) -> ResponseFuture {
-        let answering = self.router.clone().call(request.map(axum::body::Body::new));
-        let web = self.clone();
+    pub fn handle(&self, request: http::Request<Body>) -> ResponseFuture {
+        let response_future = self.router.clone().call(request.map(axum::body::Body::new));
+        let router = self.clone();
         Box::pin(async move {
-            let response = answering.await?;
-            web.count(&response);
+            let response = response_future.await?;
+            router.record_response(&response);
             Ok(response.map(Body::new))
         })
     }
 
     /// Records a response in the metrics.
-    pub fn count<B>(&self, answer: &http::Response<B>) {
+    pub fn record_response<B>(&self, response: &http::Response<B>) {
         let metrics = &self.metrics;
-        let status = answer.status();
+        let status = response.status();
         metrics.http.count(status.as_u16());
         if status == http::StatusCode::PAYLOAD_TOO_LARGE {
             metrics.over_limit.count("", REQUEST_SIZE, &status);

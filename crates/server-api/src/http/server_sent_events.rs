@@ -47,15 +47,15 @@ use crate::grpc::in_process::LocalService;
 /// The path of the stream.
 pub const PATH: &str = "/v1/WatchService/Watch";
 /// Interval between freshness probes. An idle stream gets a keep-alive at the same interval.
-const FRESH_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client should wait before it reconnects, in milliseconds.
-const RETRY_MS: u64 = 1_000;
+const RECONNECT_DELAY_MS: u64 = 1_000;
 /// The content type of the stream.
-const EVENTS: &str = "text/event-stream";
+const EVENT_STREAM_TYPE: &str = "text/event-stream";
 /// Header with the id of the last event that a reconnecting client has received.
 const LAST_EVENT_ID: &str = "last-event-id";
 /// Maximum number of probes queued for the service. Each is echoed or dropped within seconds.
-const PROBES_WAITING: usize = 4;
+const PROBE_CHANNEL_CAPACITY: usize = 4;
 
 /// The parameters of a request.
 struct WatchParameters {
@@ -63,21 +63,22 @@ struct WatchParameters {
     snapshot: bool,
     from: Option<v1::FeedPosition>,
     /// Whether `from` comes from the URL, so that the client resends it at every reconnect.
-    is_in_address: bool,
+    is_cursor_in_url: bool,
 }
 
 /// Builds an event-stream response. `X-Accel-Buffering` stops nginx from buffering the events.
-fn streamed(texts: impl Stream<Item = String> + Send + 'static) -> Response {
+fn event_stream_response(texts: impl Stream<Item = String> + Send + 'static) -> Response {
     let body = Body::from_stream(texts.map(|text| Ok::<_, Status>(Bytes::from(text))));
     let unbuffered = HeaderName::from_static("x-accel-buffering");
-    let head = [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store"), (unbuffered, "no")];
+    let head = [(CONTENT_TYPE, EVENT_STREAM_TYPE), (CACHE_CONTROL, "no-store"), (unbuffered, "no")];
     (head, body).into_response()
 }
 
 /// Returns the first gRPC method that a watch request will call.
 pub fn method<B>(request: &http::Request<B>) -> &'static str {
-    let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
-    if asked.is_ok_and(|asked| asked.snapshot && asked.from.is_none()) {
+    let parameters =
+        WatchParameters::parse(request.uri().query().unwrap_or_default(), request.headers());
+    if parameters.is_ok_and(|parameters| parameters.snapshot && parameters.from.is_none()) {
         "/jeton.v1.WatchService/SnapshotRevocations"
     } else {
         "/jeton.v1.WatchService/Watch"
@@ -86,124 +87,146 @@ pub fn method<B>(request: &http::Request<B>) -> &'static str {
 
 /// Whether a request comes from an `EventSource`, or from another client that accepts its format.
 fn is_event_source<B>(request: &http::Request<B>) -> bool {
-    let mut wanted = request.headers().get_all(ACCEPT).iter();
-    request.uri().path() == PATH && wanted.any(|it| it.as_bytes().starts_with(EVENTS.as_bytes()))
+    let mut accepted = request.headers().get_all(ACCEPT).iter();
+    request.uri().path() == PATH
+        && accepted.any(|value| value.as_bytes().starts_with(EVENT_STREAM_TYPE.as_bytes()))
 }
 
 /// The response to a failed request. An `EventSource` gets a temporary failure as a stream with one
 /// event, which then ends.
-pub fn trouble<B>(request: &http::Request<B>, failure: Failure) -> Response {
-    let passes = matches!(
+pub fn failure_response<B>(request: &http::Request<B>, failure: Failure) -> Response {
+    let is_transient = matches!(
         failure.code,
         Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::ResourceExhausted
     );
-    if !passes || !is_event_source(request) {
+    if !is_transient || !is_event_source(request) {
         return Problem::from(failure).into_response();
     }
-    let wait = failure.retry_after.map_or(RETRY_MS, |wait| wait.as_millis().max(1) as u64);
-    let text = format!("retry: {wait}\n{}", end(&failure));
-    streamed(stream::iter([text]))
+    let wait =
+        failure.retry_after.map_or(RECONNECT_DELAY_MS, |wait| wait.as_millis().max(1) as u64);
+    let text = format!("retry: {wait}\n{}", final_event(&failure));
+    event_stream_response(stream::iter([text]))
 }
 
 /// `GET /v1/WatchService/Watch`.
 pub(crate) async fn watch(State(grpc): State<LocalService>, request: Request) -> Response {
-    let asked = WatchParameters::of(request.uri().query().unwrap_or_default(), request.headers());
-    let asked = match asked {
-        Ok(asked) => asked,
-        Err(failure) => return trouble(&request, failure),
+    let parameters =
+        WatchParameters::parse(request.uri().query().unwrap_or_default(), request.headers());
+    let parameters = match parameters {
+        Ok(parameters) => parameters,
+        Err(failure) => return failure_response(&request, failure),
     };
     let services = grpc.on_behalf_of(request.extensions());
-    let (out, texts) = mpsc::channel(1);
+    let (sender, texts) = mpsc::channel(1);
     tokio::spawn(async move {
-        if let Err(status) = send_events(WatchServiceClient::new(services), asked, &out).await {
+        if let Err(status) =
+            send_events(WatchServiceClient::new(services), parameters, &sender).await
+        {
             // The caller may have disconnected.
-            let _ = out.send(Err(status)).await;
+            let _ = sender.send(Err(status)).await;
         }
     });
     let mut texts = ReceiverStream::new(texts);
-    let first = match texts.next().await.unwrap_or_else(|| Err(broken_off())) {
+    let first = match texts.next().await.unwrap_or_else(|| Err(interrupted())) {
         Ok(first) => first,
-        Err(status) => return trouble(&request, Failure::from(&status)),
+        Err(status) => return failure_response(&request, Failure::from(&status)),
     };
     // From here on a failure is sent as an event, too.
-    let rest = texts.map(|text| text.unwrap_or_else(|status| end(&Failure::from(&status))));
-    streamed(stream::iter([format!("retry: {RETRY_MS}\n{first}")]).chain(rest))
+    let rest = texts.map(|text| text.unwrap_or_else(|status| final_event(&Failure::from(&status))));
+    event_stream_response(
+        stream::iter([format!("retry: {RECONNECT_DELAY_MS}\n{first}")]).chain(rest),
+    )
 }
 
 type Client = WatchServiceClient<LocalService>;
 /// Sends formatted events to the caller. Buffers one chunk while the next is built.
-type Out = mpsc::Sender<Result<String, Status>>;
+type EventSender = mpsc::Sender<Result<String, Status>>;
 
 /// Sends the requested events until the caller disconnects.
-async fn send_events(mut client: Client, asked: WatchParameters, out: &Out) -> Result<(), Status> {
-    let WatchParameters { tenant, snapshot, from, is_in_address } = asked;
+async fn send_events(
+    mut client: Client,
+    parameters: WatchParameters,
+    sender: &EventSender,
+) -> Result<(), Status> {
+    let WatchParameters { tenant, snapshot, from, is_cursor_in_url } = parameters;
     let mut watching = None;
     let mut text = String::new();
     if !snapshot || from.is_some() {
-        match EventWatch::begin(&mut client, &tenant, from).await.map_err(|it| Failure::from(&it)) {
-            Ok((place, begun)) => {
-                watching = Some(begun);
-                text = message("started", Some(&id(&place)), &position(&place).to_string());
+        match EventWatch::begin(&mut client, &tenant, from)
+            .await
+            .map_err(|status| Failure::from(&status))
+        {
+            Ok((cursor, event_watch)) => {
+                watching = Some(event_watch);
+                text = format_event(
+                    "started",
+                    Some(&event_id(&cursor)),
+                    &position_json(&cursor).to_string(),
+                );
             }
             // Sent as an event: a browser doesn't reconnect after an error.
-            Err(failure) if must_begin_anew(&failure) => text = end(&failure),
+            Err(failure) if is_cursor_invalid(&failure) => text = final_event(&failure),
             Err(failure) => return Err(failure.into()),
         }
         // The client reconnects without its old position. If the position is in the URL, the same
         // failure would repeat for ever, so a snapshot follows at once.
-        if watching.is_none() && !is_in_address {
-            return send(out, text).await;
+        if watching.is_none() && !is_cursor_in_url {
+            return send(sender, text).await;
         }
     }
     let mut watching = match watching {
         Some(watching) => watching,
         None => {
-            text += &message("snapshot", None, "{}");
+            text += &format_event("snapshot", None, "{}");
             let request = v1::SnapshotRevocationsRequest { tenant: tenant.clone() };
             let mut parts = client.snapshot_revocations(request).await?.into_inner();
-            let place = loop {
-                let part = parts.message().await?.ok_or_else(broken_off)?;
+            let cursor = loop {
+                let part = parts.message().await?.ok_or_else(interrupted)?;
                 for event in &part.events {
                     // Omit the id, since a client can't resume within a snapshot.
-                    text += &message("revocation", None, &data(event)?);
+                    text += &format_event("revocation", None, &event_json(event)?);
                 }
-                if let Some(place) = part.complete_at {
-                    break place;
+                if let Some(cursor) = part.complete_at {
+                    break cursor;
                 }
-                send(out, std::mem::take(&mut text)).await?;
+                send(sender, std::mem::take(&mut text)).await?;
             };
-            text += &message("complete", Some(&id(&place)), &position(&place).to_string());
-            EventWatch::begin(&mut client, &tenant, Some(place)).await?.1
+            text += &format_event(
+                "complete",
+                Some(&event_id(&cursor)),
+                &position_json(&cursor).to_string(),
+            );
+            EventWatch::begin(&mut client, &tenant, Some(cursor)).await?.1
         }
     };
     loop {
-        send(out, text).await?;
+        send(sender, text).await?;
         text = tokio::select! {
-            () = out.closed() => return Ok(()),
+            () = sender.closed() => return Ok(()),
             next = watching.next() => next?,
         };
     }
 }
 
-async fn send(out: &Out, text: String) -> Result<(), Status> {
-    out.send(Ok(text)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
+async fn send(sender: &EventSender, text: String) -> Result<(), Status> {
+    sender.send(Ok(text)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
 }
 
 /// Formats the last event of a stream. The event clears the client's position if it is invalid.
-fn end(failure: &Failure) -> String {
+fn final_event(failure: &Failure) -> String {
     let data = json!({ "reason": failure.reason, "detail": failure.message }).to_string();
-    if must_begin_anew(failure) {
-        message("compacted", Some(""), &data)
+    if is_cursor_invalid(failure) {
+        format_event("compacted", Some(""), &data)
     } else {
-        message("end", None, &data)
+        format_event("end", None, &data)
     }
 }
 
 impl WatchParameters {
-    fn of(query: &str, headers: &HeaderMap) -> Result<Self, Failure> {
-        let broken = |_| Violation::new("query", "is malformed, or names a parameter twice");
-        let form = Form::parse(query.as_bytes()).map_err(broken)?;
-        if let Some(name) = form.other_than(&["tenant", "snapshot", "from"]) {
+    fn parse(query: &str, headers: &HeaderMap) -> Result<Self, Failure> {
+        let malformed = |_| Violation::new("query", "is malformed, or names a parameter twice");
+        let form = Form::parse(query.as_bytes()).map_err(malformed)?;
+        if let Some(name) = form.first_unknown(&["tenant", "snapshot", "from"]) {
             // Don't echo the name: it could be a token.
             let problem = format!("has an unknown parameter of {} bytes", name.len());
             return Err(Violation::new("query", problem).into());
@@ -224,11 +247,11 @@ impl WatchParameters {
         };
         let from = from.map(|(field, text)| {
             let problem = "must be the id of an event of this stream, unchanged";
-            place_of(text).ok_or_else(|| Violation::new(field, problem))
+            parse_event_id(text).ok_or_else(|| Violation::new(field, problem))
         });
         let tenant = tenant.to_owned();
-        let is_in_address = last.is_none();
-        Ok(Self { tenant, snapshot, from: from.transpose()?, is_in_address })
+        let is_cursor_in_url = last.is_none();
+        Ok(Self { tenant, snapshot, from: from.transpose()?, is_cursor_in_url })
     }
 }
 
@@ -238,8 +261,8 @@ struct EventWatch {
     responses: Streaming<v1::WatchResponse>,
     /// When the stream began. A probe's nonce is the time from then until it was sent, in
     /// milliseconds.
-    begun: Instant,
-    probe_at: Instant,
+    started_at: Instant,
+    next_probe_at: Instant,
     /// Whether an event was sent to the caller since the last probe.
     has_sent: bool,
 }
@@ -251,21 +274,24 @@ impl EventWatch {
         tenant: &str,
         from: Option<v1::FeedPosition>,
     ) -> Result<(v1::FeedPosition, Self), Status> {
-        let (requests, outgoing) = mpsc::channel(PROBES_WAITING);
+        let (requests, outgoing) = mpsc::channel(PROBE_CHANNEL_CAPACITY);
         let start = v1::WatchStart { tenant: tenant.to_owned(), from };
         let start = v1::watch_request::Request::Start(start);
         // The channel is new, so it has capacity and its receiver exists.
         let _ = requests.try_send(v1::WatchRequest { request: Some(start) });
         let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
         let first = responses.message().await?.and_then(|message| message.response);
-        let Some(WatchReply::Started(place)) = first else { return Err(broken_off()) };
-        let begun = Instant::now();
+        let Some(WatchReply::Started(cursor)) = first else { return Err(interrupted()) };
+        let started_at = Instant::now();
         // A view can't check tokens before its first echo, so the first probe is sent at once.
-        Ok((place, Self { requests, responses, begun, probe_at: begun, has_sent: true }))
+        Ok((
+            cursor,
+            Self { requests, responses, started_at, next_probe_at: started_at, has_sent: true },
+        ))
     }
 
     fn elapsed_ms(&self) -> u64 {
-        millis(self.begun.elapsed())
+        millis(self.started_at.elapsed())
     }
 
     async fn next(&mut self) -> Result<String, Status> {
@@ -273,8 +299,8 @@ impl EventWatch {
             let received = tokio::select! {
                 biased;
                 received = self.responses.message() => received?,
-                () = sleep_until(self.probe_at) => {
-                    self.probe_at = Instant::now() + FRESH_EVERY;
+                () = sleep_until(self.next_probe_at) => {
+                    self.next_probe_at = Instant::now() + PROBE_INTERVAL;
                     let probe = v1::WatchProbe { nonce: self.elapsed_ms() };
                     let probe = v1::watch_request::Request::Probe(probe);
                     // If the channel is full, enough probes are already in flight.
@@ -288,21 +314,21 @@ impl EventWatch {
             self.has_sent = true;
             let text = match received.and_then(|message| message.response) {
                 Some(WatchReply::Event(event)) => {
-                    let place = event.at.as_ref().ok_or_else(broken_off)?;
-                    message("revocation", Some(&id(place)), &data(&event)?)
+                    let cursor = event.at.as_ref().ok_or_else(interrupted)?;
+                    format_event("revocation", Some(&event_id(cursor)), &event_json(&event)?)
                 }
                 Some(WatchReply::Echo(echo)) => {
-                    let place = echo.at.as_ref().ok_or_else(broken_off)?;
-                    let mut data = position(place);
+                    let cursor = echo.at.as_ref().ok_or_else(interrupted)?;
+                    let mut data = position_json(cursor);
                     let age_ms = self.elapsed_ms().saturating_sub(echo.nonce);
                     data["ageMs"] = age_ms.to_string().into();
                     data["horizonUnixMs"] = echo.horizon_unix_ms.to_string().into();
                     data["horizonPosition"] = echo.horizon_position.to_string().into();
                     data["formedUnixMs"] = echo.formed_unix_ms.to_string().into();
                     data["incomplete"] = echo.incomplete.into();
-                    message("fresh", Some(&id(place)), &data.to_string())
+                    format_event("fresh", Some(&event_id(cursor)), &data.to_string())
                 }
-                Some(WatchReply::Started(_)) | None => return Err(broken_off()),
+                Some(WatchReply::Started(_)) | None => return Err(interrupted()),
             };
             return Ok(text);
         }
@@ -310,36 +336,37 @@ impl EventWatch {
 }
 
 /// Whether the caller's position can't be used any more.
-fn must_begin_anew(failure: &Failure) -> bool {
+fn is_cursor_invalid(failure: &Failure) -> bool {
     failure.reason == reason::COMPACTED || failure.reason == reason::WRONG_CLUSTER
 }
 
-fn broken_off() -> Status {
+fn interrupted() -> Status {
     Status::unavailable("the stream was interrupted: continue from the last position received")
 }
 
 /// Formats a server-sent event. `data` must be one line.
-fn message(event: &str, id: Option<&str>, data: &str) -> String {
+fn format_event(event: &str, id: Option<&str>, data: &str) -> String {
     let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
     format!("{id}event: {event}\ndata: {data}\n\n")
 }
 
-fn data(event: &v1::RevocationEvent) -> Result<String, Status> {
-    let json = json::to_json(transcode::shape("jeton.v1.RevocationEvent"), &event.encode_to_vec())?;
+fn event_json(event: &v1::RevocationEvent) -> Result<String, Status> {
+    let json =
+        json::to_json(transcode::schema("jeton.v1.RevocationEvent"), &event.encode_to_vec())?;
     String::from_utf8(json).map_err(|_| Status::internal("an event can't be JSON"))
 }
 
-fn position(place: &v1::FeedPosition) -> Value {
-    json!({ "position": place.position.to_string() })
+fn position_json(cursor: &v1::FeedPosition) -> Value {
+    json!({ "position": cursor.position.to_string() })
 }
 
 /// Formats a feed position as an event id: cluster, position and time.
-fn id(place: &v1::FeedPosition) -> String {
-    let cluster = hex::encode(&place.cluster_id);
-    format!("{cluster}.{}.{}", place.position, place.at_unix_ms)
+fn event_id(cursor: &v1::FeedPosition) -> String {
+    let cluster = hex::encode(&cursor.cluster_id);
+    format!("{cluster}.{}.{}", cursor.position, cursor.at_unix_ms)
 }
 
-fn place_of(text: &str) -> Option<v1::FeedPosition> {
+fn parse_event_id(text: &str) -> Option<v1::FeedPosition> {
     let mut parts = text.split('.');
     let cluster = parts.next()?;
     let position = parts.next()?;
@@ -362,36 +389,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_a_place_and_nothing_else_is_one() {
+    fn event_id_round_trips_and_malformed_ids_are_rejected() {
         let cluster_id = Bytes::from_static(&[0xab; 16]);
-        let place = v1::FeedPosition { cluster_id, position: u64::MAX, at_unix_ms: 7 };
-        assert_eq!(place_of(&id(&place)), Some(place.clone()));
-        let good = id(&place);
+        let cursor = v1::FeedPosition { cluster_id, position: u64::MAX, at_unix_ms: 7 };
+        assert_eq!(parse_event_id(&event_id(&cursor)), Some(cursor.clone()));
+        let good = event_id(&cursor);
         for bad in ["", "..", "1.2.3", &good[2..], &format!("{good}.1"), &format!("{good}0x")] {
-            assert_eq!(place_of(bad), None, "{bad}");
+            assert_eq!(parse_event_id(bad), None, "{bad}");
         }
         let signed = good.replace(".7", ".+7");
-        assert_eq!(place_of(&signed), None);
-        assert_eq!(place_of(&good.replace("ab", "é")), None);
+        assert_eq!(parse_event_id(&signed), None);
+        assert_eq!(parse_event_id(&good.replace("ab", "é")), None);
     }
 
     #[test]
-    fn a_query_is_read_strictly_and_the_header_says_where_one_was_last() {
-        let of = |query: &str, last: Option<&str>| {
+    fn query_is_validated_and_last_event_id_overrides_from() {
+        let parse = |query: &str, last: Option<&str>| {
             let mut headers = HeaderMap::new();
             if let Some(last) = last {
                 headers.insert(LAST_EVENT_ID, last.parse().expect("a header value"));
             }
-            WatchParameters::of(query, &headers)
+            WatchParameters::parse(query, &headers)
         };
-        let place = |position| format!("{}.{position}.7", "ab".repeat(16));
-        let both = of(&format!("tenant=acme&from={}", place(1)), Some(&place(2))).expect("good");
-        assert_eq!(both.from.map(|place| place.position), Some(2));
-        let again = of("tenant=acme&snapshot=true", Some("")).expect("good");
+        let cursor = |position| format!("{}.{position}.7", "ab".repeat(16));
+        let both =
+            parse(&format!("tenant=acme&from={}", cursor(1)), Some(&cursor(2))).expect("good");
+        assert_eq!(both.from.map(|cursor| cursor.position), Some(2));
+        let again = parse("tenant=acme&snapshot=true", Some("")).expect("good");
         assert!(again.snapshot && again.from.is_none());
         for bad in ["", "tenant=", "tenant=a&tenant=b", "tenant=a&x=1", "tenant=a&snapshot=1"] {
-            assert_eq!(of(bad, None).err().expect(bad).reason, "INVALID_REQUEST", "{bad}");
+            assert_eq!(parse(bad, None).err().expect(bad).reason, "INVALID_REQUEST", "{bad}");
         }
-        assert!(of("tenant=a&from=1", None).is_err() && of("tenant=a", Some("1")).is_err());
+        assert!(parse("tenant=a&from=1", None).is_err() && parse("tenant=a", Some("1")).is_err());
     }
 }

@@ -20,11 +20,11 @@ use jeton_server_base::calls::descriptors::API;
 use prost_reflect::{DescriptorPool, EnumDescriptor, FieldDescriptor, MessageDescriptor};
 
 pub(super) use self::field_names::as_json_names;
-pub(super) use self::parse::{Parsed, parse};
-pub(super) use self::print::{Garbled, print};
+pub(super) use self::parse::{EncodedMessage, parse};
+pub(super) use self::print::{MalformedMessage, print};
 
 /// Prefix of the API's message names.
-const OWN: &str = "jeton.";
+const API_PREFIX: &str = "jeton.";
 /// Maximum number of fields in a message: the width of the parser's bit set of seen fields.
 const FIELDS_MAX: usize = 128;
 
@@ -32,14 +32,14 @@ const FIELDS_MAX: usize = 128;
 static TABLES: LazyLock<Tables> = LazyLock::new(|| Tables::new(&API));
 
 struct Tables {
-    shapes: Vec<Shape>,
+    schemas: Vec<MessageSchema>,
     by_name: HashMap<String, usize>,
     /// JSON names of the fields that are named differently in the `.proto` files.
     json_names: HashMap<String, String>,
 }
 
 /// The schema of a message, used for both parsing and printing.
-pub(super) struct Shape {
+pub(super) struct MessageSchema {
     name: String,
     /// Sorted by field number.
     fields: Vec<Field>,
@@ -53,7 +53,7 @@ struct Field {
     label: String,
     repeated: bool,
     /// Whether the field may be absent. Other fields are printed even if they are 0 or empty.
-    presence: bool,
+    has_presence: bool,
     /// Index of the field's oneof. Only one field of a oneof may be present.
     oneof: Option<usize>,
     kind: Kind,
@@ -71,7 +71,7 @@ enum Kind {
     /// Index into [`Tables::schemas`].
     Message(usize),
     /// `map<string, string>`, the only kind of map in the API.
-    Texts,
+    StringMap,
 }
 
 struct Enum {
@@ -84,44 +84,49 @@ struct Enum {
 ///
 /// # Panics
 /// If the API has no such message.
-pub(super) fn shape(name: &str) -> &'static Shape {
-    let place = TABLES.by_name.get(name);
-    &TABLES.shapes[*place.expect("the name is one of a descriptor")]
+pub(super) fn schema(name: &str) -> &'static MessageSchema {
+    let index = TABLES.by_name.get(name);
+    &TABLES.schemas[*index.expect("the name is one of a descriptor")]
 }
 
 impl Tables {
     fn new(pool: &DescriptorPool) -> Self {
-        let messages = pool.all_messages().filter(|it| it.full_name().starts_with(OWN));
+        let messages =
+            pool.all_messages().filter(|message| message.full_name().starts_with(API_PREFIX));
         let messages: Vec<_> = messages.collect();
-        let by_name: HashMap<_, _> =
-            messages.iter().zip(0..).map(|(it, at)| (it.full_name().to_owned(), at)).collect();
-        let shapes = messages.iter().map(|message| Shape::new(message, &by_name)).collect();
+        let by_name: HashMap<_, _> = messages
+            .iter()
+            .zip(0..)
+            .map(|(message, index)| (message.full_name().to_owned(), index))
+            .collect();
+        let schemas =
+            messages.iter().map(|message| MessageSchema::new(message, &by_name)).collect();
         let fields = messages.iter().flat_map(MessageDescriptor::fields);
         let json_names = fields
             .filter(|field| field.name() != field.json_name())
             .map(|field| (field.name().to_owned(), field.json_name().to_owned()))
             .collect();
-        Self { shapes, by_name, json_names }
+        Self { schemas, by_name, json_names }
     }
 }
 
-impl Shape {
-    fn new(message: &MessageDescriptor, places: &HashMap<String, usize>) -> Self {
+impl MessageSchema {
+    fn new(message: &MessageDescriptor, schema_indexes: &HashMap<String, usize>) -> Self {
         let mut fields: Vec<_> = message.fields().collect();
         fields.sort_by_key(FieldDescriptor::number);
         assert!(fields.len() <= FIELDS_MAX, "{} has too many fields", message.full_name());
-        let by_name = fields.iter().zip(0..).flat_map(|(field, at)| {
-            [(field.json_name().to_owned(), at), (field.name().to_owned(), at)]
+        let by_name = fields.iter().zip(0..).flat_map(|(field, index)| {
+            [(field.json_name().to_owned(), index), (field.name().to_owned(), index)]
         });
         Self {
             name: message.full_name().to_owned(),
             by_name: by_name.collect(),
-            fields: fields.iter().map(|field| Field::new(field, places)).collect(),
+            fields: fields.iter().map(|field| Field::new(field, schema_indexes)).collect(),
         }
     }
 
     /// Returns the index of the field with this number. Newer versions may send unknown numbers.
-    fn field(&self, number: u32) -> Option<usize> {
+    fn field_index(&self, number: u32) -> Option<usize> {
         self.fields.binary_search_by_key(&number, |field| field.number).ok()
     }
 
@@ -131,14 +136,14 @@ impl Shape {
     }
 
     /// Returns the number of the field `name`, if the schema has that field and `parsed` omits it.
-    pub(super) fn lacks(&self, sent: &Parsed, name: &str) -> Option<u32> {
-        let place = self.by_name.get(name).filter(|at| !sent.has(**at));
-        place.map(|at| self.fields[*at].number)
+    pub(super) fn missing_field_number(&self, parsed: &EncodedMessage, name: &str) -> Option<u32> {
+        let index = self.by_name.get(name).filter(|index| !parsed.has_field(**index));
+        index.map(|index| self.fields[*index].number)
     }
 }
 
 impl Field {
-    fn new(field: &FieldDescriptor, places: &HashMap<String, usize>) -> Self {
+    fn new(field: &FieldDescriptor, schema_indexes: &HashMap<String, usize>) -> Self {
         use prost_reflect::Kind as ProtoKind;
         let oneof = field.containing_oneof();
         let oneofs = field.parent_message().oneofs().collect::<Vec<_>>();
@@ -146,9 +151,9 @@ impl Field {
             ProtoKind::Message(entry) if entry.is_map_entry() => {
                 let value = entry.map_entry_value_field().kind();
                 assert!(value == ProtoKind::String, "{}: not a string map", field.full_name());
-                Kind::Texts
+                Kind::StringMap
             }
-            ProtoKind::Message(message) => Kind::Message(places[message.full_name()]),
+            ProtoKind::Message(message) => Kind::Message(schema_indexes[message.full_name()]),
             ProtoKind::Enum(values) => Kind::Enum(Enum::new(&values)),
             ProtoKind::Bool => Kind::Bool,
             ProtoKind::Int32 => Kind::Int32,
@@ -163,8 +168,8 @@ impl Field {
             number: field.number(),
             label: format!("\"{}\":", field.json_name()),
             repeated: field.is_list(),
-            presence: field.supports_presence(),
-            oneof: oneof.and_then(|it| oneofs.iter().position(|one| *one == it)),
+            has_presence: field.supports_presence(),
+            oneof: oneof.and_then(|oneof| oneofs.iter().position(|candidate| *candidate == oneof)),
             kind,
         }
     }
@@ -173,8 +178,14 @@ impl Field {
 impl Enum {
     fn new(values: &EnumDescriptor) -> Self {
         Self {
-            names: values.values().map(|it| (it.number(), format!("\"{}\"", it.name()))).collect(),
-            numbers: values.values().map(|it| (it.name().to_owned(), it.number())).collect(),
+            names: values
+                .values()
+                .map(|value| (value.number(), format!("\"{}\"", value.name())))
+                .collect(),
+            numbers: values
+                .values()
+                .map(|value| (value.name().to_owned(), value.number()))
+                .collect(),
         }
     }
 }

@@ -13,18 +13,18 @@ use jeton_wire::Failure;
 use jeton_wire::failure::reason;
 use tonic::Code;
 
-use crate::calls::failures::unreadable;
+use crate::calls::failures::state_unreadable;
 
 /// The certificate and API key that a caller presents.
-pub(crate) struct Proof<'c> {
+pub(crate) struct Credentials<'c> {
     pub(crate) certificate: Option<&'c Certificate>,
     pub(crate) key: Option<KeyHash>,
     /// Whether the caller sent a key without TLS. Such a key is not accepted.
-    pub(crate) open_key: bool,
+    pub(crate) has_unencrypted_key: bool,
 }
 
 /// The identity that the leader returned for a caller; `None`: the leader doesn't know it.
-pub(super) type LeaderAnswer = Option<CallerIdentity>;
+pub(super) type LeaderResponse = Option<CallerIdentity>;
 
 /// The name and grants of an authenticated caller.
 #[derive(Debug, Clone)]
@@ -40,7 +40,7 @@ pub(super) struct Directory {
     clock: Arc<dyn Clock>,
     /// Set when the node has started.
     node: OnceLock<Node>,
-    seen: ArcSwap<IdentityIndex>,
+    index: ArcSwap<IdentityIndex>,
 }
 
 #[derive(Default)]
@@ -53,15 +53,15 @@ struct IdentityIndex {
 impl Directory {
     pub(super) fn new(operators: Vec<String>, clock: Arc<dyn Clock>) -> Self {
         let operators = ArcSwap::from_pointee(operators);
-        Self { operators, clock, node: OnceLock::new(), seen: ArcSwap::default() }
+        Self { operators, clock, node: OnceLock::new(), index: ArcSwap::default() }
     }
 
-    pub(super) fn open(&self, node: Node) {
+    pub(super) fn attach_node(&self, node: Node) {
         // No other code sets the cell.
         let _ = self.node.set(node);
     }
 
-    pub(super) fn name_operators(&self, operators: &[String]) {
+    pub(super) fn set_operators(&self, operators: &[String]) {
         self.operators.store(Arc::new(operators.to_vec()));
     }
 
@@ -69,101 +69,113 @@ impl Directory {
         self.node.get()
     }
 
-    fn now(&self) -> Result<Arc<IdentityIndex>, Failure> {
-        let Some(node) = self.node.get() else { return Ok(self.seen.load_full()) };
-        let seen = self.seen.load_full();
+    fn current_index(&self) -> Result<Arc<IdentityIndex>, Failure> {
+        let Some(node) = self.node.get() else { return Ok(self.index.load_full()) };
+        let index = self.index.load_full();
         let fresh = node.view(|rows, _| {
-            let changes = identity::changes(rows)?;
-            if changes == seen.changes {
+            let changes = identity::change_count(rows)?;
+            if changes == index.changes {
                 return Ok(None);
             }
-            identity::identities(rows).map(|all| Some((changes, all)))
+            identity::identities(rows).map(|identities| Some((changes, identities)))
         });
-        let Some((changes, all)) = fresh.map_err(|error| unreadable(&error))? else {
-            return Ok(seen);
+        let Some((changes, identities)) = fresh.map_err(|error| state_unreadable(&error))? else {
+            return Ok(index);
         };
-        let mut seen = IdentityIndex { changes, ..IdentityIndex::default() };
-        for (name, kept) in all {
+        let mut index = IdentityIndex { changes, ..IdentityIndex::default() };
+        for (name, row) in identities {
             let name = Arc::from(name.as_str());
-            let grants = kept.identity.grants.into();
-            let known = CallerIdentity { name, grants };
-            for certificate in kept.identity.certificates {
-                seen.by_certificate.insert(certificate, known.clone());
+            let grants = row.identity.grants.into();
+            let identity = CallerIdentity { name, grants };
+            for certificate in row.identity.certificates {
+                index.by_certificate.insert(certificate, identity.clone());
             }
-            for key in kept.identity.keys {
-                seen.by_key.insert(key.hash, (known.clone(), key.ends_at));
+            for key in row.identity.keys {
+                index.by_key.insert(key.hash, (identity.clone(), key.ends_at));
             }
         }
-        let seen = Arc::new(seen);
-        self.seen.store(Arc::clone(&seen));
-        Ok(seen)
+        let index = Arc::new(index);
+        self.index.store(Arc::clone(&index));
+        Ok(index)
     }
 
     /// Returns the presented certificate, unless it has expired.
-    pub(super) fn valid<'c>(&self, proof: &Proof<'c>) -> Option<&'c Certificate> {
-        proof.certificate.filter(|it| it.ends_at > self.clock.wall().0 / 1_000)
+    pub(super) fn valid_certificate<'c>(
+        &self,
+        credentials: &Credentials<'c>,
+    ) -> Option<&'c Certificate> {
+        credentials
+            .certificate
+            .filter(|certificate| certificate.not_after > self.clock.wall().0 / 1_000)
     }
 
     /// Looks up an identity by certificate first, then by key. A response from the leader takes
     /// precedence over this node's cache.
     pub(super) fn find(
         &self,
-        proof: &Proof<'_>,
-        from_leader: Option<&LeaderAnswer>,
+        credentials: &Credentials<'_>,
+        from_leader: Option<&LeaderResponse>,
     ) -> Result<CallerIdentity, Failure> {
-        let seen = self.now()?;
+        let index = self.current_index()?;
         let now = self.clock.wall();
-        let certificate = self.valid(proof);
-        let mut names = certificate.iter().flat_map(|it| it.names.all());
-        let known = match from_leader {
+        let certificate = self.valid_certificate(credentials);
+        let mut names = certificate.iter().flat_map(|certificate| certificate.names.all());
+        let identity = match from_leader {
             Some(from_leader) => from_leader.as_ref(),
-            None => names.find_map(|name| seen.by_certificate.get(name)),
+            None => names.find_map(|name| index.by_certificate.get(name)),
         };
         let operators = self.operators.load();
-        let operator = certificate.and_then(|it| operators.iter().find(|name| it.names.has(name)));
-        match (known, operator) {
+        let operator = certificate
+            .and_then(|certificate| operators.iter().find(|name| certificate.names.has(name)));
+        match (identity, operator) {
             // Settings take precedence over the cluster's state. Otherwise one change there could
             // lock out all operators.
-            (known, Some(operator)) => {
-                let name = known.map_or_else(|| Arc::from(&**operator), |it| it.name.clone());
-                let mut grants = known.map_or_else(Vec::new, |it| it.grants.to_vec());
+            (identity, Some(operator)) => {
+                let name = identity
+                    .map_or_else(|| Arc::from(&**operator), |certificate| certificate.name.clone());
+                let mut grants =
+                    identity.map_or_else(Vec::new, |certificate| certificate.grants.to_vec());
                 grants.push(Grant { role: Role::Operator, tenant: None });
                 return Ok(CallerIdentity { name, grants: grants.into() });
             }
-            (Some(known), None) => return Ok(known.clone()),
+            (Some(identity), None) => return Ok(identity.clone()),
             (None, None) => {}
         }
-        let key = proof.key.filter(|_| from_leader.is_none());
-        let by_key = key.and_then(|key| seen.by_key.get(&key));
-        if let Some((known, ends_at)) = by_key
-            && ends_at.is_none_or(|at| at > now)
+        let key = credentials.key.filter(|_| from_leader.is_none());
+        let by_key = key.and_then(|key| index.by_key.get(&key));
+        if let Some((identity, ends_at)) = by_key
+            && ends_at.is_none_or(|expiry| expiry > now)
         {
-            return Ok(known.clone());
+            return Ok(identity.clone());
         }
-        Err(unknown(proof, certificate, by_key.is_some()))
+        Err(unauthenticated_failure(credentials, certificate, by_key.is_some()))
     }
 }
 
 /// Builds the failure for an unknown caller, explaining why its credentials were refused.
-fn unknown(proof: &Proof<'_>, certificate: Option<&Certificate>, ended: bool) -> Failure {
-    let shown = if proof.open_key {
+fn unauthenticated_failure(
+    credentials: &Credentials<'_>,
+    certificate: Option<&Certificate>,
+    is_key_expired: bool,
+) -> Failure {
+    let message = if credentials.has_unencrypted_key {
         "the API key was sent over the network without TLS: others may have read it, so create a \
          new one and use TLS"
             .to_owned()
-    } else if ended {
+    } else if is_key_expired {
         "the API key has expired or was revoked: send a newer one".to_owned()
-    } else if proof.key.is_some() {
+    } else if credentials.key.is_some() {
         "no identity has this API key: it was removed, or is another cluster's".to_owned()
     } else if let Some(certificate) = certificate {
-        let names = certificate.names.listed();
+        let names = certificate.names.to_list_text();
         format!(
             "no identity has this certificate, which is for {names}: an operator can add it with \
              `jeton access grant`"
         )
-    } else if proof.certificate.is_some() {
+    } else if credentials.certificate.is_some() {
         "the client certificate has expired: connect with a newer one".to_owned()
     } else {
         "this cluster has access control: send a client certificate or an API key".to_owned()
     };
-    Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, shown).not_executed()
+    Failure::new(Code::Unauthenticated, reason::UNAUTHENTICATED, message).not_executed()
 }

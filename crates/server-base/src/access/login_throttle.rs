@@ -12,74 +12,78 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use crate::connections::limit::network;
-use crate::resources::accounts::{make_room, refuse_at};
+use crate::resources::accounts::{evict_if_full, next_refusal_time};
 
 /// Number of failed attempts before responses are delayed.
-const FREE: u32 = 10;
+const UNDELAYED_FAILURES: u32 = 10;
 /// Interval between delayed responses.
-const PAUSE: Duration = Duration::from_millis(100);
+const RESPONSE_INTERVAL: Duration = Duration::from_millis(100);
 /// An address's count is reset after this long without a failed attempt.
-const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
+const FAILURE_TTL: Duration = Duration::from_secs(60);
 
 /// Tracks the recent failed attempts of each address.
 #[derive(Default)]
-pub(crate) struct LoginThrottle(Mutex<HashMap<IpAddr, Wrong>>);
+pub(crate) struct LoginThrottle(Mutex<HashMap<IpAddr, FailedAttempts>>);
 
-struct Wrong {
+struct FailedAttempts {
     count: u32,
     /// When the response to the latest failed attempt is due.
-    last: Instant,
+    last_response_at: Instant,
 }
 
 impl LoginThrottle {
     /// Waits until the response to a wrong secret may be sent. Ignores the caller's deadline,
     /// because a short one would bypass the delay.
-    pub(crate) async fn wrong(&self, from: Option<SocketAddr>) {
+    pub(crate) async fn delay_failure(&self, from: Option<SocketAddr>) {
         let Some(from) = from else { return };
-        sleep_until(self.next(from.ip(), Instant::now())).await;
+        sleep_until(self.schedule_response(from.ip(), Instant::now())).await;
     }
 
-    fn next(&self, from: IpAddr, now: Instant) -> Instant {
-        let mut all = self.0.lock();
-        let forgiven = |wrong: &Wrong| wrong.last + FORGIVEN_AFTER <= now;
-        make_room(&mut all, |wrong| !forgiven(wrong));
-        let wrong = all.entry(network(from)).or_insert(Wrong { count: 0, last: now });
-        if forgiven(wrong) {
-            wrong.count = 0;
+    fn schedule_response(&self, from: IpAddr, now: Instant) -> Instant {
+        let mut by_network = self.0.lock();
+        let is_expired = |attempts: &FailedAttempts| attempts.last_response_at + FAILURE_TTL <= now;
+        evict_if_full(&mut by_network, |attempts| !is_expired(attempts));
+        let attempts = by_network
+            .entry(network(from))
+            .or_insert(FailedAttempts { count: 0, last_response_at: now });
+        if is_expired(attempts) {
+            attempts.count = 0;
         }
-        wrong.count = wrong.count.saturating_add(1);
-        wrong.last = if wrong.count <= FREE {
+        attempts.count = attempts.count.saturating_add(1);
+        attempts.last_response_at = if attempts.count <= UNDELAYED_FAILURES {
             now
         } else {
-            refuse_at(wrong.last, PAUSE, Duration::ZERO, now)
+            next_refusal_time(attempts.last_response_at, RESPONSE_INTERVAL, Duration::ZERO, now)
         };
-        wrong.last
+        attempts.last_response_at
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resources::accounts::PAUSE_MAX;
+    use crate::resources::accounts::REFUSAL_DELAY_MAX;
 
     #[tokio::test(start_paused = true)]
-    async fn who_guesses_again_and_again_waits_and_nobody_else() {
+    async fn repeated_failures_delay_only_their_source_network() {
         let throttle = LoginThrottle::default();
-        let begin = Instant::now();
-        let after = |address: &str| {
-            throttle.next(address.parse().expect("an address"), begin).duration_since(begin)
+        let start = Instant::now();
+        let delay_for = |address: &str| {
+            throttle
+                .schedule_response(address.parse().expect("an address"), start)
+                .duration_since(start)
         };
-        let waits: Vec<_> = (0..400).map(|_| after("10.0.0.1")).collect();
-        assert!(waits[..10].iter().all(Duration::is_zero), "a mistake costs nothing");
-        assert_eq!(waits[10..13], [100, 200, 300].map(Duration::from_millis));
-        assert_eq!(waits[399], PAUSE_MAX);
-        assert!(after("10.0.0.2").is_zero(), "another one");
+        let delays: Vec<_> = (0..400).map(|_| delay_for("10.0.0.1")).collect();
+        assert!(delays[..10].iter().all(Duration::is_zero), "a mistake costs nothing");
+        assert_eq!(delays[10..13], [100, 200, 300].map(Duration::from_millis));
+        assert_eq!(delays[399], REFUSAL_DELAY_MAX);
+        assert!(delay_for("10.0.0.2").is_zero(), "another one");
         for n in 0..10 {
-            assert!(after(&format!("2001:db8::{n}")).is_zero());
+            assert!(delay_for(&format!("2001:db8::{n}")).is_zero());
         }
-        assert!(!after("2001:db8::ffff").is_zero(), "one network is one caller");
-        tokio::time::advance(PAUSE_MAX + FORGIVEN_AFTER).await;
+        assert!(!delay_for("2001:db8::ffff").is_zero(), "one network is one caller");
+        tokio::time::advance(REFUSAL_DELAY_MAX + FAILURE_TTL).await;
         let now = Instant::now();
-        assert_eq!(throttle.next([10, 0, 0, 1].into(), now), now, "forgiven");
+        assert_eq!(throttle.schedule_response([10, 0, 0, 1].into(), now), now, "forgiven");
     }
 }

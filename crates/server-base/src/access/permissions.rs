@@ -11,16 +11,16 @@ use jeton_core::ids::TenantId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Permission {
     /// No identity is required.
-    Nobody,
+    Public,
     /// Any known identity.
-    Anyone,
+    Authenticated,
     /// One of these roles, in the request's tenant.
     InTenant(&'static [Role]),
     /// One of these roles, for the whole cluster.
-    Everywhere(&'static [Role]),
+    ClusterWide(&'static [Role]),
 }
 
-use Permission::{Anyone, Everywhere, InTenant, Nobody};
+use Permission::{Authenticated, ClusterWide, InTenant, Public};
 use Role::{Auditor, AuthServer, Backup, Operator, ResourceServer, Support};
 
 /// All methods for a tenant's tokens, sessions, records and locks.
@@ -28,14 +28,14 @@ const AUTH: Permission = InTenant(&[AuthServer]);
 /// Listings and counts, which omit the secrets that callers store.
 const LIST: Permission = InTenant(&[AuthServer, Auditor]);
 /// Finds users and their logins.
-const FIND: Permission = InTenant(&[AuthServer, Auditor, Support]);
+const FIND_LOGINS: Permission = InTenant(&[AuthServer, Auditor, Support]);
 /// Ends logins of a user.
-const END: Permission = InTenant(&[AuthServer, Support]);
+const END_LOGINS: Permission = InTenant(&[AuthServer, Support]);
 /// Checks whether access tokens may be used.
-pub(super) const CHECK: Permission = InTenant(&[AuthServer, ResourceServer]);
+pub(super) const CHECK_ACCESS: Permission = InTenant(&[AuthServer, ResourceServer]);
 /// Reads the settings of a tenant.
-const SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
-const OPERATE: Permission = Everywhere(&[Operator]);
+const READ_SETTINGS: Permission = InTenant(&[AuthServer, Auditor, Operator]);
+const OPERATE: Permission = ClusterWide(&[Operator]);
 
 /// Pseudo-method that is checked when a `RevokeWhere` request names no subject.
 pub const REVOKE_WITHOUT_SUBJECT: &str =
@@ -48,11 +48,11 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.TokenService/UpdateFamily", AUTH),
     ("/jeton.v1.TokenService/Validate", AUTH),
     ("/jeton.v1.TokenService/GetFamily", AUTH),
-    ("/jeton.v1.TokenService/ListFamilies", FIND),
+    ("/jeton.v1.TokenService/ListFamilies", FIND_LOGINS),
     ("/jeton.v1.TokenService/CountFamilies", LIST),
-    ("/jeton.v1.RevocationService/RevokeFamily", END),
+    ("/jeton.v1.RevocationService/RevokeFamily", END_LOGINS),
     ("/jeton.v1.RevocationService/RevokeToken", AUTH),
-    ("/jeton.v1.RevocationService/RevokeWhere", END),
+    ("/jeton.v1.RevocationService/RevokeWhere", END_LOGINS),
     (REVOKE_WITHOUT_SUBJECT, AUTH),
     ("/jeton.v1.RevocationService/RevokeAccessToken", AUTH),
     ("/jeton.v1.RevocationService/TrackAccessToken", AUTH),
@@ -62,14 +62,14 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.RevocationService/RequireReauthentication", AUTH),
     // Its request names positions, and no tenant.
     ("/jeton.v1.RevocationService/WaitForAll", AUTH),
-    ("/jeton.v1.RevocationService/GetRevocation", FIND),
-    ("/jeton.v1.RevocationService/CheckAccess", CHECK),
+    ("/jeton.v1.RevocationService/GetRevocation", FIND_LOGINS),
+    ("/jeton.v1.RevocationService/CheckAccess", CHECK_ACCESS),
     ("/jeton.v1.SessionService/CreateSession", AUTH),
     ("/jeton.v1.SessionService/TouchSession", AUTH),
-    ("/jeton.v1.SessionService/EndSession", END),
+    ("/jeton.v1.SessionService/EndSession", END_LOGINS),
     ("/jeton.v1.SessionService/GetSession", AUTH),
-    ("/jeton.v1.SessionService/ListSessions", FIND),
-    ("/jeton.v1.SessionService/ListSessionClients", FIND),
+    ("/jeton.v1.SessionService/ListSessions", FIND_LOGINS),
+    ("/jeton.v1.SessionService/ListSessionClients", FIND_LOGINS),
     ("/jeton.v1.RecordService/PutRecord", AUTH),
     ("/jeton.v1.RecordService/UpdateRecord", AUTH),
     ("/jeton.v1.RecordService/DeleteRecord", AUTH),
@@ -89,30 +89,30 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.v1.LockService/GetLock", AUTH),
     ("/jeton.v1.SubjectService/ExportSubject", AUTH),
     ("/jeton.v1.SubjectService/EraseSubject", AUTH),
-    ("/jeton.v1.SubjectService/GetLoginHistory", FIND),
+    ("/jeton.v1.SubjectService/GetLoginHistory", FIND_LOGINS),
     ("/jeton.v1.TransactionService/Transact", AUTH),
     // Each of its operations is checked separately.
-    ("/jeton.v1.PipelineService/Pipeline", Anyone),
-    ("/jeton.v1.WatchService/Watch", CHECK),
-    ("/jeton.v1.WatchService/SnapshotRevocations", CHECK),
+    ("/jeton.v1.PipelineService/Pipeline", Authenticated),
+    ("/jeton.v1.WatchService/Watch", CHECK_ACCESS),
+    ("/jeton.v1.WatchService/SnapshotRevocations", CHECK_ACCESS),
     ("/jeton.admin.v1.TenantService/CreateTenant", OPERATE),
     ("/jeton.admin.v1.TenantService/SetTenant", OPERATE),
-    ("/jeton.admin.v1.TenantService/GetTenant", SETTINGS),
-    ("/jeton.admin.v1.TenantService/ListTenants", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.TenantService/GetTenant", READ_SETTINGS),
+    ("/jeton.admin.v1.TenantService/ListTenants", ClusterWide(&[Auditor, Operator])),
     ("/jeton.admin.v1.TenantService/RotateTenantKey", OPERATE),
     ("/jeton.admin.v1.TenantService/MarkKeyCompromised", OPERATE),
     ("/jeton.admin.v1.TenantService/SetRecordKind", OPERATE),
-    ("/jeton.admin.v1.TenantService/ListRecordKinds", SETTINGS),
+    ("/jeton.admin.v1.TenantService/ListRecordKinds", READ_SETTINGS),
     ("/jeton.admin.v1.TenantService/DeleteTenant", OPERATE),
-    ("/jeton.admin.v1.BrowseService/GetViewer", Anyone),
-    ("/jeton.admin.v1.BrowseService/GetOverview", Anyone),
-    ("/jeton.admin.v1.BrowseService/FindSubjects", FIND),
-    ("/jeton.admin.v1.BrowseService/ListLogins", FIND),
-    ("/jeton.admin.v1.BrowseService/ListEvents", FIND),
-    ("/jeton.admin.v1.BrowseService/GetTimeline", FIND),
+    ("/jeton.admin.v1.BrowseService/GetViewer", Authenticated),
+    ("/jeton.admin.v1.BrowseService/GetOverview", Authenticated),
+    ("/jeton.admin.v1.BrowseService/FindSubjects", FIND_LOGINS),
+    ("/jeton.admin.v1.BrowseService/ListLogins", FIND_LOGINS),
+    ("/jeton.admin.v1.BrowseService/ListEvents", FIND_LOGINS),
+    ("/jeton.admin.v1.BrowseService/GetTimeline", FIND_LOGINS),
     ("/jeton.admin.v1.BrowseService/ListLocks", AUTH),
     // Clients use this method to discover the members' addresses.
-    ("/jeton.admin.v1.ClusterService/GetStatus", Anyone),
+    ("/jeton.admin.v1.ClusterService/GetStatus", Authenticated),
     ("/jeton.admin.v1.ClusterService/InitCluster", OPERATE),
     ("/jeton.admin.v1.ClusterService/AddMember", OPERATE),
     ("/jeton.admin.v1.ClusterService/PromoteMember", OPERATE),
@@ -122,30 +122,30 @@ const METHODS: &[(&str, Permission)] = &[
     ("/jeton.admin.v1.ClusterService/SetClockBack", OPERATE),
     ("/jeton.admin.v1.ClusterService/SetLocalChecks", OPERATE),
     ("/jeton.admin.v1.ClusterService/GetDiagnostics", OPERATE),
-    ("/jeton.admin.v1.BackupService/CreateBackup", Everywhere(&[Backup])),
+    ("/jeton.admin.v1.BackupService/CreateBackup", ClusterWide(&[Backup])),
     ("/jeton.admin.v1.AccessService/SetIdentity", OPERATE),
     ("/jeton.admin.v1.AccessService/RemoveIdentity", OPERATE),
-    ("/jeton.admin.v1.AccessService/ListIdentities", Everywhere(&[Auditor, Operator])),
-    ("/jeton.admin.v1.AccessService/WhoAmI", Anyone),
+    ("/jeton.admin.v1.AccessService/ListIdentities", ClusterWide(&[Auditor, Operator])),
+    ("/jeton.admin.v1.AccessService/WhoAmI", Authenticated),
     ("/jeton.admin.v1.OauthClientService/SetOauthClient", OPERATE),
     ("/jeton.admin.v1.OauthClientService/RemoveOauthClient", OPERATE),
-    ("/jeton.admin.v1.OauthClientService/ListOauthClients", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.OauthClientService/ListOauthClients", ClusterWide(&[Auditor, Operator])),
     ("/jeton.admin.v1.SignalService/SetIssuer", OPERATE),
     ("/jeton.admin.v1.SignalService/RemoveIssuer", OPERATE),
-    ("/jeton.admin.v1.SignalService/ListIssuers", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.SignalService/ListIssuers", ClusterWide(&[Auditor, Operator])),
     ("/jeton.admin.v1.SignalService/SetStream", OPERATE),
     ("/jeton.admin.v1.SignalService/RemoveStream", OPERATE),
-    ("/jeton.admin.v1.SignalService/ListStreams", SETTINGS),
-    ("/jeton.admin.v1.AuditService/ReadAuditLog", Everywhere(&[Auditor, Operator])),
-    ("/jeton.admin.v1.AuditService/CheckAuditLines", Everywhere(&[Auditor, Operator])),
+    ("/jeton.admin.v1.SignalService/ListStreams", READ_SETTINGS),
+    ("/jeton.admin.v1.AuditService/ReadAuditLog", ClusterWide(&[Auditor, Operator])),
+    ("/jeton.admin.v1.AuditService/CheckAuditLines", ClusterWide(&[Auditor, Operator])),
     // Load balancers and orchestrators present no credentials.
-    ("/grpc.health.v1.Health/Check", Nobody),
-    ("/grpc.health.v1.Health/Watch", Nobody),
+    ("/grpc.health.v1.Health/Check", Public),
+    ("/grpc.health.v1.Health/Watch", Public),
     // Served over HTTP only. OAuth's paths and probes are answered before this check.
-    ("/metrics", Anyone),
+    ("/metrics", Authenticated),
     // Streams of Shared Signals.
-    ("/ssf", CHECK),
-    ("/ssf of a stream's owner", Anyone),
+    ("/ssf", CHECK_ACCESS),
+    ("/ssf of a stream's owner", Authenticated),
     // Commands of the Redis protocol.
     ("/redis", AUTH),
 ];
@@ -154,35 +154,37 @@ static BY_PATH: LazyLock<HashMap<&str, Permission>> =
     LazyLock::new(|| METHODS.iter().copied().collect());
 
 /// Returns the permission that a method requires, or `None` for an unknown method.
-pub(super) fn of(path: &str) -> Option<Permission> {
+pub(super) fn for_method(path: &str) -> Option<Permission> {
     BY_PATH.get(path).copied()
 }
 
 impl Permission {
     /// Whether the grants satisfy this permission in `tenant`, or in any tenant if none is given.
-    pub(super) fn met_by(self, grants: &[Grant], tenant: Option<&TenantId>) -> bool {
-        let here = |grant: &Grant| match (&grant.tenant, tenant) {
-            (Some(granted), Some(asked)) => granted == asked,
+    pub(super) fn is_met_by(self, grants: &[Grant], tenant: Option<&TenantId>) -> bool {
+        let covers_tenant = |grant: &Grant| match (&grant.tenant, tenant) {
+            (Some(granted), Some(requested)) => granted == requested,
             _ => true,
         };
         match self {
-            Nobody | Anyone => true,
-            InTenant(roles) => grants.iter().any(|it| roles.contains(&it.role) && here(it)),
-            Everywhere(roles) => {
-                grants.iter().any(|it| roles.contains(&it.role) && it.tenant.is_none())
+            Public | Authenticated => true,
+            InTenant(roles) => {
+                grants.iter().any(|grant| roles.contains(&grant.role) && covers_tenant(grant))
+            }
+            ClusterWide(roles) => {
+                grants.iter().any(|grant| roles.contains(&grant.role) && grant.tenant.is_none())
             }
         }
     }
 
     /// Describes the permission for error messages.
-    pub(super) fn in_words(self) -> String {
-        let (roles, place) = match self {
-            Nobody | Anyone => return "nothing".to_owned(),
+    pub(super) fn describe(self) -> String {
+        let (roles, scope) = match self {
+            Public | Authenticated => return "nothing".to_owned(),
             InTenant(roles) => (roles, " there"),
-            Everywhere(roles) => (roles, " for the whole cluster"),
+            ClusterWide(roles) => (roles, " for the whole cluster"),
         };
         let names: Vec<&str> = roles.iter().map(|role| role.name()).collect();
-        format!("the role {}{place}", names.join(" or "))
+        format!("the role {}{scope}", names.join(" or "))
     }
 }
 
@@ -194,11 +196,11 @@ mod tests {
     use crate::calls::descriptors::API;
 
     #[test]
-    fn every_method_has_its_line_and_every_line_a_method() {
+    fn permission_table_lists_exactly_the_api_methods() {
         let mut methods: Vec<String> = API
             .services()
             .flat_map(|service| {
-                let methods = service.methods().map(|it| it.name().to_owned());
+                let methods = service.methods().map(|method| method.name().to_owned());
                 let name = service.full_name().to_owned();
                 methods.map(move |method| format!("/{name}/{method}")).collect::<Vec<_>>()
             })
@@ -212,25 +214,25 @@ mod tests {
                 .map(str::to_owned),
         );
         methods.sort();
-        let mut lines: Vec<&str> = METHODS.iter().map(|(path, _)| *path).collect();
-        lines.sort_unstable();
-        assert_eq!(lines, methods);
+        let mut paths: Vec<&str> = METHODS.iter().map(|(path, _)| *path).collect();
+        paths.sort_unstable();
+        assert_eq!(paths, methods);
     }
 
     #[test]
-    fn what_a_transaction_may_hold_needs_no_more_than_it_does() {
+    fn transaction_permission_covers_all_its_operations() {
         macro_rules! parts {
             (parts { $($name:ident $folder:ident::$label:ident $place:ident;)* } $($rest:tt)*) => {
                 [$(Kind::$name),*]
             };
         }
         for part in jeton_wire::operations!(parts) {
-            let (Some(InTenant(part)), Some(InTenant(all))) =
-                (of(part.path()), of(Kind::Transact.path()))
+            let (Some(InTenant(part)), Some(InTenant(transaction_roles))) =
+                (for_method(part.path()), for_method(Kind::Transact.path()))
             else {
                 panic!("{part:?}")
             };
-            assert!(all.iter().all(|role| part.contains(role)), "{part:?}");
+            assert!(transaction_roles.iter().all(|role| part.contains(role)), "{part:?}");
         }
     }
 }

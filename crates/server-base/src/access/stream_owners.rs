@@ -9,11 +9,11 @@ use jeton_core::ids::{IdentityName, StreamId, TenantId};
 use jeton_core::stream::{self, Stream};
 use jeton_core::tables::{ReadTables, TablesError};
 
-use super::permissions::CHECK;
+use super::permissions::CHECK_ACCESS;
 
 /// Whether a stream must deliver nothing, because it depends on an owner that is removed or
 /// suspended, or has lost the permission to create it.
-pub fn is_cut_off(
+pub fn has_owner_lost_access(
     rows: &dyn ReadTables,
     tenant: &TenantId,
     id: &StreamId,
@@ -22,10 +22,10 @@ pub fn is_cut_off(
     if !stream.depends_on_owner(id) {
         return Ok(false);
     }
-    if let Some(client) = stream.owner.strip_prefix(Stream::OF_CLIENT) {
+    if let Some(client) = stream.owner.strip_prefix(Stream::CLIENT_OWNER_PREFIX) {
         return stream::is_client_suspended(rows, tenant, client);
     }
     let Ok(name) = IdentityName::new(&stream.owner) else { return Ok(true) };
-    let owner = identity::of(rows, &name)?;
-    Ok(!owner.is_some_and(|owner| CHECK.met_by(&owner.identity.grants, Some(tenant))))
+    let owner = identity::get(rows, &name)?;
+    Ok(!owner.is_some_and(|owner| CHECK_ACCESS.is_met_by(&owner.identity.grants, Some(tenant))))
 }

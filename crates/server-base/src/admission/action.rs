@@ -20,7 +20,7 @@ const SERVED_WHILE_DRAINING: [&str; 6] = [
 
 /// How an action counts towards the limits of its caller and its tenant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Counting {
+pub enum LimitPolicy {
     /// Not counted: operators' calls, streams, and calls whose operations count individually.
     Never,
     Always,
@@ -33,8 +33,8 @@ pub enum Counting {
 pub struct Action {
     /// The key into the permission table.
     pub(super) method: &'static str,
-    pub(super) client_needs: Option<ClientRight>,
-    pub(super) counting: Counting,
+    pub(super) required_client_right: Option<ClientRight>,
+    pub(super) limit_policy: LimitPolicy,
     pub(super) audited_as: Option<&'static str>,
     pub(super) is_served_while_draining: bool,
 }
@@ -43,16 +43,16 @@ impl Action {
     /// Creates an action for a method call, exempt from limits and without an audit entry.
     pub fn method(method: &'static str) -> Self {
         let is_served_while_draining = SERVED_WHILE_DRAINING.contains(&method);
-        let client_needs = None;
-        let counting = Counting::Never;
+        let required_client_right = None;
+        let limit_policy = LimitPolicy::Never;
         let audited_as = None;
-        Self { method, client_needs, counting, audited_as, is_served_while_draining }
+        Self { method, required_client_right, limit_policy, audited_as, is_served_while_draining }
     }
 
     /// Creates the action for an operation. It is audited if it ends logins or lifts a suspension.
     pub(crate) fn operation(request: &Request, caller: &Caller) -> Self {
-        let kind = Kind::of(request);
-        let revokes = matches!(
+        let kind = Kind::from_request(request);
+        let is_revocation = matches!(
             kind,
             Kind::RevokeFamily
                 | Kind::RevokeToken
@@ -62,21 +62,32 @@ impl Action {
                 | Kind::Suspend
                 | Kind::RequireReauthentication
         );
-        debug_assert!(agrees_with_core(request, revokes), "core classifies {kind:?} differently");
+        debug_assert!(
+            agrees_with_core(request, is_revocation),
+            "core classifies {kind:?} differently"
+        );
         let is_audited = match request {
             Request::Resume(_) => true,
-            Request::Transact(it) => it.then.iter().chain(&it.otherwise).any(ends_login),
+            Request::Transact(transaction) => {
+                transaction.then.iter().chain(&transaction.otherwise).any(ends_login)
+            }
             // OAuth's endpoint revokes a reference access token by deleting its record.
-            Request::DeleteRecord(_) => caller.revokes,
-            _ => revokes,
+            Request::DeleteRecord(_) => caller.is_revocation,
+            _ => is_revocation,
         };
         Self {
             method: match request {
-                Request::RevokeWhere(it) if it.subject.is_empty() => access::REVOKE_WITHOUT_SUBJECT,
+                Request::RevokeWhere(revocation) if revocation.subject.is_empty() => {
+                    access::REVOKE_WITHOUT_SUBJECT
+                }
                 _ => kind.path(),
             },
-            client_needs: None,
-            counting: if revokes { Counting::AsRevocation } else { Counting::Always },
+            required_client_right: None,
+            limit_policy: if is_revocation {
+                LimitPolicy::AsRevocation
+            } else {
+                LimitPolicy::Always
+            },
             audited_as: is_audited.then(|| kind.path().rsplit('/').next().unwrap_or_default()),
             is_served_while_draining: false,
         }
@@ -88,8 +99,8 @@ impl Action {
     }
 
     /// Sets how the action counts towards limits.
-    pub fn counted(self, counting: Counting) -> Self {
-        Self { counting, ..self }
+    pub fn with_limit_policy(self, limit_policy: LimitPolicy) -> Self {
+        Self { limit_policy, ..self }
     }
 
     /// Sets the action's name in the audit log. `None` disables auditing.
@@ -98,14 +109,14 @@ impl Action {
     }
 
     /// Sets the right that an OAuth client needs for the action.
-    pub fn for_clients_with(self, right: ClientRight) -> Self {
-        Self { client_needs: Some(right), ..self }
+    pub fn with_client_right(self, right: ClientRight) -> Self {
+        Self { required_client_right: Some(right), ..self }
     }
 }
 
 /// Whether this module and [`CoreOperation::is_revocation`] agree on a request and its parts.
 /// Admission precedes decoding, so it needs its own list. Debug builds check each request.
-fn agrees_with_core(request: &Request, revokes: bool) -> bool {
+fn agrees_with_core(request: &Request, is_revocation: bool) -> bool {
     let Ok(CheckedRequest::Write(write)) = operation::decode(Some(request.clone())) else {
         return true;
     };
@@ -115,7 +126,7 @@ fn agrees_with_core(request: &Request, revokes: bool) -> bool {
             let expected = parts.map(|part| CoreOperation::from(part.clone()).is_revocation());
             sent.then.iter().chain(&sent.otherwise).map(ends_login).eq(expected)
         }
-        (_, decoded) => decoded.is_revocation() == revokes,
+        (_, decoded) => decoded.is_revocation() == is_revocation,
     }
 }
 

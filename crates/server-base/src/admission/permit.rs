@@ -13,13 +13,13 @@ use tokio::time::Instant;
 
 use super::action::ends_login;
 use crate::audit::{self, Actor, Audit, AuditEvent, Outcome};
-use crate::calls::failures::{self, nothing};
-use crate::limits::CountedOperation;
+use crate::calls::failures::{self, not_found_failure};
+use crate::limits::InFlightGuard;
 use crate::traces::context::Trace;
 
 /// Actions that are as frequent as logouts. Under load their audit lines are aggregated, so that a
 /// caller can't crowd out other lines.
-const FREQUENT: [&str; 6] =
+const HIGH_VOLUME_ACTIONS: [&str; 6] =
     ["RevokeFamily", "RevokeToken", "RevokeAccessToken", "EndSession", "DeleteRecord", "Transact"];
 
 /// An action that was admitted. It counts as in flight until the last clone is dropped. If it
@@ -27,22 +27,22 @@ const FREQUENT: [&str; 6] =
 #[derive(Clone)]
 pub struct Permit {
     /// The caller's id for fair scheduling.
-    caller: u64,
-    _counted: Option<Arc<CountedOperation>>,
+    caller_id: u64,
+    _limit_guard: Option<Arc<InFlightGuard>>,
     entry: Option<Arc<AuditEntry>>,
 }
 
 impl Permit {
     pub(super) fn new(
-        caller: u64,
-        counted: Option<Arc<CountedOperation>>,
+        caller_id: u64,
+        limit_guard: Option<Arc<InFlightGuard>>,
         entry: Option<AuditEntry>,
     ) -> Self {
-        Self { caller, _counted: counted, entry: entry.map(Arc::new) }
+        Self { caller_id, _limit_guard: limit_guard, entry: entry.map(Arc::new) }
     }
 
     /// Creates a permit for the node's own commands, such as recording that a push was delivered.
-    pub fn of_node() -> Self {
+    pub fn internal() -> Self {
         Self::new(0, None, None)
     }
 
@@ -62,13 +62,13 @@ impl Permit {
     pub(crate) fn describe_operation(&self, request: &Request, traceparent: &str) {
         let Some(entry) = &self.entry else { return };
         let mut request = request.clone();
-        if let Request::Transact(it) = &mut request {
-            it.compare.clear();
-            it.then.retain(ends_login);
-            it.otherwise.retain(ends_login);
+        if let Request::Transact(transaction) = &mut request {
+            transaction.compare.clear();
+            transaction.then.retain(ends_login);
+            transaction.otherwise.retain(ends_login);
         }
         let mut details = entry.details.lock();
-        details.request = audit::operation(request);
+        details.request = audit::operation_to_json(request);
         details.trace = Trace::parse(traceparent);
     }
 
@@ -78,32 +78,32 @@ impl Permit {
         if let Some(entry) = &self.entry {
             entry.details.lock().result = Some(ProposalResult::Unknown);
         }
-        let Submission { command, received, deadline, tag, sink } = submission;
-        node.submit(command, received, deadline, tag, sink);
+        let Submission { command, received_at, deadline, tag, sink } = submission;
+        node.submit(command, received_at, deadline, tag, sink);
     }
 
     /// Submits an internal command, and discards its reply.
     pub fn submit_and_forget(&self, node: &Node, command: Command, deadline: Instant) {
-        let (sink, _) = ReplyWaiter::new(self.caller);
-        node.submit_own(command, deadline, sink);
+        let (sink, _) = ReplyWaiter::new(self.caller_id);
+        node.submit_internal(command, deadline, sink);
     }
 
     /// Writes the outcome of a submitted command to the audit log.
-    pub(crate) fn note_reply(&self, replied: &Result<Reply, ProposeError>) {
+    pub(crate) fn record_reply(&self, result: &Result<Reply, ProposeError>) {
         let Some(entry) = &self.entry else { return };
         let mut details = entry.details.lock();
-        details.position = replied.as_ref().ok().map(|reply| reply.position.0);
-        details.result = match replied.as_ref().map(|reply| &reply.outcome) {
+        details.position = result.as_ref().ok().map(|reply| reply.position.0);
+        details.result = match result.as_ref().map(|reply| &reply.outcome) {
             // Nothing was revoked. Anyone who knows a public client's id could cause such lines.
             Ok(Ok(Done::NothingToRevoke)) => None,
             Ok(Ok(Done::KeysRan(ran))) if ran.answers.is_none() => None,
             Ok(Ok(_)) => Some(ProposalResult::Done),
             Ok(Err(refused)) => Some(ProposalResult::Failed(refusal::failure(refused.clone()))),
-            Err(error) => Some(ProposalResult::Failed(failures::of_proposal(error, None))),
+            Err(error) => Some(ProposalResult::Failed(failures::from_propose_error(error, None))),
         };
         // Callers retry after these errors, so only the last attempt is logged.
         if !matches!(
-            replied,
+            result,
             Err(ProposeError::NotProposed { .. } | ProposeError::BeyondLevel { .. })
         ) {
             entry.write(&mut details);
@@ -115,14 +115,14 @@ impl Permit {
         &self,
         node: &Node,
         command: Command,
-        received: Instant,
+        received_at: Instant,
         deadline: Instant,
     ) -> Result<Reply, ProposeError> {
-        let (sink, reply) = ReplyWaiter::new(self.caller);
-        self.submit(node, Submission { command, received, deadline, tag: 0, sink });
-        let replied = reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }));
-        self.note_reply(&replied);
-        replied
+        let (sink, reply) = ReplyWaiter::new(self.caller_id);
+        self.submit(node, Submission { command, received_at, deadline, tag: 0, sink });
+        let result = reply.await.unwrap_or(Err(ProposeError::Unknown { why: "the node stopped" }));
+        self.record_reply(&result);
+        result
     }
 
     /// Proposes a command, and waits for its reply.
@@ -130,10 +130,10 @@ impl Permit {
         &self,
         node: &Node,
         command: Command,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Reply, Failure> {
-        let replied = self.propose_since(node, command, Instant::now(), until).await;
-        replied.map_err(|error| failures::of_proposal(&error, failures::leader(node)))
+        let result = self.propose_since(node, command, Instant::now(), deadline).await;
+        result.map_err(|error| failures::from_propose_error(&error, failures::leader_address(node)))
     }
 
     /// Checks and proposes a command. A refusal becomes a failure.
@@ -141,12 +141,12 @@ impl Permit {
         &self,
         node: &Node,
         command: Command,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Done, Failure> {
         command.operation.check()?;
-        self.propose(node, command, until).await?.outcome.map_err(|refused| match refused {
+        self.propose(node, command, deadline).await?.outcome.map_err(|refused| match refused {
             // The default message is about tokens.
-            Refusal::NotFound => nothing("this name does not exist: nothing was changed"),
+            Refusal::NotFound => not_found_failure("this name does not exist: nothing was changed"),
             refused => refusal::failure(refused),
         })
     }
@@ -157,24 +157,24 @@ impl Permit {
         &self,
         node: &Node,
         operation: Operation,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Done, Failure> {
-        self.execute(node, Command { tenant: None, request: None, operation }, until).await
+        self.execute(node, Command { tenant: None, request: None, operation }, deadline).await
     }
 
     /// Updates an identity, OAuth client, issuer or stream, and returns its new version.
-    pub async fn change(
+    pub async fn execute_versioned(
         &self,
         node: &Node,
         operation: Operation,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<u64, Failure> {
-        match self.execute_operation(node, operation, until).await? {
+        match self.execute_operation(node, operation, deadline).await? {
             Done::IdentitySet { version }
             | Done::OauthClientSet { version }
             | Done::IssuerSet { version }
             | Done::StreamSet { version } => Ok(version),
-            _ => Err(reply::bug("a change was answered as something else")),
+            _ => Err(reply::internal_error("a change was answered as something else")),
         }
     }
 }
@@ -183,7 +183,7 @@ impl Permit {
 pub struct Submission {
     pub(crate) command: Command,
     /// When the request arrived.
-    pub(crate) received: Instant,
+    pub(crate) received_at: Instant,
     pub(crate) deadline: Instant,
     /// Passed to the sink with the reply, to identify the command.
     pub(crate) tag: u64,
@@ -230,7 +230,7 @@ impl AuditEntry {
         let outcome = match &result {
             None => return,
             Some(ProposalResult::Done) => Outcome::Success,
-            Some(ProposalResult::Failed(failure)) => audit::outcome_of(failure),
+            Some(ProposalResult::Failed(failure)) => audit::failure_outcome(failure),
             Some(ProposalResult::Unknown) => Outcome::Unknown,
         };
         let actor = Actor { trace: trace.or(self.actor.trace), ..self.actor.clone() };
@@ -243,10 +243,10 @@ impl AuditEntry {
             position,
             ..AuditEvent::new(&actor, self.action, outcome)
         };
-        if FREQUENT.contains(&self.action) {
-            self.audit.note_logout(&event)
+        if HIGH_VOLUME_ACTIONS.contains(&self.action) {
+            self.audit.record_logout(&event)
         } else {
-            self.audit.note(&event)
+            self.audit.record(&event)
         }
     }
 }

@@ -45,7 +45,7 @@ const NUMBER_DIGITS: usize = 6;
 
 /// The sequence number and MAC of the log's last line, with the log's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct ChainHead {
     pub(super) key: KeyMaterial,
     pub(super) sequence: u64,
     pub(super) code: Mac,
@@ -63,31 +63,31 @@ pub struct FileLimits {
 }
 
 /// The files of the audit log, and the head of its MAC chain.
-pub(super) struct Log {
+pub(super) struct AuditFiles {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
     limits: FileLimits,
     /// Whether the retention limit may be exceeded. Set at startup and after each rotation.
-    untidy: bool,
+    needs_pruning: bool,
     /// Whether the last rotation failed, so that the warning is logged only once.
-    overfull: bool,
+    has_rotation_failed: bool,
     /// The file offset after the last batch, if known.
-    end: Option<u64>,
+    end_offset: Option<u64>,
     /// The last line; its number is 0 before the first.
-    head: Head,
+    head: ChainHead,
     chain: ChainId,
 }
 
 /// The fields at the end of a line.
 #[derive(Deserialize)]
-struct End {
+struct LineTrailer {
     #[serde(rename = "event.sequence")]
     sequence: u64,
     #[serde(rename = "jeton.code")]
     code: String,
 }
 
-impl Log {
+impl AuditFiles {
     /// Continues an existing log, or begins one. Its key may be on another disk, which encrypts it.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
@@ -100,9 +100,9 @@ impl Log {
             disk.create_dir_all(dir)?;
         }
         let mut head = None;
-        if let Some(key) = key(key_disk, key_file)? {
+        if let Some(key) = read_key(key_disk, key_file)? {
             for file in files(disk.as_ref(), path)?.into_iter().rev() {
-                head = last_genuine(&disk.open(&file)?.read_all()?, &key);
+                head = last_authentic_line(&disk.open(&file)?.read_all()?, &key);
                 if head.is_some() {
                     break;
                 }
@@ -114,26 +114,34 @@ impl Log {
                 let mut key = [0; 32];
                 getrandom::fill(&mut key).map_err(io::Error::other)?;
                 disk::replace(key_disk, key_file, hex::encode(&key).as_bytes())?;
-                Head { key: KeyMaterial(key), sequence: 0, code: Mac([0; 16]) }
+                ChainHead { key: KeyMaterial(key), sequence: 0, code: Mac([0; 16]) }
             }
         };
-        let chain = ChainId::of(&head.key);
+        let chain = ChainId::from_key(&head.key);
         let path = path.to_owned();
-        let mut log =
-            Self { disk, path, limits, untidy: true, overfull: false, end: None, head, chain };
+        let mut log = Self {
+            disk,
+            path,
+            limits,
+            needs_pruning: true,
+            has_rotation_failed: false,
+            end_offset: None,
+            head,
+            chain,
+        };
         // Fail at startup if the file can't be written.
-        log.file()?;
+        log.open_current()?;
         Ok(log)
     }
 
     /// Returns the head of the MAC chain.
-    pub(super) fn head(&self) -> &Head {
+    pub(super) fn head(&self) -> &ChainHead {
         &self.head
     }
 
     /// Compares the log with the last line that the cluster knows. If lines are missing at the end
     /// of the file, numbers continue after that line.
-    pub(super) fn known(&mut self, sequence: u64, code: Mac) {
+    pub(super) fn reconcile_with_cluster(&mut self, sequence: u64, code: Mac) {
         if sequence > self.head.sequence {
             warn!(
                 there = self.head.sequence,
@@ -147,46 +155,47 @@ impl Log {
 
     /// Appends lines and fsyncs them. On an error, none of them counts as written.
     pub(super) fn append(&mut self, lines: &[String]) -> io::Result<()> {
-        let (mut file, mut at) = self.file()?;
-        if self.head.sequence == 0 && at > 0 {
+        let (mut file, mut offset) = self.open_current()?;
+        if self.head.sequence == 0 && offset > 0 {
             // The existing file belongs to another node's chain.
-            self.put_aside()?;
-            (file, at) = self.file()?;
+            self.rotate()?;
+            (file, offset) = self.open_current()?;
         }
         let mut text = String::new();
         let mut head = self.head.clone();
         for line in lines {
-            let after = match head.sequence {
+            let previous_mac = match head.sequence {
                 0 => String::new(),
                 _ => hex::encode(&head.code.0),
             };
             head.sequence += 1;
             let line = format!(
-                "{line},\"event.sequence\":{},\"jeton.chain\":\"{}\",\"jeton.after\":\"{after}\"",
+                "{line},\"event.sequence\":{},\"jeton.chain\":\"{}\",\
+                 \"jeton.after\":\"{previous_mac}\"",
                 head.sequence, self.chain
             );
-            head.code = audit::code(&head.key, &Sha256::digest(&line).into());
+            head.code = audit::line_mac(&head.key, &Sha256::digest(&line).into());
             text += &format!("{line},\"jeton.code\":\"{}\"}}\n", hex::encode(&head.code.0));
         }
         if self.limits.encrypt {
             text = sealed::seal(&text, &head.key)?;
         }
-        self.end = Some(at);
-        if let Err(error) = file.write_at(text.as_bytes(), at).and_then(|()| file.sync()) {
+        self.end_offset = Some(offset);
+        if let Err(error) = file.write_at(text.as_bytes(), offset).and_then(|()| file.sync()) {
             // Truncate the partial write. If that fails too, the next append truncates it.
-            let _ = file.set_len(at);
+            let _ = file.set_len(offset);
             return Err(error);
         }
-        let end = at + text.len() as u64;
-        self.end = Some(end);
+        let end = offset + text.len() as u64;
+        self.end_offset = Some(end);
         self.head = head;
         if end >= self.limits.file_bytes {
             // The lines are durable even if rotation fails. The next append retries the rotation.
-            let failed = self.put_aside().err();
-            if let Some(error) = failed.as_ref().filter(|_| !self.overfull) {
+            let rotation_error = self.rotate().err();
+            if let Some(error) = rotation_error.as_ref().filter(|_| !self.has_rotation_failed) {
                 warn!(%error, "the full audit file can't be renamed: it keeps growing");
             }
-            self.overfull = failed.is_some();
+            self.has_rotation_failed = rotation_error.is_some();
         }
         Ok(())
     }
@@ -194,12 +203,12 @@ impl Log {
     /// Returns the oldest file beyond the retention limit, and the last sequence number that its
     /// removal loses. Only full files with lines of this log count, and only lines before the next
     /// such file are lost. So files of other programs never cause the removal of lines.
-    pub(super) fn outdated(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
-        if !self.untidy || self.limits.files == 0 {
+    pub(super) fn next_file_to_prune(&mut self) -> io::Result<Option<(PathBuf, u64)>> {
+        if !self.needs_pruning || self.limits.files == 0 {
             return Ok(None);
         }
         let mut full = Vec::new();
-        for (_, file) in asides(self.disk.as_ref(), &self.path)? {
+        for (_, file) in rotated_files(self.disk.as_ref(), &self.path)? {
             if self.disk.open(&file)?.len()? >= self.limits.file_bytes {
                 full.push(file);
             }
@@ -207,88 +216,89 @@ impl Log {
         let key = &self.head.key;
         while full.len() > self.limits.files {
             let oldest = full.remove(0);
-            if let Some(last) = last_genuine(&self.disk.open(&oldest)?.read_all()?, key) {
-                let next = first_genuine(&self.disk.open(&full[0])?.read_all()?, key);
+            if let Some(last) = last_authentic_line(&self.disk.open(&oldest)?.read_all()?, key) {
+                let next = first_authentic_line(&self.disk.open(&full[0])?.read_all()?, key);
                 let before = next.map_or(0, |next| next.sequence - 1);
                 return Ok(Some((oldest, last.sequence.min(before))));
             }
         }
-        self.untidy = false;
+        self.needs_pruning = false;
         Ok(None)
     }
 
     /// Removes a file. If that fails, it is tried again when the next file is full.
     pub(super) fn remove(&mut self, file: &Path) -> io::Result<()> {
-        self.disk.remove(file).inspect_err(|_| self.untidy = false)
+        self.disk.remove(file).inspect_err(|_| self.needs_pruning = false)
     }
 
     /// Opens the current file, and returns it with the offset for the next line.
-    fn file(&mut self) -> io::Result<(Arc<dyn DiskFile>, u64)> {
+    fn open_current(&mut self) -> io::Result<(Arc<dyn DiskFile>, u64)> {
         let file = match self.disk.open(&self.path) {
             // Readable for other users, since a log shipper may run as one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.disk.create_new_readable(&self.path)?
             }
-            other => other?,
+            result => result?,
         };
         let len = file.len()?;
-        if self.end == Some(len) {
+        if self.end_offset == Some(len) {
             return Ok((file, len));
         }
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
         let bytes = file.read_all()?;
-        let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
-        if let Some(end) = self.end
-            && whole != end
+        let complete_len =
+            bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
+        if let Some(end) = self.end_offset
+            && complete_len != end
         {
             warn!(file = %self.path.display(), "another program has changed the audit log");
         }
-        if len > whole {
-            file.set_len(whole)?;
+        if len > complete_len {
+            file.set_len(complete_len)?;
         }
-        self.end = Some(whole);
-        Ok((file, whole))
+        self.end_offset = Some(complete_len);
+        Ok((file, complete_len))
     }
 
-    fn put_aside(&mut self) -> io::Result<()> {
-        let aside = asides(self.disk.as_ref(), &self.path)?;
-        let next = aside.last().map_or(1, |(number, _)| number + 1);
-        self.disk.rename(&self.path, &numbered(&self.path, next))?;
+    fn rotate(&mut self) -> io::Result<()> {
+        let rotated = rotated_files(self.disk.as_ref(), &self.path)?;
+        let next = rotated.last().map_or(1, |(number, _)| number + 1);
+        self.disk.rename(&self.path, &rotated_path(&self.path, next))?;
         if let Some(dir) = self.path.parent() {
             self.disk.sync_dir(dir)?;
         }
-        self.end = None;
-        self.untidy = true;
+        self.end_offset = None;
+        self.needs_pruning = true;
         Ok(())
     }
 }
 
 /// Returns the last line whose MAC verifies with `key`.
-fn last_genuine(bytes: &[u8], key: &KeyMaterial) -> Option<Head> {
-    bytes.rsplit(|byte| *byte == b'\n').find_map(|line| genuine(line, key))
+fn last_authentic_line(bytes: &[u8], key: &KeyMaterial) -> Option<ChainHead> {
+    bytes.rsplit(|byte| *byte == b'\n').find_map(|line| verify_line(line, key))
 }
 
 /// Returns the first line whose MAC verifies with `key`.
-fn first_genuine(bytes: &[u8], key: &KeyMaterial) -> Option<Head> {
-    bytes.split(|byte| *byte == b'\n').find_map(|line| genuine(line, key))
+fn first_authentic_line(bytes: &[u8], key: &KeyMaterial) -> Option<ChainHead> {
+    bytes.split(|byte| *byte == b'\n').find_map(|line| verify_line(line, key))
 }
 
 /// Parses a line. Returns `None` unless its MAC verifies with `key`.
-fn genuine(line: &[u8], key: &KeyMaterial) -> Option<Head> {
-    const CODE: &str = ",\"jeton.code\":\"";
-    let opened = sealed::open(line, key);
-    let line = std::str::from_utf8(opened.as_deref().unwrap_or(line)).ok()?;
-    let said = &line[..line.rfind(CODE)?];
-    let end: End = serde_json::from_str(line).ok()?;
+fn verify_line(line: &[u8], key: &KeyMaterial) -> Option<ChainHead> {
+    const MAC_FIELD_PREFIX: &str = ",\"jeton.code\":\"";
+    let decrypted = sealed::open(line, key);
+    let line = std::str::from_utf8(decrypted.as_deref().unwrap_or(line)).ok()?;
+    let signed_part = &line[..line.rfind(MAC_FIELD_PREFIX)?];
+    let end: LineTrailer = serde_json::from_str(line).ok()?;
     let code = Mac(hex::decode_array(&end.code)?);
-    let genuine = audit::code(key, &Sha256::digest(said).into()) == code;
-    genuine.then(|| Head { key: key.clone(), sequence: end.sequence, code })
+    let is_authentic = audit::line_mac(key, &Sha256::digest(signed_part).into()) == code;
+    is_authentic.then(|| ChainHead { key: key.clone(), sequence: end.sequence, code })
 }
 
 /// Reads the key from its file, if there is one.
-fn key(disk: &dyn Disk, file: &Path) -> io::Result<Option<KeyMaterial>> {
+fn read_key(disk: &dyn Disk, file: &Path) -> io::Result<Option<KeyMaterial>> {
     if !disk.exists(file)? {
         return Ok(None);
     }
@@ -299,7 +309,7 @@ fn key(disk: &dyn Disk, file: &Path) -> io::Result<Option<KeyMaterial>> {
 
 /// Lists the log's files, oldest first.
 pub fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files: Vec<_> = asides(disk, path)?.into_iter().map(|(_, file)| file).collect();
+    let mut files: Vec<_> = rotated_files(disk, path)?.into_iter().map(|(_, file)| file).collect();
     if disk.exists(path)? {
         files.push(path.to_owned());
     }
@@ -307,13 +317,14 @@ pub fn files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Lists the rotated files, sorted by number.
-fn asides(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+fn rotated_files(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let number = |file: &String| {
         let number = file.strip_prefix(&name)?.strip_prefix('.')?;
-        let is_ours = number.len() >= NUMBER_DIGITS && number.bytes().all(|it| it.is_ascii_digit());
-        is_ours.then(|| number.parse().ok()).flatten()
+        let is_rotated =
+            number.len() >= NUMBER_DIGITS && number.bytes().all(|byte| byte.is_ascii_digit());
+        is_rotated.then(|| number.parse().ok()).flatten()
     };
     let mut found: Vec<(u64, PathBuf)> = disk
         .list(dir)?
@@ -324,7 +335,7 @@ fn asides(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(found)
 }
 
-fn numbered(path: &Path, number: u64) -> PathBuf {
+fn rotated_path(path: &Path, number: u64) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     path.with_file_name(format!("{name}.{number:0NUMBER_DIGITS$}"))
 }
@@ -338,10 +349,10 @@ mod tests {
     const PATH: &str = "/logs/audit.jsonl";
     const KEY: &str = "/data/AUDIT";
 
-    fn open(disk: &MemDisk, file_bytes: u64) -> io::Result<Log> {
+    fn open(disk: &MemDisk, file_bytes: u64) -> io::Result<AuditFiles> {
         disk.create_dir_all(Path::new("/data"))?;
         let limits = FileLimits { file_bytes, files: 0, encrypt: false };
-        Log::open(Arc::new(disk.clone()), Path::new(PATH), disk, Path::new(KEY), limits)
+        AuditFiles::open(Arc::new(disk.clone()), Path::new(PATH), disk, Path::new(KEY), limits)
     }
 
     fn line(name: &str) -> String {
@@ -354,15 +365,15 @@ mod tests {
         let mut found = Vec::new();
         for file in files(disk, Path::new(PATH)).unwrap() {
             for line in disk.open(&file).unwrap().read_all().unwrap().split(|byte| *byte == b'\n') {
-                let Some(head) = last_genuine(line, key) else { continue };
-                let read: serde_json::Value = serde_json::from_slice(line).unwrap();
+                let Some(head) = last_authentic_line(line, key) else { continue };
+                let parsed: serde_json::Value = serde_json::from_slice(line).unwrap();
                 if let Some((sequence, code)) = before
                     && sequence + 1 == head.sequence
                 {
-                    assert_eq!(read["jeton.after"], code);
+                    assert_eq!(parsed["jeton.after"], code);
                 }
                 before = Some((head.sequence, hex::encode(&head.code.0)));
-                let name = read["event.action"].as_str().unwrap().to_owned();
+                let name = parsed["event.action"].as_str().unwrap().to_owned();
                 found.push((head.sequence, name));
             }
         }
@@ -370,13 +381,13 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_on_over_restarts_and_files() {
+    fn sequence_continues_across_restarts_and_rotations() {
         let disk = MemDisk::new();
         let mut log = open(&disk, 600).unwrap();
         let key = log.head().key.clone();
-        for at in 1..=9 {
-            log.append(&[line(&format!("a{at}")), line(&format!("b{at}"))]).unwrap();
-            if at % 4 == 0 {
+        for round in 1..=9 {
+            log.append(&[line(&format!("a{round}")), line(&format!("b{round}"))]).unwrap();
+            if round % 4 == 0 {
                 log = open(&disk, 600).unwrap();
                 assert_eq!(log.head().key, key, "the same chain");
             }
@@ -391,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_lines_are_read_with_the_key_and_the_log_goes_on() {
+    fn encrypted_lines_need_the_key_and_continue_the_sequence() {
         let disk = MemDisk::new();
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("in clear")]).unwrap();
@@ -404,10 +415,10 @@ mod tests {
         let content = disk.content(Path::new(PATH)).unwrap();
         let text = String::from_utf8(content).unwrap();
         assert!(text.contains("in clear") && !text.contains("alice") && !text.contains("bob"));
-        let numbers = text.lines().map(|line| genuine(line.as_bytes(), &key).unwrap().sequence);
+        let numbers = text.lines().map(|line| verify_line(line.as_bytes(), &key).unwrap().sequence);
         assert_eq!(numbers.collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
-        let opened = sealed::open(text.lines().nth(1).unwrap().as_bytes(), &key).unwrap();
-        assert!(String::from_utf8(opened).unwrap().contains("alice was here"));
+        let decrypted = sealed::open(text.lines().nth(1).unwrap().as_bytes(), &key).unwrap();
+        assert!(String::from_utf8(decrypted).unwrap().contains("alice was here"));
         assert_eq!(
             sealed::open(text.lines().nth(1).unwrap().as_bytes(), &KeyMaterial([0; 32])),
             None
@@ -417,7 +428,7 @@ mod tests {
     /// Power fails at each call of the disk: every acknowledged line is there, and the log
     /// continues.
     #[test]
-    fn a_power_cut_takes_no_line_that_was_acknowledged() {
+    fn acknowledged_lines_survive_power_loss() {
         for calls in 1.. {
             let disk = MemDisk::new();
             disk.stop_after(calls);
@@ -447,7 +458,7 @@ mod tests {
             let lines: Vec<u64> =
                 lines(&disk, &key).into_iter().map(|(sequence, _)| sequence).collect();
             assert!((1..=acknowledged).all(|line| lines.contains(&line)), "{calls}: {lines:?}");
-            assert!(lines.is_sorted_by(|one, other| one < other), "{calls}: {lines:?}");
+            assert!(lines.is_sorted_by(|earlier, later| earlier < later), "{calls}: {lines:?}");
             if done {
                 break;
             }
@@ -455,10 +466,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_in_anothers_place_begins_its_own_file() {
+    fn replacement_node_starts_a_new_file() {
         let disk = MemDisk::new();
         let path = Path::new(PATH);
-        let former = {
+        let former_key = {
             let mut log = open(&disk, u64::MAX).unwrap();
             log.append(&[line("former"), line("cut off")]).unwrap();
             log.head().key.clone()
@@ -473,15 +484,15 @@ mod tests {
         }
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("own")]).unwrap();
-        assert_eq!(lines(&disk, &former), [(1, "former".to_owned())]);
+        assert_eq!(lines(&disk, &former_key), [(1, "former".to_owned())]);
         assert_eq!(lines(&disk, &log.head().key), [(1, "own".to_owned())]);
-        let all = files(&disk, path).unwrap();
+        let paths = files(&disk, path).unwrap();
         let last = |file: &PathBuf| disk.open(file).unwrap().read_all().unwrap().last().copied();
-        assert_eq!(all.iter().map(last).collect::<Vec<_>>(), [Some(b'\n'); 2], "two whole files");
+        assert_eq!(paths.iter().map(last).collect::<Vec<_>>(), [Some(b'\n'); 2], "two whole files");
     }
 
     #[test]
-    fn whatever_others_do_to_the_file_no_number_comes_twice() {
+    fn sequence_numbers_are_not_reused_after_tampering() {
         let disk = MemDisk::new();
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("one"), line("two"), line("three")]).unwrap();
@@ -491,7 +502,7 @@ mod tests {
         disk.damage(path, |bytes| bytes.truncate(bytes.len() / 2));
         let mut log = open(&disk, u64::MAX).unwrap();
         assert_eq!(log.head().sequence, 1);
-        log.known(head.sequence, head.code);
+        log.reconcile_with_cluster(head.sequence, head.code);
         log.append(&[line("four")]).unwrap();
         disk.damage(path, Vec::clear);
         log.append(&[line("five")]).unwrap();
@@ -503,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_loses_what_was_not_acknowledged_and_nothing_else() {
+    fn full_disk_loses_only_unacknowledged_lines() {
         let disk = MemDisk::new();
         let mut log = open(&disk, u64::MAX).unwrap();
         log.append(&[line("before")]).unwrap();
@@ -516,25 +527,25 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_file_is_outdated_when_there_is_one_too_many() {
+    fn oldest_file_is_pruned_beyond_retention_limit() {
         let disk = MemDisk::new();
         let mut log = open(&disk, 1).unwrap();
         log.limits.files = 2;
         for name in ["one", "two"] {
             log.append(&[line(name)]).unwrap();
-            assert_eq!(log.outdated().unwrap(), None);
+            assert_eq!(log.next_file_to_prune().unwrap(), None);
         }
         log.append(&[line("three"), line("four")]).unwrap();
         // A copy of a later file, placed before the others, causes no other file to be removed.
-        let copied = disk.content(&numbered(Path::new(PATH), 3)).unwrap();
-        let forged = numbered(Path::new(PATH), 0);
+        let copied = disk.content(&rotated_path(Path::new(PATH), 3)).unwrap();
+        let forged = rotated_path(Path::new(PATH), 0);
         disk.create_new(&forged).unwrap().write_at(&copied, 0).unwrap();
-        assert_eq!(log.outdated().unwrap(), Some((forged.clone(), 0)));
+        assert_eq!(log.next_file_to_prune().unwrap(), Some((forged.clone(), 0)));
         log.remove(&forged).unwrap();
-        let (oldest, last) = log.outdated().unwrap().unwrap();
+        let (oldest, last) = log.next_file_to_prune().unwrap().unwrap();
         assert_eq!(last, 1);
         log.remove(&oldest).unwrap();
-        assert_eq!(log.outdated().unwrap(), None);
+        assert_eq!(log.next_file_to_prune().unwrap(), None);
         assert_eq!(lines(&disk, &log.head().key).len(), 3);
     }
 }

@@ -23,7 +23,7 @@ pub enum Outcome<'a> {
     /// The action took effect.
     Success,
     /// The action had no effect.
-    Failure { reason: &'a str, words: &'a str },
+    Failure { reason: &'a str, message: &'a str },
     /// The action may or may not have taken effect.
     Unknown,
 }
@@ -43,7 +43,7 @@ pub struct AuditEvent<'a> {
     /// The number of identical actions aggregated into this line.
     pub count: u64,
     /// The action is about to begin: another line reports its outcome.
-    pub begins: bool,
+    pub is_start: bool,
 }
 
 impl<'a> AuditEvent<'a> {
@@ -56,18 +56,18 @@ impl<'a> AuditEvent<'a> {
             request: None,
             position: None,
             count: 1,
-            begins: false,
+            is_start: false,
         }
     }
 }
 
 /// Formats an event as an unclosed JSON object. The writer appends the sequence number and MAC.
-pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> String {
+pub(super) fn format_line(event: &AuditEvent<'_>, time: UnixMs, node: Option<u64>) -> String {
     let mut fields = Map::new();
     let mut put = |name: &str, value: Value| fields.insert(name.to_owned(), value);
-    put("@timestamp", date_time(at).into());
+    put("@timestamp", format_timestamp(time).into());
     put("event.dataset", "jeton.audit".into());
-    put("event.action", cut(event.action).into());
+    put("event.action", truncate_field(event.action).into());
     put("service.name", "jeton".into());
     if let Some(node) = node {
         put("service.node.name", node.to_string().into());
@@ -75,9 +75,9 @@ pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> Str
     let outcome = match event.outcome {
         Outcome::Success => "success",
         Outcome::Unknown => "unknown",
-        Outcome::Failure { reason, words } => {
+        Outcome::Failure { reason, message } => {
             put("event.code", reason.into());
-            put("event.reason", cut(words).into());
+            put("event.reason", truncate_field(message).into());
             "failure"
         }
     };
@@ -96,13 +96,13 @@ pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> Str
         put("trace.id", trace.to_string().into());
     }
     if let Some(tenant) = event.tenant {
-        put("jeton.tenant", cut(tenant).into());
+        put("jeton.tenant", truncate_field(tenant).into());
     }
     if let Some(position) = event.position {
         // A string, as everywhere in JSON: a double can't hold all its digits.
         put("jeton.position", position.to_string().into());
     }
-    if event.begins {
+    if event.is_start {
         put("event.type", "start".into());
     }
     if event.count > 1 {
@@ -110,32 +110,32 @@ pub(super) fn line(event: &AuditEvent<'_>, at: UnixMs, node: Option<u64>) -> Str
     }
     if let Some(request) = event.request {
         let bytes = request.to_string().len();
-        let shown = if bytes <= REQUEST_BYTES_MAX {
+        let logged = if bytes <= REQUEST_BYTES_MAX {
             request.clone()
         } else {
             format!("({bytes} bytes, which is too long for a line)").into()
         };
-        put("jeton.request", shown);
+        put("jeton.request", logged);
     }
-    let mut line = without_secrets(Value::Object(fields).to_string());
+    let mut line = redact_secrets(Value::Object(fields).to_string());
     line.pop();
     line
 }
 
-pub(super) fn cut(text: &str) -> &str {
+pub(super) fn truncate_field(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
 /// Removes tokens, API keys and OAuth secrets that a caller has put into another field by mistake.
-pub(super) fn without_secrets(mut text: String) -> String {
+pub(super) fn redact_secrets(mut text: String) -> String {
     for prefix in SECRET_PREFIXES {
-        let mut from = 0;
-        while let Some(found) = text[from..].find(prefix) {
-            from += found + prefix.len();
-            let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
-            let bytes = text[from..].bytes().take_while(is_part).count();
+        let mut offset = 0;
+        while let Some(found) = text[offset..].find(prefix) {
+            offset += found + prefix.len();
+            let is_secret_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.".contains(byte);
+            let bytes = text[offset..].bytes().take_while(is_secret_byte).count();
             if bytes >= SECRET_BYTES_MIN {
-                text.replace_range(from..from + bytes, "…");
+                text.replace_range(offset..offset + bytes, "…");
             }
         }
     }
@@ -143,9 +143,9 @@ pub(super) fn without_secrets(mut text: String) -> String {
 }
 
 /// Formats a time as RFC 3339, in UTC.
-fn date_time(at: UnixMs) -> String {
-    let at = i64::try_from(at.0).ok().and_then(DateTime::from_timestamp_millis);
-    at.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
+fn format_timestamp(time: UnixMs) -> String {
+    let time = i64::try_from(time.0).ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 #[cfg(test)]
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_dates() {
+    fn timestamps_are_formatted_as_rfc_3339() {
         for (ms, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_399_999, "2000-02-28T23:59:59.999Z"),
@@ -163,7 +163,7 @@ mod tests {
             (1_800_000_000_000, "2027-01-15T08:00:00.000Z"),
             (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
         ] {
-            assert_eq!(date_time(UnixMs(ms)), text);
+            assert_eq!(format_timestamp(UnixMs(ms)), text);
         }
     }
 
@@ -173,34 +173,35 @@ mod tests {
         let secret = "aB3-_".repeat(9);
         let tenant = format!("jkey_{secret}");
         let request = json!({ "client": format!("jrt_{secret}"), "subject": "jsec_admin" });
-        let words = format!("no tenant jsec_{secret}: create it");
+        let message = format!("no tenant jsec_{secret}: create it");
         let event =
-            AuditEvent::new(&actor, "redis", Outcome::Failure { reason: "", words: &words });
+            AuditEvent::new(&actor, "redis", Outcome::Failure { reason: "", message: &message });
         let event = AuditEvent { tenant: Some(&tenant), request: Some(&request), ..event };
-        let read: Value =
-            serde_json::from_str(&(line(&event, UnixMs(1), None) + "}")).expect("JSON");
-        assert_eq!(read["jeton.tenant"], "jkey_…");
-        assert_eq!(read["event.reason"], "no tenant jsec_…: create it");
-        assert_eq!(read["jeton.request"], json!({ "client": "jrt_…", "subject": "jsec_admin" }));
+        let parsed: Value =
+            serde_json::from_str(&(format_line(&event, UnixMs(1), None) + "}")).expect("JSON");
+        assert_eq!(parsed["jeton.tenant"], "jkey_…");
+        assert_eq!(parsed["event.reason"], "no tenant jsec_…: create it");
+        assert_eq!(parsed["jeton.request"], json!({ "client": "jrt_…", "subject": "jsec_admin" }));
     }
 
     #[test]
-    fn what_callers_send_stays_text() {
+    fn caller_input_is_escaped_and_limited_in_size() {
         let from = "[::ffff:10.0.0.9]:55".parse().ok();
         let actor = Actor { name: Some("o\"ps\n{".into()), from, trace: None };
         let request = json!({ "reason": "\"}\n{\"event.outcome\":\"success\"" });
-        let outcome = Outcome::Failure { reason: "NOT_FOUND", words: "a\u{1b}[31m\nb" };
+        let outcome = Outcome::Failure { reason: "NOT_FOUND", message: "a\u{1b}[31m\nb" };
         let event =
             AuditEvent { request: Some(&request), ..AuditEvent::new(&actor, "SetTenant", outcome) };
-        let line = line(&event, UnixMs(1), Some(3)) + "}";
+        let line = format_line(&event, UnixMs(1), Some(3)) + "}";
         assert!(!line.contains(['\n', '\u{1b}']), "{line}");
-        let read: Value = serde_json::from_str(&line).expect("JSON");
-        assert_eq!(read["user.name"], "o\"ps\n{");
-        assert_eq!(read["source.ip"], "10.0.0.9");
-        assert_eq!(read["event.outcome"], "failure");
-        assert_eq!(read["jeton.request"], request);
+        let parsed: Value = serde_json::from_str(&line).expect("JSON");
+        assert_eq!(parsed["user.name"], "o\"ps\n{");
+        assert_eq!(parsed["source.ip"], "10.0.0.9");
+        assert_eq!(parsed["event.outcome"], "failure");
+        assert_eq!(parsed["jeton.request"], request);
         let long = json!({ "reason": "é".repeat(10_000) });
-        let line = super::line(&AuditEvent { request: Some(&long), ..event }, UnixMs(1), None);
+        let line =
+            super::format_line(&AuditEvent { request: Some(&long), ..event }, UnixMs(1), None);
         assert!(line.len() < 1_000, "{line}");
     }
 }

@@ -10,15 +10,15 @@ use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::{Code, Status};
 
-use super::{Actor, Audit, AuditEvent, Outcome, request_json, unwritable};
+use super::{Actor, Audit, AuditEvent, Outcome, request_json, unwritable_failure};
 use crate::calls::ResponseFuture;
 
 /// Prefixes of the paths that are logged: operators' methods, and those that read or erase all
 /// personal data of a subject.
-const AUDITED: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
+const AUDITED_PREFIXES: [&str; 2] = ["/jeton.admin.v1.", "/jeton.v1.SubjectService/"];
 /// Methods that are exempt from auditing. Any known caller may call the first four, and clients do
 /// so constantly. Auditing the last would extend the log that it has just checked.
-const LEFT_OUT: [&str; 5] = [
+const UNAUDITED_PATHS: [&str; 5] = [
     "/jeton.admin.v1.BrowseService/GetViewer",
     "/jeton.admin.v1.BrowseService/GetOverview",
     "/jeton.admin.v1.ClusterService/GetStatus",
@@ -28,67 +28,71 @@ const LEFT_OUT: [&str; 5] = [
 /// Largest request of an operator, in bytes.
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 /// Size of the compression flag and length that precede a gRPC message.
-const HEAD_BYTES: usize = 5;
+const GRPC_HEADER_BYTES: usize = 5;
 
 /// Whether calls of this path get a line each.
 pub(crate) fn is_audited(path: &str) -> bool {
-    AUDITED.iter().any(|begin| path.starts_with(begin)) && !LEFT_OUT.contains(&path)
+    AUDITED_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+        && !UNAUDITED_PATHS.contains(&path)
 }
 
 impl Audit {
     /// Runs a call's handler and writes its audit line, even if the caller disconnects.
-    pub(crate) fn call(
+    pub(crate) fn run_audited(
         self: &Arc<Self>,
         actor: Actor,
         request: http::Request<Body>,
-        answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
+        handler: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
     ) -> ResponseFuture {
-        let answered = tokio::spawn(Arc::clone(self).answer(actor, request, answer));
+        let task = tokio::spawn(Arc::clone(self).handle_and_log(actor, request, handler));
         Box::pin(async move {
-            Ok(answered.await.unwrap_or_else(|_| {
+            Ok(task.await.unwrap_or_else(|_| {
                 Status::internal("the call ended without an answer").into_http()
             }))
         })
     }
 
-    async fn answer(
+    async fn handle_and_log(
         self: Arc<Self>,
         actor: Actor,
         request: http::Request<Body>,
-        answer: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
+        handler: impl FnOnce(http::Request<Body>) -> ResponseFuture + Send + 'static,
     ) -> http::Response<Body> {
         let path = request.uri().path().to_owned();
         let action = path.rsplit('/').next().unwrap_or_default();
         let (parts, body) = request.into_parts();
         let read = axum::body::to_bytes(axum::body::Body::new(body), REQUEST_BYTES_MAX).await;
         let Ok(bytes) = read else {
-            let words =
+            let message =
                 format!("the request was cut off, or has more than {REQUEST_BYTES_MAX} bytes");
-            let failure = Failure::new(Code::InvalidArgument, reason::INVALID_REQUEST, words);
-            self.write(&AuditEvent::new(&actor, action, outcome_of(&failure))).await;
+            let failure = Failure::new(Code::InvalidArgument, reason::INVALID_REQUEST, message);
+            self.write(&AuditEvent::new(&actor, action, failure_outcome(&failure))).await;
             return Status::from(failure.not_executed()).into_http();
         };
-        let asked = bytes.get(HEAD_BYTES..).and_then(|it| request_json::of_call(&path, it));
-        let text = |name: &str| asked.as_ref()?.get(name)?.as_str();
+        let json = bytes
+            .get(GRPC_HEADER_BYTES..)
+            .and_then(|message| request_json::call_to_json(&path, message));
+        let text = |name: &str| json.as_ref()?.get(name)?.as_str();
         let tenant = text("tenant");
-        let request = asked.as_ref().filter(|it| !is_empty(it));
+        let request = json.as_ref().filter(|value| !is_empty(value));
         let event =
             |outcome| AuditEvent { tenant, request, ..AuditEvent::new(&actor, action, outcome) };
-        if self.required {
-            let begins = AuditEvent { begins: true, ..event(Outcome::Unknown) };
-            if !self.write(&begins).await {
-                return Status::from(unwritable()).into_http();
+        if self.is_required {
+            let start_event = AuditEvent { is_start: true, ..event(Outcome::Unknown) };
+            if !self.write(&start_event).await {
+                return Status::from(unwritable_failure()).into_http();
             }
         }
         let body = Body::new(axum::body::Body::from(bytes));
-        let Ok(answered) = answer(http::Request::from_parts(parts, body)).await;
+        let Ok(response) = handler(http::Request::from_parts(parts, body)).await;
         // A caller without authentication or permission already has a line.
-        let failure = Status::from_header_map(answered.headers()).map(|it| Failure::from(&it));
-        let failure = failure.filter(|it| it.code != Code::Ok);
+        let failure =
+            Status::from_header_map(response.headers()).map(|status| Failure::from(&status));
+        let failure = failure.filter(|failure| failure.code != Code::Ok);
         if !failure.as_ref().is_some_and(is_refusal) {
-            self.write(&event(failure.as_ref().map_or(Outcome::Success, outcome_of))).await;
+            self.write(&event(failure.as_ref().map_or(Outcome::Success, failure_outcome))).await;
         }
-        answered
+        response
     }
 }
 
@@ -98,13 +102,13 @@ pub(crate) fn is_refusal(failure: &Failure) -> bool {
 }
 
 /// Converts a failure into an audit outcome.
-pub(crate) fn outcome_of(failure: &Failure) -> Outcome<'_> {
+pub(crate) fn failure_outcome(failure: &Failure) -> Outcome<'_> {
     match failure.code {
         Code::DeadlineExceeded | Code::Unknown | Code::Cancelled => Outcome::Unknown,
-        _ => Outcome::Failure { reason: &failure.reason, words: &failure.message },
+        _ => Outcome::Failure { reason: &failure.reason, message: &failure.message },
     }
 }
 
-fn is_empty(asked: &Value) -> bool {
-    asked.as_object().is_some_and(serde_json::Map::is_empty)
+fn is_empty(json: &Value) -> bool {
+    json.as_object().is_some_and(serde_json::Map::is_empty)
 }

@@ -4,36 +4,36 @@
 use std::collections::HashMap;
 
 use super::Actor;
-use super::line::{AuditEvent, Outcome, cut};
+use super::line::{AuditEvent, Outcome, truncate_field};
 
 /// Maximum number of individual lines per second.
-const LINES_MAX: u32 = 1_000;
+const LINES_PER_SEC_MAX: u32 = 1_000;
 /// Maximum number of distinct aggregation keys. Further events keep only their caller's name and
 /// their outcome.
-const KINDS_MAX: usize = 1_000;
+const AGGREGATION_KEYS_MAX: usize = 1_000;
 
 /// The fields by which events are aggregated.
 #[derive(PartialEq, Eq, Hash)]
-struct EventKind {
+struct AggregationKey {
     actor: Actor,
     tenant: Option<String>,
     action: String,
     /// The reason of a failure.
     reason: Option<String>,
-    is_done: bool,
+    is_success: bool,
 }
 
 /// The events of the current second.
 #[derive(Default)]
 pub(super) struct LineQuota {
     written: u32,
-    counted: HashMap<EventKind, u64>,
+    aggregated: HashMap<AggregationKey, u64>,
 }
 
 impl LineQuota {
     /// Returns `true` if the event is within the quota. Otherwise aggregates the event.
-    pub(super) fn take(&mut self, event: &AuditEvent<'_>) -> bool {
-        if self.written < LINES_MAX {
+    pub(super) fn try_acquire(&mut self, event: &AuditEvent<'_>) -> bool {
+        if self.written < LINES_PER_SEC_MAX {
             self.written += 1;
             return true;
         }
@@ -44,26 +44,27 @@ impl LineQuota {
         // Port 0 is not logged: all connections from one address count together.
         let from = event.actor.from.map(|from| (from.ip(), 0).into());
         let actor = Actor { name: event.actor.name.clone(), from, trace: None };
-        let tenant = event.tenant.map(|it| cut(it).to_owned());
-        let action = cut(event.action).to_owned();
-        let is_done = matches!(event.outcome, Outcome::Success);
-        let mut kind = EventKind { actor, tenant, action, reason, is_done };
-        if self.counted.len() >= KINDS_MAX && !self.counted.contains_key(&kind) {
-            kind.actor.from = None;
-            kind.tenant = None;
-            kind.action = String::new();
+        let tenant = event.tenant.map(|tenant| truncate_field(tenant).to_owned());
+        let action = truncate_field(event.action).to_owned();
+        let is_success = matches!(event.outcome, Outcome::Success);
+        let mut key = AggregationKey { actor, tenant, action, reason, is_success };
+        if self.aggregated.len() >= AGGREGATION_KEYS_MAX && !self.aggregated.contains_key(&key) {
+            key.actor.from = None;
+            key.tenant = None;
+            key.action = String::new();
         }
-        *self.counted.entry(kind).or_default() += 1;
+        *self.aggregated.entry(key).or_default() += 1;
         false
     }
 
     /// Calls `write` with one event for each aggregation key.
-    pub(super) fn for_each_shared_line(self, write: impl Fn(&AuditEvent<'_>)) {
-        for (EventKind { actor, tenant, action, reason, is_done }, count) in self.counted {
-            let words = "refused so often that these calls share a line";
+    pub(super) fn for_each_aggregate(self, write: impl Fn(&AuditEvent<'_>)) {
+        for (AggregationKey { actor, tenant, action, reason, is_success }, count) in self.aggregated
+        {
+            let message = "refused so often that these calls share a line";
             let outcome = match &reason {
-                Some(reason) => Outcome::Failure { reason, words },
-                None if is_done => Outcome::Success,
+                Some(reason) => Outcome::Failure { reason, message },
+                None if is_success => Outcome::Success,
                 None => Outcome::Unknown,
             };
 

@@ -14,8 +14,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jeton_core::command::KeyMaterial;
 
-const START: &str = "{\"jeton.sealed\":\"";
-const END: &str = "\"}";
+const LINE_PREFIX: &str = "{\"jeton.sealed\":\"";
+const LINE_SUFFIX: &str = "\"}";
 
 fn cipher(key: &KeyMaterial) -> LessSafeKey {
     let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key.0), b"jeton/audit/lines/1");
@@ -29,13 +29,17 @@ pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
     for line in lines.lines() {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
-        let mut piece = line.as_bytes().to_vec();
+        let mut buffer = line.as_bytes().to_vec();
         cipher
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut piece)
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::empty(),
+                &mut buffer,
+            )
             .map_err(io::Error::other)?;
-        sealed += START;
-        STANDARD.encode_string([&nonce[..], &piece].concat(), &mut sealed);
-        sealed += END;
+        sealed += LINE_PREFIX;
+        STANDARD.encode_string([&nonce[..], &buffer].concat(), &mut sealed);
+        sealed += LINE_SUFFIX;
         sealed.push('\n');
     }
     Ok(sealed)
@@ -43,9 +47,9 @@ pub(super) fn seal(lines: &str, key: &KeyMaterial) -> io::Result<String> {
 
 /// Decrypts a line. Returns `None` if it is plaintext, or was encrypted with another key.
 pub fn open(line: &[u8], key: &KeyMaterial) -> Option<Vec<u8>> {
-    let sealed = line.strip_prefix(START.as_bytes())?.strip_suffix(END.as_bytes())?;
+    let sealed = line.strip_prefix(LINE_PREFIX.as_bytes())?.strip_suffix(LINE_SUFFIX.as_bytes())?;
     let mut sealed = STANDARD.decode(sealed).ok()?;
-    let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
+    let (nonce, ciphertext) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
     let nonce = Nonce::assume_unique_for_key(*nonce);
-    cipher(key).open_in_place(nonce, Aad::empty(), rest).ok().map(|line| line.to_vec())
+    cipher(key).open_in_place(nonce, Aad::empty(), ciphertext).ok().map(|line| line.to_vec())
 }

@@ -60,7 +60,7 @@ impl EventLog {
                 revoked = reuse.revoked,
             ),
             EventKind::ClientMismatch { presented } => {
-                let presented = super::line::without_secrets(presented.to_string());
+                let presented = super::line::redact_secrets(presented.to_string());
                 line!(warn, event, "client_mismatch", presented = presented.as_str())
             }
             EventKind::BindingMismatch => line!(warn, event, "binding_mismatch"),
@@ -154,13 +154,13 @@ impl EventLog {
 
 /// Warns if a successor was replayed or adopted for a caller whose device or address differs from
 /// the family's. Such a reply changes no replicated state, so only the responding node logs it.
-pub(crate) fn answered(tenant: &TenantId, reply: &Reply) {
+pub(crate) fn log_replay_from_elsewhere(tenant: &TenantId, reply: &Reply) {
     let (rotated, origin_match, adopted) = match &reply.outcome {
-        Ok(Done::Replayed(it)) => (&it.rotated, it.origin_match, false),
-        Ok(Done::Adopted(it)) => (&it.rotated, it.origin_match, true),
+        Ok(Done::Replayed(replay)) => (&replay.rotated, replay.origin_match, false),
+        Ok(Done::Adopted(adoption)) => (&adoption.rotated, adoption.origin_match, true),
         _ => return,
     };
-    if !origin_match.is_elsewhere() {
+    if !origin_match.is_mismatch() {
         return;
     }
     let family = rotated.family.to_string();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     /// Logs the event, and returns the output.
-    fn logged(event: &Event) -> String {
+    fn capture_log_line(event: &Event) -> String {
         let lines = CapturedLines::default();
         let writer = lines.clone();
         let subscriber = tracing_subscriber::fmt()
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_erased_is_not_named() {
+    fn erased_subject_is_not_logged() {
         let cutoff = EventKind::Cutoff {
             subject: Some(SubjectId::new("alice").expect("a good id")),
             client: None,
@@ -232,9 +232,9 @@ mod tests {
             kind: cutoff,
             erases: false,
         };
-        assert!(logged(&event).contains("alice"));
+        assert!(capture_log_line(&event).contains("alice"));
         event.erases = true;
-        let text = logged(&event);
+        let text = capture_log_line(&event);
         assert!(text.contains("\"event\":\"cutoff\"") && !text.contains("alice"), "{text}");
     }
 
@@ -256,7 +256,7 @@ mod tests {
             kind: EventKind::Reuse(reuse),
             erases: false,
         };
-        let text = logged(&event);
+        let text = capture_log_line(&event);
         assert_eq!(text.lines().count(), 1, "{text}");
         for part in [
             "\"target\":\"jeton::events\"",

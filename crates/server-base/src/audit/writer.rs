@@ -15,15 +15,15 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use super::files::{Head, Log};
-use crate::metrics::AuditLines;
+use super::files::{AuditFiles, ChainHead};
+use crate::metrics::AuditCounters;
 
 /// Capacity of the queue. Further lines are dropped, and counted as lost.
-const WAITING_MAX: usize = 8_192;
+const QUEUED_LINES_MAX: usize = 8_192;
 /// Maximum number of lines per fsync.
-const TOGETHER_MAX: usize = 256;
+const BATCH_LINES_MAX: usize = 256;
 /// How long a caller waits for its line to be written.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Jobs of the thread.
 pub(super) enum Job {
@@ -34,7 +34,7 @@ pub(super) enum Job {
     /// Notifies the sender when all earlier lines are written or lost.
     Flush(oneshot::Sender<bool>),
     /// Retries writing after a failure.
-    Try,
+    Retry,
 }
 
 /// Lines that the log writes about itself.
@@ -53,30 +53,36 @@ pub(super) struct AuditWriter {
 }
 
 struct WriterState {
-    counted: Arc<AuditLines>,
+    counters: Arc<AuditCounters>,
     failing: AtomicBool,
-    head: Mutex<Head>,
+    head: Mutex<ChainHead>,
     chain: ChainId,
     /// Formats the lines that the log writes about itself.
-    own: Box<dyn Fn(WriterEvent) -> String + Send + Sync>,
+    format_event: Box<dyn Fn(WriterEvent) -> String + Send + Sync>,
 }
 
 impl AuditWriter {
     /// Starts the thread. `format_event` formats the lines that the log writes about itself.
     pub(super) fn start(
-        log: Log,
-        counted: Arc<AuditLines>,
-        own: impl Fn(WriterEvent) -> String + Send + Sync + 'static,
+        log: AuditFiles,
+        counters: Arc<AuditCounters>,
+        format_event: impl Fn(WriterEvent) -> String + Send + Sync + 'static,
     ) -> std::io::Result<Self> {
         let file = log.path.clone();
-        let (jobs, inbox) = sync_channel(WAITING_MAX);
+        let (jobs, inbox) = sync_channel(QUEUED_LINES_MAX);
         let head = log.head().clone();
         let failing = AtomicBool::new(false);
-        let chain = ChainId::of(&head.key);
+        let chain = ChainId::from_key(&head.key);
         let head = Mutex::new(head);
-        let shared = Arc::new(WriterState { counted, failing, head, chain, own: Box::new(own) });
-        let writing = Arc::clone(&shared);
-        background::thread("jeton-audit", move || run(log, &inbox, &writing))?;
+        let shared = Arc::new(WriterState {
+            counters,
+            failing,
+            head,
+            chain,
+            format_event: Box::new(format_event),
+        });
+        let thread_state = Arc::clone(&shared);
+        background::thread("jeton-audit", move || run(log, &inbox, &thread_state))?;
         Ok(Self { file, jobs, shared })
     }
 
@@ -94,18 +100,18 @@ impl AuditWriter {
     pub(super) async fn write(&self, line: String) -> bool {
         let (done, written) = oneshot::channel();
         self.send(Job::Line(line, Some(done)));
-        matches!(timeout(PATIENCE, written).await, Ok(Ok(true)))
+        matches!(timeout(WRITE_TIMEOUT, written).await, Ok(Ok(true)))
     }
 
     /// Waits up to [`WRITE_TIMEOUT`] until all queued lines are written.
     pub(super) async fn flush(&self) {
         let (done, written) = oneshot::channel();
         if self.jobs.try_send(Job::Flush(done)).is_err()
-            || timeout(PATIENCE, written).await.is_err()
+            || timeout(WRITE_TIMEOUT, written).await.is_err()
         {
             error!("the audit log can't keep up: its last lines may be missing");
         } else if self.shared.failing.load(Ordering::Relaxed) {
-            let lost = self.shared.counted.lost.load(Ordering::Relaxed);
+            let lost = self.shared.counters.lost.load(Ordering::Relaxed);
             error!(lost, "the audit log still fails, so it won't say that lines are missing");
         }
     }
@@ -113,7 +119,7 @@ impl AuditWriter {
     /// Queues a job without waiting for it.
     pub(super) fn send(&self, job: Job) {
         if let Err(TrySendError::Full(_)) = self.jobs.try_send(job) {
-            self.shared.counted.lost.fetch_add(1, Ordering::Relaxed);
+            self.shared.counters.lost.fetch_add(1, Ordering::Relaxed);
             if !self.shared.failing.swap(true, Ordering::Relaxed) {
                 error!("the audit log can't keep up: some lines are missing");
             }
@@ -125,82 +131,82 @@ impl AuditWriter {
         let failing = self.shared.failing.load(Ordering::Relaxed);
         if failing {
             // If the queue is full, the thread tries anyway.
-            let _ = self.jobs.try_send(Job::Try);
+            let _ = self.jobs.try_send(Job::Retry);
         }
         failing
     }
 
     /// Returns the head of the chain, or `None` before the first line.
-    pub(super) fn head(&self) -> Option<Head> {
+    pub(super) fn head(&self) -> Option<ChainHead> {
         Some(self.shared.head.lock().clone()).filter(|head| head.sequence > 0)
     }
 }
 
 /// Writes lines until all senders are gone.
-fn run(mut log: Log, inbox: &Receiver<Job>, shared: &WriterState) {
-    let mut early = Vec::new();
+fn run(mut log: AuditFiles, inbox: &Receiver<Job>, shared: &WriterState) {
+    let mut early_jobs = Vec::new();
     loop {
         match inbox.recv() {
-            Ok(Job::Begin(known)) => {
-                if let Some((sequence, code)) = known {
-                    log.known(sequence, code);
+            Ok(Job::Begin(cluster_head)) => {
+                if let Some((sequence, code)) = cluster_head {
+                    log.reconcile_with_cluster(sequence, code);
                 }
                 break;
             }
-            Ok(Job::Line(..)) if early.len() >= WAITING_MAX => {
-                shared.counted.lost.fetch_add(1, Ordering::Relaxed);
+            Ok(Job::Line(..)) if early_jobs.len() >= QUEUED_LINES_MAX => {
+                shared.counters.lost.fetch_add(1, Ordering::Relaxed);
                 if !shared.failing.swap(true, Ordering::Relaxed) {
                     error!("the audit log waits for the cluster: some lines are missing");
                 }
             }
-            Ok(Job::Try) => {}
-            Ok(job) => early.push(job),
+            Ok(Job::Retry) => {}
+            Ok(job) => early_jobs.push(job),
             Err(_) => return,
         }
     }
-    let mut early = early.into_iter();
-    while let Some(first) = early.next().or_else(|| inbox.recv().ok()) {
+    let mut early_jobs = early_jobs.into_iter();
+    while let Some(first) = early_jobs.next().or_else(|| inbox.recv().ok()) {
         let mut jobs = vec![first];
-        jobs.extend(early.by_ref().chain(inbox.try_iter()).take(TOGETHER_MAX - 1));
-        write(&mut log, jobs, shared);
-        if let Err(error) = tidy(&mut log, shared) {
+        jobs.extend(early_jobs.by_ref().chain(inbox.try_iter()).take(BATCH_LINES_MAX - 1));
+        write_batch(&mut log, jobs, shared);
+        if let Err(error) = prune_files(&mut log, shared) {
             warn!(%error, "an old file of the audit log can't be removed");
         }
     }
 }
 
 /// Removes old files. A line reports each removal before it happens.
-fn tidy(log: &mut Log, shared: &WriterState) -> std::io::Result<()> {
-    while let Some((file, last)) = log.outdated()? {
+fn prune_files(log: &mut AuditFiles, shared: &WriterState) -> std::io::Result<()> {
+    while let Some((file, last)) = log.next_file_to_prune()? {
         if last > 0 {
-            log.append(&[(shared.own)(WriterEvent::Removed(last))])?;
+            log.append(&[(shared.format_event)(WriterEvent::Removed(last))])?;
             *shared.head.lock() = log.head().clone();
-            shared.counted.written.fetch_add(1, Ordering::Relaxed);
+            shared.counters.written.fetch_add(1, Ordering::Relaxed);
         }
         log.remove(&file)?;
     }
     Ok(())
 }
 
-fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
+fn write_batch(log: &mut AuditFiles, jobs: Vec<Job>, shared: &WriterState) {
     let mut lines = Vec::new();
-    let mut waiting = Vec::new();
+    let mut waiters = Vec::new();
     for job in jobs {
         match job {
             Job::Line(line, done) => {
                 lines.push(line);
-                waiting.extend(done);
+                waiters.extend(done);
             }
-            Job::Flush(done) => waiting.push(done),
-            Job::Begin(_) | Job::Try => {}
+            Job::Flush(done) => waiters.push(done),
+            Job::Begin(_) | Job::Retry => {}
         }
     }
-    let asked = lines.len() as u64;
-    let lost = shared.counted.lost.load(Ordering::Relaxed);
+    let line_count = lines.len() as u64;
+    let lost = shared.counters.lost.load(Ordering::Relaxed);
     let failing = shared.failing.load(Ordering::Relaxed);
     if failing {
         // Readers of the log must see that lines are missing.
-        lines.insert(0, (shared.own)(WriterEvent::Gap(lost)));
+        lines.insert(0, (shared.format_event)(WriterEvent::Gap(lost)));
     }
     if lines.is_empty() {
         return;
@@ -209,21 +215,21 @@ fn write(log: &mut Log, jobs: Vec<Job>, shared: &WriterState) {
     match &written {
         Ok(()) => {
             *shared.head.lock() = log.head().clone();
-            shared.counted.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
+            shared.counters.written.fetch_add(lines.len() as u64, Ordering::Relaxed);
             // If more lines were lost meanwhile, the next batch reports them.
-            if failing && shared.counted.lost.load(Ordering::Relaxed) == lost {
+            if failing && shared.counters.lost.load(Ordering::Relaxed) == lost {
                 shared.failing.store(false, Ordering::Relaxed);
                 info!("the audit log can be written again");
             }
         }
         Err(error) => {
-            shared.counted.lost.fetch_add(asked, Ordering::Relaxed);
+            shared.counters.lost.fetch_add(line_count, Ordering::Relaxed);
             if !shared.failing.swap(true, Ordering::Relaxed) {
                 error!(%error, "the audit log can't be written: lines are lost");
             }
         }
     }
-    for done in waiting {
+    for done in waiters {
         // The caller may have timed out.
         let _ = done.send(written.is_ok());
     }
@@ -241,26 +247,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_beyond_the_limit_before_the_cluster_forms_are_counted_and_logged() {
+    fn queue_overflow_before_cluster_forms_is_counted_and_logged() {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
         let path = Path::new("/logs/audit.jsonl");
         let key = Path::new("/data/AUDIT");
         let limits = FileLimits { file_bytes: u64::MAX, files: 0, encrypt: false };
-        let log = Log::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
+        let log = AuditFiles::open(Arc::new(disk.clone()), path, &disk, key, limits).unwrap();
         let head = log.head().clone();
         let failing = AtomicBool::new(false);
-        let counted = Arc::default();
-        let chain = ChainId::of(&head.key);
+        let counters = Arc::default();
+        let chain = ChainId::from_key(&head.key);
         let formatter = |event| match event {
             WriterEvent::Gap(lost) => format!("{{\"lost\":{lost}"),
             WriterEvent::Removed(_) => panic!("no file is old"),
         };
-        let shared =
-            WriterState { counted, failing, head: Mutex::new(head), chain, own: Box::new(formatter) };
+        let shared = WriterState {
+            counters,
+            failing,
+            head: Mutex::new(head),
+            chain,
+            format_event: Box::new(formatter),
+        };
 
-        let (jobs, inbox) = sync_channel(WAITING_MAX + 4);
-        for _ in 0..WAITING_MAX + 3 {
+        let (jobs, inbox) = sync_channel(QUEUED_LINES_MAX + 4);
+        for _ in 0..QUEUED_LINES_MAX + 3 {
             jobs.send(Job::Line("{\"event.action\":\"a\"".to_owned(), None)).unwrap();
         }
         jobs.send(Job::Begin(None)).unwrap();
@@ -275,7 +286,7 @@ mod tests {
         tracing::subscriber::with_default(lines.finish(), || run(log, &inbox, &shared));
 
         assert_eq!(errors.load(Ordering::Relaxed), 1);
-        assert_eq!(shared.counted.lost.load(Ordering::Relaxed), 3);
+        assert_eq!(shared.counters.lost.load(Ordering::Relaxed), 3);
         let written = String::from_utf8(disk.content(path).unwrap()).unwrap();
         assert!(written.starts_with("{\"lost\":3,"), "{}", &written[..80]);
     }

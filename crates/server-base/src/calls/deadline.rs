@@ -11,70 +11,72 @@ use tonic::Code;
 use tonic::codegen::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 
-use crate::calls::failures::{leader, of_proposal, unexecuted};
+use crate::calls::failures::{from_propose_error, leader_address, unexecuted};
 
-const HEADER: &str = "grpc-timeout";
+const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// A shorter timeout counts as expired on arrival, since it leaves no time to do anything.
-const LEAST: Duration = Duration::from_millis(1);
+const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 /// Upper bound of the tenth of a timeout that is reserved for sending the response. The margin also
 /// keeps the transport's timer, whose error has no details, from firing first.
-const TRAVEL_MAX: Duration = Duration::from_millis(50);
+const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(50);
 
 /// Returns the deadline of a unary call that arrived at `received`.
 ///
 /// # Errors
 /// [`Failure`] if the header is missing or malformed, or if the deadline has passed (below 1 ms).
-pub fn of_unary(metadata: &MetadataMap, received: Instant) -> Result<Instant, Failure> {
-    let Some(header) = metadata.get(HEADER) else {
-        let words = "the call has no deadline: set one in your gRPC client (it sends the header \
+pub fn from_metadata(metadata: &MetadataMap, received: Instant) -> Result<Instant, Failure> {
+    let Some(header) = metadata.get(TIMEOUT_HEADER) else {
+        let message = "the call has no deadline: set one in your gRPC client (it sends the header \
                      grpc-timeout); 1 to 5 seconds are usual";
-        return Err(unexecuted(Code::InvalidArgument, reason::DEADLINE_MISSING, words));
+        return Err(unexecuted(Code::InvalidArgument, reason::DEADLINE_MISSING, message));
     };
-    let left = header.to_str().ok().and_then(parse).ok_or_else(|| {
-        let words = "the header grpc-timeout is malformed: send 1 to 8 digits and one of the \
+    let timeout = header.to_str().ok().and_then(parse).ok_or_else(|| {
+        let message = "the header grpc-timeout is malformed: send 1 to 8 digits and one of the \
                      letters H, M, S, m, u, n";
-        unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, words)
+        unexecuted(Code::InvalidArgument, reason::INVALID_REQUEST, message)
     })?;
-    if left < LEAST {
+    if timeout < TIMEOUT_MIN {
         return Err(expired());
     }
-    Ok(received + without_travel(left.min(Duration::from_millis(DEADLINE_MS_MAX))))
+    Ok(received + subtract_response_margin(timeout.min(Duration::from_millis(DEADLINE_MS_MAX))))
 }
 
 /// Returns the deadline of a write: see [`Node::write_deadline`].
 ///
 /// # Errors
 /// [`Failure`] if the caller may have given up while this node was stalled.
-pub fn of_write(node: &Node, received: Instant, deadline: Instant) -> Result<Instant, Failure> {
-    node.write_deadline(received, deadline).map_err(|error| of_proposal(&error, leader(node)))
+pub fn for_write(node: &Node, received: Instant, deadline: Instant) -> Result<Instant, Failure> {
+    node.write_deadline(received, deadline)
+        .map_err(|error| from_propose_error(&error, leader_address(node)))
 }
 
 /// Shortens a timeout by the margin that is reserved for sending the response.
-pub fn without_travel(left: Duration) -> Duration {
-    left - (left / 10).min(TRAVEL_MAX)
+pub fn subtract_response_margin(timeout: Duration) -> Duration {
+    timeout - (timeout / 10).min(RESPONSE_MARGIN_MAX)
 }
 
 /// Whether the deadline has passed, by the headers alone. This can't wait for the body: the
 /// transport's own timer would end the call before, without details.
-pub fn is_passed(headers: &HeaderMap) -> bool {
-    left(headers).is_some_and(|left| left < LEAST)
+pub fn has_expired(headers: &HeaderMap) -> bool {
+    header_timeout(headers).is_some_and(|timeout| timeout < TIMEOUT_MIN)
 }
 
 /// Returns the deadline of a call that arrives now, at most `timeout_max` away.
-pub fn within(headers: &HeaderMap, wait: Duration) -> Instant {
-    Instant::now() + left(headers).map_or(wait, without_travel).min(wait)
+pub fn from_headers_capped(headers: &HeaderMap, timeout_max: Duration) -> Instant {
+    Instant::now()
+        + header_timeout(headers).map_or(timeout_max, subtract_response_margin).min(timeout_max)
 }
 
 /// Returns the failure for a deadline that passed before anything was executed.
 pub fn expired() -> Failure {
-    let words = "the deadline had passed when the request came in; it was not executed: allow more \
-                 time";
-    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
+    let message = "the deadline had passed when the request came in; it was not executed: allow \
+                 more time";
+    unexecuted(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
 }
 
 /// Returns the value of `grpc-timeout`, if it is valid.
-fn left(headers: &HeaderMap) -> Option<Duration> {
-    parse(headers.get(HEADER)?.to_str().ok()?)
+fn header_timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse(headers.get(TIMEOUT_HEADER)?.to_str().ok()?)
 }
 
 /// Parses 1 to 8 digits and a unit (gRPC over HTTP/2, "Timeout").
@@ -103,24 +105,28 @@ mod tests {
     fn metadata(header: Option<&str>) -> MetadataMap {
         let mut metadata = MetadataMap::new();
         if let Some(header) = header {
-            metadata.insert(HEADER, header.parse().expect("a header value"));
+            metadata.insert(TIMEOUT_HEADER, header.parse().expect("a header value"));
         }
         metadata
     }
 
     #[test]
-    fn a_timeout_is_kept_but_for_the_way_back() {
+    fn deadline_leaves_a_margin_for_the_response() {
         let now = Instant::now();
-        let at = |header| of_unary(&metadata(Some(header)), now).expect("valid") - now;
-        assert_eq!(at("100m"), Duration::from_millis(90));
-        assert_eq!(at("5S"), Duration::from_millis(4_950));
-        assert_eq!(at("99999999H"), Duration::from_millis(DEADLINE_MS_MAX) - TRAVEL_MAX);
+        let timeout_for =
+            |header| from_metadata(&metadata(Some(header)), now).expect("valid") - now;
+        assert_eq!(timeout_for("100m"), Duration::from_millis(90));
+        assert_eq!(timeout_for("5S"), Duration::from_millis(4_950));
+        assert_eq!(
+            timeout_for("99999999H"),
+            Duration::from_millis(DEADLINE_MS_MAX) - RESPONSE_MARGIN_MAX
+        );
     }
 
     #[test]
     fn missing_malformed_and_passed_timeouts_are_distinguished() {
         let now = Instant::now();
-        let fails = |header| of_unary(&metadata(header), now).expect_err("refused");
+        let fails = |header| from_metadata(&metadata(header), now).expect_err("refused");
         let missing = fails(None);
         assert_eq!((missing.code, &*missing.reason), (Code::InvalidArgument, "DEADLINE_MISSING"));
         for header in ["", "S", "5", "5s", "-5S", "123456789S", "5.0S", "+5S"] {
@@ -131,10 +137,10 @@ mod tests {
         for header in ["0m", "1n", "999u", "999999n"] {
             let passed = fails(Some(header));
             assert_eq!((passed.code, passed.not_executed), (Code::DeadlineExceeded, true));
-            assert!(is_passed(metadata(Some(header)).as_ref()), "{header}");
+            assert!(has_expired(metadata(Some(header)).as_ref()), "{header}");
         }
         for header in [None, Some("1m"), Some("1000u"), Some("5"), Some("")] {
-            assert!(!is_passed(metadata(header).as_ref()), "{header:?}");
+            assert!(!has_expired(metadata(header).as_ref()), "{header:?}");
         }
     }
 }

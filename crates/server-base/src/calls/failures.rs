@@ -28,84 +28,84 @@ use std::time::Duration;
 use jeton_core::reply::Refusal;
 use jeton_core::tables::TablesError;
 use jeton_raft::bootstrap::StartProgress;
-use jeton_raft::{DISK_FULL_PAUSE, MembersError, Node, ProposeError, ReadError};
+use jeton_raft::{DISK_FULL_RETRY_DELAY, MembersError, Node, ProposeError, ReadError};
 use jeton_wire::failure::reason;
 use jeton_wire::{Failure, refusal, reply};
 use tonic::Code;
 use tracing::error;
 
 /// Retry delay while there is no leader: about the duration of an election.
-const NO_LEADER_PAUSE: Duration = Duration::from_millis(100);
+const NO_LEADER_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Builds a failure for a request that was not executed, and is safe to retry.
 pub fn unexecuted(
     code: Code,
     reason: &'static str,
-    words: impl Into<Cow<'static, str>>,
+    message: impl Into<Cow<'static, str>>,
 ) -> Failure {
-    Failure::new(code, reason, words).not_executed()
+    Failure::new(code, reason, message).not_executed()
 }
 
 /// Converts a proposal error into a failure. `leader` is the leader's client address, if known.
-pub fn of_proposal(error: &ProposeError, leader: Option<String>) -> Failure {
-    let words = error.to_string();
+pub fn from_propose_error(error: &ProposeError, leader: Option<String>) -> Failure {
+    let message = error.to_string();
     match error {
         ProposeError::NotProposed { retry_after } => {
-            let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, words);
+            let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
             failure.retry_after(*retry_after).leader(leader)
         }
         ProposeError::DeadlineExceeded { sent } => {
-            let failure = Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
+            let failure = Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
                 .leader(leader);
             if *sent { failure } else { failure.not_executed() }
         }
         ProposeError::Overloaded { retry_after } => {
-            let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, words);
+            let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message);
             failure.retry_after(*retry_after)
         }
         ProposeError::DiskFull { .. } => {
-            let failure = unexecuted(Code::ResourceExhausted, reason::DISK_FULL, words);
-            failure.retry_after(DISK_FULL_PAUSE)
+            let failure = unexecuted(Code::ResourceExhausted, reason::DISK_FULL, message);
+            failure.retry_after(DISK_FULL_RETRY_DELAY)
         }
         ProposeError::TooLarge { .. } => {
-            let words = format!("{words}: send a smaller payload");
-            unexecuted(Code::InvalidArgument, reason::TOO_LARGE, words)
+            let message = format!("{message}: send a smaller payload");
+            unexecuted(Code::InvalidArgument, reason::TOO_LARGE, message)
         }
         // This node may not have caught up: the leader knows the cluster's level.
         ProposeError::BeyondLevel { .. } if leader.is_some() => {
-            let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, words);
-            failure.retry_after(NO_LEADER_PAUSE).leader(leader)
+            let failure = unexecuted(Code::Unavailable, reason::NOT_PROPOSED, message);
+            failure.retry_after(NO_LEADER_BACKOFF).leader(leader)
         }
         ProposeError::Rejected { .. }
         | ProposeError::BeyondLevel { .. }
         | ProposeError::OlderCluster { .. } => {
-            unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words)
+            unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message)
         }
         ProposeError::Unconfirmed { .. } => {
-            Failure::new(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words)
+            Failure::new(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message)
         }
         ProposeError::Shutdown => shutting_down().leader(leader),
         ProposeError::NotServing { .. } => {
-            let words = format!("{words}; ask another node");
-            Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words).leader(leader)
+            let message = format!("{message}; ask another node");
+            Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message).leader(leader)
         }
         // This includes kinds of errors that this function doesn't know.
-        _ => Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, words).leader(leader),
+        _ => Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, message).leader(leader),
     }
 }
 
 /// Converts a read error into a failure. Reads change nothing, so it is marked as not executed.
-pub fn of_read(error: &ReadError, leader: Option<String>) -> Failure {
-    let words = error.to_string();
+pub fn from_read_error(error: &ReadError, leader: Option<String>) -> Failure {
+    let message = error.to_string();
     match error {
         ReadError::DeadlineExceeded { .. } => {
-            let words = format!("{words}; ask another node, or accept older data");
-            Failure::new(Code::DeadlineExceeded, reason::NOT_FRESH_ENOUGH, words)
+            let message = format!("{message}; ask another node, or accept older data");
+            Failure::new(Code::DeadlineExceeded, reason::NOT_FRESH_ENOUGH, message)
         }
         ReadError::Shutdown => shutting_down(),
         _ => {
-            let words = format!("{words}; ask another node");
-            Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words)
+            let message = format!("{message}; ask another node");
+            Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message)
         }
     }
     .not_executed()
@@ -113,27 +113,27 @@ pub fn of_read(error: &ReadError, leader: Option<String>) -> Failure {
 }
 
 /// Converts the error of a membership change into a failure.
-pub fn of_members(error: MembersError) -> Failure {
-    let words = error.to_string();
+pub fn from_members_error(error: MembersError) -> Failure {
+    let message = error.to_string();
     match error {
         MembersError::NotLeader { leader } => {
-            let failure = unexecuted(Code::Unavailable, reason::NOT_LEADER, words);
+            let failure = unexecuted(Code::Unavailable, reason::NOT_LEADER, message);
             match leader {
                 Some(_) => failure.leader(leader),
-                None => failure.retry_after(NO_LEADER_PAUSE),
+                None => failure.retry_after(NO_LEADER_BACKOFF),
             }
         }
-        MembersError::Unknown(_) => unexecuted(Code::NotFound, reason::NOT_FOUND, words),
-        MembersError::InDoubt => Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, words),
+        MembersError::Unknown(_) => unexecuted(Code::NotFound, reason::NOT_FOUND, message),
+        MembersError::InDoubt => Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, message),
         MembersError::DeadlineExceeded => {
-            Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, words)
+            Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, message)
         }
-        _ => unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words),
+        _ => unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message),
     }
 }
 
 /// Returns the leader's client address, or `None` if the leader is this node or unknown.
-pub fn leader(node: &Node) -> Option<String> {
+pub fn leader_address(node: &Node) -> Option<String> {
     let status = node.status();
     let leader = status.leader.filter(|leader| *leader != status.node)?;
     let member = status.members.into_iter().find(|member| member.id == leader)?;
@@ -142,64 +142,65 @@ pub fn leader(node: &Node) -> Option<String> {
 
 /// Returns the failure for a node that has not started yet.
 pub fn not_started(progress: &StartProgress) -> Failure {
-    let words = format!("this node has not started: {}; it was not executed", progress.why());
-    let failure = unexecuted(Code::Unavailable, reason::NOT_STARTED, words);
+    let message =
+        format!("this node has not started: {}; it was not executed", progress.not_ready_reason());
+    let failure = unexecuted(Code::Unavailable, reason::NOT_STARTED, message);
     failure.retry_after(Duration::from_millis(100))
 }
 
 /// Returns the failure for a connection [beyond the limit](crate::connections::limit) that timed
 /// out waiting for a permit.
 pub fn no_connection_left() -> Failure {
-    let words = "all client connections of this node are taken, as many as its setting \
+    let message = "all client connections of this node are taken, as many as its setting \
                  connections_max allows; it was not executed: use another node";
-    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, words);
+    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message);
     failure.retry_after(Duration::from_secs(1))
 }
 
 /// Returns the failure for a connection with [too many unread
 /// responses](crate::resources::unread_responses) of the given kind.
-pub fn not_taken(what: &str) -> Failure {
-    let words = format!(
-        "this connection has {what} that the client has not read; the request was not executed: \
-         read them first, or send fewer requests at once"
+pub fn slow_consumer(unread_kind: &str) -> Failure {
+    let message = format!(
+        "this connection has {unread_kind} that the client has not read; the request was not \
+         executed: read them first, or send fewer requests at once"
     );
-    unexecuted(Code::ResourceExhausted, reason::SLOW_CONSUMER, words)
+    unexecuted(Code::ResourceExhausted, reason::SLOW_CONSUMER, message)
 }
 
 /// Returns the failure for a read that timed out behind its tenant's costly reads.
 pub fn reads_too_costly() -> Failure {
-    let words = "too many costly reads of this tenant are waiting; this one was not executed: send \
-                 fewer at once, or read less with each";
-    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, words);
+    let message = "too many costly reads of this tenant are waiting; this one was not executed: \
+                 send fewer at once, or read less with each";
+    let failure = unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message);
     failure.retry_after(Duration::from_secs(1))
 }
 
 /// Returns the failure for a node that is shutting down.
 pub fn shutting_down() -> Failure {
-    let words = "this node is stopping; it was not executed: ask another node";
-    let failure = unexecuted(Code::Unavailable, reason::SHUTTING_DOWN, words);
+    let message = "this node is stopping; it was not executed: ask another node";
+    let failure = unexecuted(Code::Unavailable, reason::SHUTTING_DOWN, message);
     failure.retry_after(Duration::from_millis(100))
 }
 
 /// Logs a storage error, and returns a generic failure for the caller. The node stops by itself.
-pub fn unreadable(error: &TablesError) -> Failure {
+pub fn state_unreadable(error: &TablesError) -> Failure {
     error!(%error, "the state could not be read");
-    let words = "this node could not read its state; ask another node, and look at its log";
-    unexecuted(Code::Unavailable, reason::STORAGE_FAILED, words)
+    let message = "this node could not read its state; ask another node, and look at its log";
+    unexecuted(Code::Unavailable, reason::STORAGE_FAILED, message)
 }
 
 /// Returns the failure for a write that took effect, but whose result this node can't return.
-pub fn unshown(why: &Failure) -> Failure {
-    if why.code == Code::DeadlineExceeded {
-        return overdue();
+pub fn result_unavailable(cause: &Failure) -> Failure {
+    if cause.code == Code::DeadlineExceeded {
+        return timed_out();
     }
-    let words = "it took effect, but this node can't return the result: repeat it under the same \
+    let message = "it took effect, but this node can't return the result: repeat it under the same \
                  request id, at another node";
-    Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, words)
+    Failure::new(Code::Unavailable, reason::OUTCOME_UNKNOWN, message)
 }
 
 /// Returns the failure for an operation that missed its deadline, with an unknown outcome.
-pub fn overdue() -> Failure {
+pub fn timed_out() -> Failure {
     Failure::new(
         Code::DeadlineExceeded,
         reason::DEADLINE_EXCEEDED,
@@ -209,12 +210,12 @@ pub fn overdue() -> Failure {
 }
 
 /// Returns a `NOT_FOUND` failure with a custom message.
-pub fn nothing(words: &str) -> Failure {
-    Failure { message: words.to_owned().into(), ..refusal::failure(Refusal::NotFound) }
+pub fn not_found_failure(message: &str) -> Failure {
+    Failure { message: message.to_owned().into(), ..refusal::failure(Refusal::NotFound) }
 }
 
 /// Logs why a response could not be built, and returns an internal failure.
 pub fn not_created(why: &dyn Display) -> Failure {
     error!(%why, "an event for receivers could not be created");
-    reply::bug("the response could not be created: see the log of this node")
+    reply::internal_error("the response could not be created: see the log of this node")
 }

@@ -9,32 +9,34 @@ use jeton_storage::state::View;
 use jeton_wire::Failure;
 use tokio::time::Instant;
 
-use crate::calls::failures::{self, unreadable};
+use crate::calls::failures::{self, state_unreadable};
 
 /// Reads the state that this node has applied.
 pub fn read_state<T>(
     node: &Node,
-    look: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
+    read: impl FnOnce(&View<'_>, &Meta) -> Result<T, TablesError>,
 ) -> Result<T, Failure> {
-    node.view(look).map_err(|error| unreadable(&error))
+    node.view(read).map_err(|error| state_unreadable(&error))
 }
 
 /// Waits until reads are as fresh as `consistency` requires.
-pub async fn reach(
+pub async fn wait_for_read_point(
     node: &Node,
     consistency: Consistency,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<ReadPoint, Failure> {
-    let point = node.read_point(consistency, until).await;
-    point.map_err(|error| failures::of_read(&error, failures::leader(node)))
+    let point = node.read_point(consistency, deadline).await;
+    point.map_err(|error| failures::from_read_error(&error, failures::leader_address(node)))
 }
 
 /// Waits until this node has applied all acknowledged changes, and returns the cluster's clock.
-pub async fn catch_up(node: &Node, until: Instant) -> Result<UnixMs, Failure> {
-    reach(node, Consistency::Linearizable, until).await.map(|point| point.now)
+pub async fn catch_up(node: &Node, deadline: Instant) -> Result<UnixMs, Failure> {
+    wait_for_read_point(node, Consistency::Linearizable, deadline).await.map(|point| point.now)
 }
 
 /// Returns the cluster's time: see [`Node::time`].
-pub async fn cluster_time(node: &Node, until: Instant) -> Result<UnixMs, Failure> {
-    node.time(until).await.map_err(|error| failures::of_read(&error, failures::leader(node)))
+pub async fn cluster_time(node: &Node, deadline: Instant) -> Result<UnixMs, Failure> {
+    node.time(deadline)
+        .await
+        .map_err(|error| failures::from_read_error(&error, failures::leader_address(node)))
 }

@@ -13,12 +13,12 @@ use jeton_raft::Node;
 use jeton_wire::Failure;
 use jeton_wire::codec::decode_message;
 use jeton_wire::pb::{admin_v1, v1};
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 use prost::Message as _;
 use tokio::time::Instant;
 
 /// Read-only methods that a lagging node relays to the leader.
-const READS: [&str; 7] = [
+const RELAYED_READS: [&str; 7] = [
     admin_v1::GetTenantRequest::PATH,
     admin_v1::ListTenantsRequest::PATH,
     admin_v1::ListRecordKindsRequest::PATH,
@@ -28,7 +28,7 @@ const READS: [&str; 7] = [
     admin_v1::ListStreamsRequest::PATH,
 ];
 /// Read-only methods that a node calls on other members to assemble its own response.
-const PARTS: [&str; 3] = [
+const SUBQUERIES: [&str; 3] = [
     admin_v1::GetOverviewRequest::PATH,
     admin_v1::WhoAmIRequest::PATH,
     v1::GetLoginHistoryRequest::PATH,
@@ -36,65 +36,66 @@ const PARTS: [&str; 3] = [
 
 /// Relays a call to the leader. Returns `None` if this node isn't lagging, the method is not in
 /// [`RELAYED_READS`], or the leader didn't respond.
-pub async fn call(
+pub async fn relay_if_lagging(
     node: &Node,
     path: &str,
     message: &[u8],
     deadline: Instant,
 ) -> Option<Result<Bytes, Failure>> {
-    if !READS.contains(&path) || !node.lags() {
+    if !RELAYED_READS.contains(&path) || !node.lags() {
         return None;
     }
-    ask(node, path, message, deadline).await
+    call_leader(node, path, message, deadline).await
 }
 
 /// Sends a call to the leader, whether or not this node is lagging.
-pub(crate) async fn ask(
+pub(crate) async fn call_leader(
     node: &Node,
     path: &str,
     message: &[u8],
     deadline: Instant,
 ) -> Option<Result<Bytes, Failure>> {
-    let answered = node.ask_leader(asked(path, message)?, deadline).await?;
-    Some(answer_in(answered))
+    let response = node.query_leader(encode_request(path, message)?, deadline).await?;
+    Some(decode_response(response))
 }
 
 /// Sends one of [`SUBQUERIES`] to all other members. A member without a response yields `None`.
-pub async fn ask_others<Q: Asks>(
+pub async fn call_other_members<Q: UnaryRequest>(
     node: &Node,
     message: &Q,
     deadline: Instant,
 ) -> Vec<(u64, Option<Q::Response>)> {
-    let Some(call) = asked(Q::PATH, &message.encode_to_vec()) else { return Vec::new() };
-    let answers = node.ask_others(call, deadline).await.into_iter();
-    let answer = |answered| answer_in(answered).and_then(decode_message).ok();
-    answers.map(|(node, answered)| (node, answered.and_then(answer))).collect()
+    let Some(call) = encode_request(Q::PATH, &message.encode_to_vec()) else { return Vec::new() };
+    let responses = node.query_peers(call, deadline).await.into_iter();
+    let decode = |response| decode_response(response).and_then(decode_message).ok();
+    responses.map(|(node, response)| (node, response.and_then(decode))).collect()
 }
 
-fn asked(path: &str, message: &[u8]) -> Option<Bytes> {
-    let head = [0, u8::try_from(path.len()).ok()?];
-    Some([&head[..], path.as_bytes(), message].concat().into())
+fn encode_request(path: &str, message: &[u8]) -> Option<Bytes> {
+    let header = [0, u8::try_from(path.len()).ok()?];
+    Some([&header[..], path.as_bytes(), message].concat().into())
 }
 
-fn answer_in(mut answered: Bytes) -> Result<Bytes, Failure> {
-    let message = answered.split_off(1);
-    match answered[0] {
+fn decode_response(mut response: Bytes) -> Result<Bytes, Failure> {
+    let message = response.split_off(1);
+    match response[0] {
         0 => Ok(message),
-        _ => Err(decode_message::<v1::Failure>(message).map_or_else(|broken| broken, Into::into)),
+        _ => Err(decode_message::<v1::Failure>(message).map_or_else(|error| error, Into::into)),
     }
 }
 
 /// Decodes the path and message of a call in [`RELAYED_READS`] or [`SUBQUERIES`].
-pub fn called(read: &Bytes) -> Option<(&'static str, Bytes)> {
-    let [0, len, rest @ ..] = &read[..] else { return None };
+pub fn decode_request(request: &Bytes) -> Option<(&'static str, Bytes)> {
+    let [0, len, rest @ ..] = &request[..] else { return None };
     let path = rest.get(..usize::from(*len))?;
-    let path = READS.into_iter().chain(PARTS).find(|method| method.as_bytes() == path)?;
-    Some((path, read.slice(2 + path.len()..)))
+    let path =
+        RELAYED_READS.into_iter().chain(SUBQUERIES).find(|method| method.as_bytes() == path)?;
+    Some((path, request.slice(2 + path.len()..)))
 }
 
 /// Encodes the response to a relayed call.
-pub fn answered(answer: Result<Bytes, Failure>) -> Bytes {
-    let (kind, message) = match answer {
+pub fn encode_response(result: Result<Bytes, Failure>) -> Bytes {
+    let (kind, message) = match result {
         Ok(message) => (0, message),
         Err(failure) => (1, v1::Failure::from(failure).encode_to_vec().into()),
     };
@@ -107,24 +108,30 @@ mod tests {
     use crate::calls::failures;
 
     #[test]
-    fn only_the_listed_methods_are_answered_for_others() {
+    fn only_listed_methods_can_be_relayed() {
         let call = |path: &str| {
-            let head = [0, u8::try_from(path.len()).expect("short")];
-            Bytes::from([&head[..], path.as_bytes(), b"message"].concat())
+            let header = [0, u8::try_from(path.len()).expect("short")];
+            Bytes::from([&header[..], path.as_bytes(), b"message"].concat())
         };
-        for method in READS.into_iter().chain(PARTS) {
-            assert_eq!(called(&call(method)), Some((method, Bytes::from_static(b"message"))));
+        for method in RELAYED_READS.into_iter().chain(SUBQUERIES) {
+            assert_eq!(
+                decode_request(&call(method)),
+                Some((method, Bytes::from_static(b"message")))
+            );
         }
         for other in ["/jeton.admin.v1.AccessService/SetIdentity", "/", ""] {
-            assert_eq!(called(&call(other)), None, "{other}");
+            assert_eq!(decode_request(&call(other)), None, "{other}");
         }
-        assert!(called(&Bytes::new()).is_none() && called(&Bytes::from_static(&[0, 9])).is_none());
+        assert!(
+            decode_request(&Bytes::new()).is_none()
+                && decode_request(&Bytes::from_static(&[0, 9])).is_none()
+        );
     }
 
     #[test]
-    fn an_answer_says_whether_it_is_one() {
-        assert_eq!(&answered(Ok(Bytes::from_static(b"done")))[..], b"\0done");
-        let refused = answered(Err(failures::overdue()));
+    fn first_response_byte_distinguishes_success_from_failure() {
+        assert_eq!(&encode_response(Ok(Bytes::from_static(b"done")))[..], b"\0done");
+        let refused = encode_response(Err(failures::timed_out()));
         let failure = decode_message::<v1::Failure>(refused.slice(1..)).expect("a failure");
         assert_eq!((refused[0], failure.reason.is_empty()), (1, false));
     }

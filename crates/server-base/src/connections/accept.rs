@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
-use jeton_tls::{Accepted, Port, Probation};
+use jeton_tls::{IncomingConnection, Port, Probation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::Sleep;
@@ -20,15 +20,15 @@ use tonic::transport::server::Connected;
 use tracing::{debug, info, warn};
 
 use crate::connections::limit::{ConnectionLimit, ConnectionSlot, Remote, network};
-use crate::connections::proxies::{self, Proxies};
-use crate::resources::accounts::{Holding, Resource};
-use crate::resources::unread_responses::{LOOK_EVERY, ReadingSpeed, TAKE_TIME};
+use crate::connections::proxies::{self, TrustedProxies};
+use crate::resources::accounts::{Resource, UsageGuard};
+use crate::resources::unread_responses::{READ_STALL_TIMEOUT, ReaderState, STALL_CHECK_INTERVAL};
 
 /// Connections that the system queues before they are accepted. Beyond them it drops a caller's
 /// first packet, which is resent after a second.
 const BACKLOG: u32 = 4_096;
 /// Backoff after a failed accept (mostly for lack of descriptors), so that the loop doesn't spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Binds a socket without listening. Until the node serves, callers are refused instead of waiting.
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -50,7 +50,7 @@ pub struct ClientPort {
     pub listener: TcpListener,
     pub limit: Arc<ConnectionLimit>,
     pub tls: Option<Arc<Port>>,
-    pub proxies: Proxies,
+    pub proxies: TrustedProxies,
 }
 
 /// The source of client connections.
@@ -67,7 +67,7 @@ pub fn accept_simulated(
     ReceiverStream::new(connections).map(move |stream| {
         let stream = stream?;
         let probation = limit.open.admit(None, None);
-        let remote = Remote::new(stream.shown(), None);
+        let remote = Remote::new(stream.handshake(), None);
         Ok(Connection::new(stream, remote, probation, &limit))
     })
 }
@@ -95,15 +95,17 @@ type ProxyHeaders = FuturesUnordered<BoxFuture<'static, Option<NewConnection>>>;
 impl ClientPort {
     async fn next(&self, headers: &mut ProxyHeaders) -> Connection {
         loop {
-            let new = tokio::select! {
-                Some(new) = headers.next() => new,
-                new = self.accept() => new,
+            let accepted = tokio::select! {
+                Some(accepted) = headers.next() => accepted,
+                accepted = self.accept() => accepted,
             };
-            match new {
-                Some(new) if new.caller.is_none() && self.proxies.are(new.from.ip()) => {
-                    headers.push(Box::pin(read_proxy_header(new)));
+            match accepted {
+                Some(accepted)
+                    if accepted.caller.is_none() && self.proxies.contains(accepted.from.ip()) =>
+                {
+                    headers.push(Box::pin(read_proxy_header(accepted)));
                 }
-                Some(new) => return self.connect(new),
+                Some(accepted) => return self.connect(accepted),
                 None => {}
             }
         }
@@ -111,35 +113,36 @@ impl ClientPort {
 
     /// Accepts the next connection. Returns `None` after an error.
     async fn accept(&self) -> Option<NewConnection> {
-        let socket = self.limit.open.socket().await;
-        let new = self.listener.accept().await;
-        let new = new.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
-        match new {
+        let socket = self.limit.open.acquire_socket().await;
+        let accepted = self.listener.accept().await;
+        let accepted =
+            accepted.and_then(|(stream, from)| stream.set_nodelay(true).map(|()| (stream, from)));
+        match accepted {
             Ok((stream, from)) => {
                 let probation = self.limit.open.admit(Some(network(from.ip())), socket);
                 Some(NewConnection { stream, from, caller: None, probation })
             }
             Err(error) => {
                 warn!(%error, "a connection could not be accepted");
-                self.limit.open.make_room();
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                self.limit.open.evict_oldest();
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 None
             }
         }
     }
 
-    fn connect(&self, new: NewConnection) -> Connection {
-        let NewConnection { stream, from, caller, probation } = new;
+    fn connect(&self, accepted: NewConnection) -> Connection {
+        let NewConnection { stream, from, caller, probation } = accepted;
         let stream = match &self.tls {
             Some(tls) => tls.accept(stream),
-            None => Accepted::plain(stream),
+            None => IncomingConnection::plain(stream),
         };
-        let mut remote = Remote::new(stream.shown(), Some(from));
-        remote.is_proxys = self.proxies.are(from.ip());
+        let mut remote = Remote::new(stream.handshake(), Some(from));
+        remote.is_trusted_proxy = self.proxies.contains(from.ip());
         if let Some(caller) = caller.filter(|caller| *caller != from) {
-            remote = remote.coming_from(Some(caller));
+            remote = remote.with_caller_address(Some(caller));
             // The caller may report other addresses only if it is a trusted proxy, too.
-            remote.is_proxys = self.proxies.are(caller.ip());
+            remote.is_trusted_proxy = self.proxies.contains(caller.ip());
             probation.set_address(network(caller.ip()));
         }
         Connection::new(stream, remote, probation, &self.limit)
@@ -147,17 +150,17 @@ impl ClientPort {
 }
 
 /// Reads the header in which a proxy reports the origin of a connection.
-async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
+async fn read_proxy_header(mut accepted: NewConnection) -> Option<NewConnection> {
     let header = tokio::select! {
         biased;
-        header = proxies::take_header(&mut new.stream) => header,
-        () = new.probation.closed() => Err(io::ErrorKind::TimedOut.into()),
+        header = proxies::take_header(&mut accepted.stream) => header,
+        () = accepted.probation.closed() => Err(io::ErrorKind::TimedOut.into()),
     };
     match header {
-        Ok(caller) => Some(NewConnection { caller: caller.or(Some(new.from)), ..new }),
+        Ok(caller) => Some(NewConnection { caller: caller.or(Some(accepted.from)), ..accepted }),
         Err(error) => {
-            debug!(%error, from = %new.from, "a proxy's connection ended before its header");
-            new.probation.release();
+            debug!(%error, from = %accepted.from, "a proxy's connection ended before its header");
+            accepted.probation.release();
             None
         }
     }
@@ -165,18 +168,18 @@ async fn read_proxy_header(mut new: NewConnection) -> Option<NewConnection> {
 
 /// A client connection. Dropping it releases its permit.
 pub struct Connection {
-    stream: Accepted,
+    stream: IncomingConnection,
     /// Bytes consumed by protocol detection, which the next reads return again.
-    put_back: Bytes,
+    replay_buffer: Bytes,
     slot: Arc<ConnectionSlot>,
     /// Releases the permit. Declared after `stream`, whose drop must end the probation first.
-    _place: ReleaseOnDrop,
+    _release_guard: ReleaseOnDrop,
     /// Timer for the next check that the caller reads its responses.
-    look: Option<Pin<Box<Sleep>>>,
+    unread_check_timer: Option<Pin<Box<Sleep>>>,
     /// Runs while a write is blocked.
-    blocked: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
     /// Counts the connection as open in the metrics.
-    _open: Holding,
+    _open: UsageGuard,
 }
 
 struct ReleaseOnDrop(Arc<ConnectionSlot>);
@@ -188,63 +191,75 @@ impl Drop for ReleaseOnDrop {
 }
 
 /// Whether a timer has run out. The first call starts it.
-fn is_over(timer: &mut Option<Pin<Box<Sleep>>>, time: Duration, cx: &mut Context<'_>) -> bool {
-    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
+fn poll_timer(
+    timer: &mut Option<Pin<Box<Sleep>>>,
+    duration: Duration,
+    cx: &mut Context<'_>,
+) -> bool {
+    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(duration)));
     timer.as_mut().poll(cx).is_ready()
 }
 
 impl Connection {
     /// Whether the caller has stopped reading. Schedules another check while responses are unread.
-    fn is_ignored(&mut self, cx: &mut Context<'_>) -> bool {
+    fn is_reader_stalled(&mut self, cx: &mut Context<'_>) -> bool {
         loop {
-            match self.slot.unread.taking() {
-                ReadingSpeed::Ignored => return true,
+            match self.slot.unread.reader_state() {
+                ReaderState::Stalled => return true,
                 // Keep a running timer for the next response.
-                ReadingSpeed::Nothing => return false,
-                ReadingSpeed::Slowly => {}
+                ReaderState::Idle => return false,
+                ReaderState::Reading => {}
             }
-            if !is_over(&mut self.look, LOOK_EVERY, cx) {
+            if !poll_timer(&mut self.unread_check_timer, STALL_CHECK_INTERVAL, cx) {
                 return false;
             }
-            self.look = None;
+            self.unread_check_timer = None;
         }
     }
 
     /// Passes on the result of a write, or fails once writes have been blocked for too long.
-    fn unless_blocked(
+    fn fail_if_stalled(
         &mut self,
         cx: &mut Context<'_>,
         written: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         if written.is_ready() {
-            self.blocked = None;
-        } else if is_over(&mut self.blocked, TAKE_TIME, cx) {
+            self.stall_timer = None;
+        } else if poll_timer(&mut self.stall_timer, READ_STALL_TIMEOUT, cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         written
     }
 
     fn new(
-        stream: Accepted,
+        stream: IncomingConnection,
         remote: Remote,
         probation: Arc<Probation>,
         limit: &ConnectionLimit,
     ) -> Self {
         let stream = stream.on_probation(Arc::clone(&probation));
         let slot = limit.admit(remote, probation);
-        let _place = ReleaseOnDrop(Arc::clone(&slot));
-        let _open = limit.node.take(Resource::Connections, 1);
-        Self { stream, put_back: Bytes::new(), slot, _place, look: None, blocked: None, _open }
+        let _release_guard = ReleaseOnDrop(Arc::clone(&slot));
+        let _open = limit.node.acquire(Resource::Connections, 1);
+        Self {
+            stream,
+            replay_buffer: Bytes::new(),
+            slot,
+            _release_guard,
+            unread_check_timer: None,
+            stall_timer: None,
+            _open,
+        }
     }
 
     /// Waits for the TLS handshake, if the connection uses TLS.
-    pub async fn opened(&mut self) -> io::Result<()> {
-        self.stream.opened().await
+    pub async fn wait_for_handshake(&mut self) -> io::Result<()> {
+        self.stream.wait_for_handshake().await
     }
 
     /// Makes the next reads return these bytes, which were read to detect the protocol.
     pub fn put_back(&mut self, start: Bytes) {
-        self.put_back = start;
+        self.replay_buffer = start;
     }
 }
 
@@ -262,12 +277,12 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let len @ 1.. = buf.remaining().min(self.put_back.len()) {
-            buf.put_slice(&self.put_back.split_to(len));
+        if let len @ 1.. = buf.remaining().min(self.replay_buffer.len()) {
+            buf.put_slice(&self.replay_buffer.split_to(len));
             return Poll::Ready(Ok(()));
         }
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if read.is_pending() && self.is_ignored(cx) {
+        if read.is_pending() && self.is_reader_stalled(cx) {
             info!("a connection was closed because the client does not read its answers");
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -282,7 +297,7 @@ impl AsyncWrite for Connection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.unless_blocked(cx, written)
+        self.fail_if_stalled(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -299,7 +314,7 @@ impl AsyncWrite for Connection {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.unless_blocked(cx, written)
+        self.fail_if_stalled(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -315,10 +330,10 @@ mod tests {
 
     fn port(listener: TcpListener, limit: Arc<ConnectionLimit>, proxies: &[&str]) -> ClientPort {
         let proxies: Vec<String> = proxies.iter().map(ToString::to_string).collect();
-        ClientPort { listener, limit, tls: None, proxies: Proxies::new(&proxies) }
+        ClientPort { listener, limit, tls: None, proxies: TrustedProxies::new(&proxies) }
     }
 
-    async fn listening() -> (TcpListener, SocketAddr) {
+    async fn listen_on_loopback() -> (TcpListener, SocketAddr) {
         let socket = bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
         let listener = listen(socket).expect("it listens");
         let address = listener.local_addr().expect("its address");
@@ -327,21 +342,21 @@ mod tests {
 
     /// A proxy that sends nothing delays no other connection.
     #[tokio::test]
-    async fn a_proxy_says_whom_its_connection_comes_from_and_others_are_not_asked() {
-        let (listener, address) = listening().await;
-        let limit = Arc::new(ConnectionLimit::of(9));
+    async fn optional_proxy_header_sets_the_caller_address() {
+        let (listener, address) = listen_on_loopback().await;
+        let limit = Arc::new(ConnectionLimit::with_capacity(9));
         let mut incoming = std::pin::pin!(accept(port(listener, limit, &["127.0.0.1"])));
         let _silent = TcpStream::connect(address).await.expect("connected");
         let mut proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"PROXY TCP4 203.0.113.9 10.0.0.1 4711 7401\r\nx").await.expect("sent");
-        let mut passed_on = incoming.next().await.expect("endless").expect("accepted");
-        assert_eq!(&*passed_on.slot.remote.address, "203.0.113.9");
-        assert!(passed_on.slot.remote.is_near);
-        assert_eq!(passed_on.read_u8().await.expect("received"), b'x');
+        let mut forwarded = incoming.next().await.expect("endless").expect("accepted");
+        assert_eq!(&*forwarded.slot.remote.address, "203.0.113.9");
+        assert!(forwarded.slot.remote.is_loopback);
+        assert_eq!(forwarded.read_u8().await.expect("received"), b'x');
         proxy = TcpStream::connect(address).await.expect("connected");
         proxy.write_all(b"GET /").await.expect("sent");
-        let mut own = incoming.next().await.expect("endless").expect("accepted");
-        assert_eq!(&*own.slot.remote.address, "127.0.0.1");
-        assert_eq!(own.read_u8().await.expect("received"), b'G');
+        let mut direct = incoming.next().await.expect("endless").expect("accepted");
+        assert_eq!(&*direct.slot.remote.address, "127.0.0.1");
+        assert_eq!(direct.read_u8().await.expect("received"), b'G');
     }
 }

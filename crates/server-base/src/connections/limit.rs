@@ -20,12 +20,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::Extensions;
 
-use crate::resources::accounts::{Account, Holding};
-use crate::resources::unread_responses::Unread;
+use crate::resources::accounts::{Account, UsageGuard};
+use crate::resources::unread_responses::UnreadResponses;
 
 /// Path prefixes that are exempt from the limit: probes, metrics, and the status and repair of the
 /// cluster.
-const ALWAYS_ANSWERED: [&str; 6] = [
+const EXEMPT_PATHS: [&str; 6] = [
     "/livez",
     "/readyz",
     "/metrics",
@@ -37,7 +37,7 @@ const ALWAYS_ANSWERED: [&str; 6] = [
 /// The limit of a client port.
 pub struct ConnectionLimit {
     connections_max: usize,
-    free: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// All connections, with or without a permit.
     pub(crate) open: Arc<OpenConnections>,
     /// The limit for unread responses on all connections together, in bytes.
@@ -61,59 +61,62 @@ pub struct ConnectionSizes {
 /// Where a connection comes from, and its caller's certificate.
 #[derive(Default)]
 pub struct Remote {
-    pub(crate) shown: Arc<Handshake>,
+    pub(crate) handshake: Arc<Handshake>,
     /// The caller's address.
     pub from: Option<SocketAddr>,
     /// Whether the TCP peer is on this machine, even if that peer is a proxy.
-    pub(crate) is_near: bool,
+    pub(crate) is_loopback: bool,
     /// Whether the peer is a trusted proxy.
-    pub is_proxys: bool,
+    pub is_trusted_proxy: bool,
     /// The address or network that identifies the caller if access control is off.
     pub(crate) address: Arc<str>,
     /// Counts this connection against the limit of each identity that uses it.
-    pub(crate) users: Users,
+    pub(crate) identity_guards: IdentityGuards,
     /// `None` for the node's own calls.
-    place: Option<Arc<Place>>,
+    claim: Option<Arc<PermitClaim>>,
 }
 
 impl Remote {
     /// Describes a connection whose peer address is `from`.
-    pub(crate) fn new(shown: Arc<Handshake>, from: Option<SocketAddr>) -> Self {
-        let is_near = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
-        Self { shown, is_near, ..Self::default() }.coming_from(from)
+    pub(crate) fn new(handshake: Arc<Handshake>, from: Option<SocketAddr>) -> Self {
+        let is_loopback = from.is_some_and(|from| from.ip().to_canonical().is_loopback());
+        Self { handshake, is_loopback, ..Self::default() }.with_caller_address(from)
     }
 
     /// Returns a copy with a different caller address.
-    pub(crate) fn coming_from(&self, from: Option<SocketAddr>) -> Self {
+    pub(crate) fn with_caller_address(&self, from: Option<SocketAddr>) -> Self {
         let address = from.map(|from| network(from.ip()).to_string());
         Self {
-            shown: Arc::clone(&self.shown),
+            handshake: Arc::clone(&self.handshake),
             from,
-            is_near: self.is_near,
-            is_proxys: self.is_proxys,
+            is_loopback: self.is_loopback,
+            is_trusted_proxy: self.is_trusted_proxy,
             address: address.unwrap_or_default().into(),
-            users: Arc::clone(&self.users),
-            place: self.place.clone(),
+            identity_guards: Arc::clone(&self.identity_guards),
+            claim: self.claim.clone(),
         }
     }
 
     /// Returns a copy for one request that a proxy forwards for `caller`. Many callers share the
     /// proxy's connections, so a connection counts against each only during its call.
     pub fn forwarded_for(&self, caller: IpAddr) -> Self {
-        Self { users: Users::default(), ..self.coming_from(Some((caller, 0).into())) }
+        Self {
+            identity_guards: IdentityGuards::default(),
+            ..self.with_caller_address(Some((caller, 0).into()))
+        }
     }
 
     /// Records that the caller has identified itself, and takes a permit if one is free.
-    pub fn identify(&self) {
-        if let Some(place) = self.place.as_ref().filter(|place| !place.probation.has_passed()) {
-            place.is_wanted.store(true, Ordering::Relaxed);
-            place.take(Arc::clone(&place.free).try_acquire_owned().ok());
+    pub fn mark_identified(&self) {
+        if let Some(claim) = self.claim.as_ref().filter(|claim| !claim.probation.has_passed()) {
+            claim.is_identified.store(true, Ordering::Relaxed);
+            claim.store_permit(Arc::clone(&claim.permits).try_acquire_owned().ok());
         }
     }
 }
 
 /// Guards that count a connection against the connection limits of identities.
-pub(crate) type Users = Arc<Mutex<Vec<Holding>>>;
+pub(crate) type IdentityGuards = Arc<Mutex<Vec<UsageGuard>>>;
 
 /// Returns the key by which callers are counted: the IPv4 address, or the IPv6 /64 network.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
@@ -125,29 +128,29 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 
 /// A connection's state under the limit, attached to each of its requests.
 pub struct ConnectionSlot {
-    place: Arc<Place>,
+    claim: Arc<PermitClaim>,
     /// The responses that the caller has not read yet.
-    pub unread: Arc<Unread>,
+    pub unread: Arc<UnreadResponses>,
     pub remote: Arc<Remote>,
 }
 
 /// A connection's claim to one of the `connections_max` permits.
-struct Place {
+struct PermitClaim {
     connections_max: usize,
-    free: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     probation: Arc<Probation>,
     /// Whether the caller has identified itself.
-    is_wanted: AtomicBool,
+    is_identified: AtomicBool,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
-impl Place {
+impl PermitClaim {
     /// Keeps a permit, unless the connection has one or is closed.
-    fn take(&self, permit: Option<OwnedSemaphorePermit>) {
-        let mut own = self.permit.lock();
+    fn store_permit(&self, permit: Option<OwnedSemaphorePermit>) {
+        let mut current = self.permit.lock();
         if permit.is_some() && !self.probation.has_passed() {
             self.probation.pass(self.connections_max);
-            *own = permit.filter(|_| self.probation.has_passed());
+            *current = permit.filter(|_| self.probation.has_passed());
         }
     }
 }
@@ -155,10 +158,10 @@ impl Place {
 impl ConnectionLimit {
     pub fn new(sizes: &ConnectionSizes) -> Self {
         let ConnectionSizes { connections_max, excess_max, unread_bytes_max, .. } = *sizes;
-        let room = connections_max + excess_max;
-        let open = OpenConnections::new(room, excess_max, sizes.unidentified_bytes_max);
-        let free = Arc::new(Semaphore::new(connections_max));
-        Self { connections_max, free, open, unread_bytes_max, node: Arc::default() }
+        let capacity = connections_max + excess_max;
+        let open = OpenConnections::new(capacity, excess_max, sizes.unidentified_bytes_max);
+        let permits = Arc::new(Semaphore::new(connections_max));
+        Self { connections_max, permits, open, unread_bytes_max, node: Arc::default() }
     }
 
     /// Number of connections that were ever accepted.
@@ -168,7 +171,7 @@ impl ConnectionLimit {
 
     /// How many connections are beyond the limit.
     pub(crate) fn excess(&self) -> usize {
-        self.open.open().saturating_sub(self.connections_max)
+        self.open.open_count().saturating_sub(self.connections_max)
     }
 
     /// Returns the limit if it is exceeded.
@@ -178,71 +181,71 @@ impl ConnectionLimit {
 
     /// Creates the slot for a new connection.
     pub(crate) fn admit(&self, remote: Remote, probation: Arc<Probation>) -> Arc<ConnectionSlot> {
-        let place = Arc::new(Place {
+        let claim = Arc::new(PermitClaim {
             connections_max: self.connections_max,
-            free: Arc::clone(&self.free),
+            permits: Arc::clone(&self.permits),
             probation,
-            is_wanted: AtomicBool::new(false),
+            is_identified: AtomicBool::new(false),
             permit: Mutex::default(),
         });
         Arc::new(ConnectionSlot {
-            remote: Arc::new(Remote { place: Some(Arc::clone(&place)), ..remote }),
-            unread: Unread::new(Account::of_caller(&self.node), self.unread_bytes_max),
-            place,
+            remote: Arc::new(Remote { claim: Some(Arc::clone(&claim)), ..remote }),
+            unread: UnreadResponses::new(Account::for_caller(&self.node), self.unread_bytes_max),
+            claim,
         })
     }
 }
 
 /// Returns the unread responses of a request's connection. Internal requests have no limit.
-pub fn unread(request: &Extensions) -> Arc<Unread> {
+pub fn unread(request: &Extensions) -> Arc<UnreadResponses> {
     let slot = request.get::<Arc<ConnectionSlot>>();
-    slot.map_or_else(Unread::unbounded, |slot| Arc::clone(&slot.unread))
+    slot.map_or_else(UnreadResponses::unbounded, |slot| Arc::clone(&slot.unread))
 }
 
 impl ConnectionSlot {
     pub fn probation(&self) -> &Arc<Probation> {
-        &self.place.probation
+        &self.claim.probation
     }
 
     /// Whether this connection has a permit, or would get one if its caller identified itself now.
     pub fn is_within_limit(&self) -> bool {
-        if self.place.is_wanted.load(Ordering::Relaxed) {
-            self.remote.identify();
+        if self.claim.is_identified.load(Ordering::Relaxed) {
+            self.remote.mark_identified();
             return self.probation().has_passed();
         }
-        self.place.free.available_permits() > 0
+        self.claim.permits.available_permits() > 0
     }
 
     /// Whether a request for this path may be served now.
     pub fn allows(&self, path: &str) -> bool {
-        self.is_within_limit() || ALWAYS_ANSWERED.iter().any(|begin| path.starts_with(begin))
+        self.is_within_limit() || EXEMPT_PATHS.iter().any(|prefix| path.starts_with(prefix))
     }
 
     /// Waits until a permit is free, and takes it if the caller has identified itself. Returns
     /// `false` if no other connection closed in time.
-    pub async fn wait(&self, until: Instant) -> bool {
-        let permit = timeout_at(until, Arc::clone(&self.place.free).acquire_owned()).await;
+    pub async fn wait_for_permit(&self, deadline: Instant) -> bool {
+        let permit = timeout_at(deadline, Arc::clone(&self.claim.permits).acquire_owned()).await;
         let permit = permit.ok().and_then(Result::ok);
-        if !self.place.is_wanted.load(Ordering::Relaxed) {
+        if !self.claim.is_identified.load(Ordering::Relaxed) {
             return permit.is_some();
         }
         // Another request of this connection may have waited, too: one permit is enough.
-        self.place.take(permit);
+        self.claim.store_permit(permit);
         self.probation().has_passed()
     }
 
     /// Frees the permits of a closed connection, even if something still refers to it. Its
     /// probation must have been released, or a late request could take a permit again.
     pub(crate) fn release(&self) {
-        self.place.permit.lock().take();
-        self.remote.users.lock().clear();
+        self.claim.permit.lock().take();
+        self.remote.identity_guards.lock().clear();
     }
 }
 
 #[cfg(test)]
 impl ConnectionLimit {
     /// Creates a limit with this many permits.
-    pub(crate) fn of(connections_max: usize) -> Self {
+    pub(crate) fn with_capacity(connections_max: usize) -> Self {
         let unidentified_bytes_max = usize::MAX;
         let unread_bytes_max = usize::MAX;
         let excess_max = 64;
@@ -263,19 +266,19 @@ mod tests {
 
     use super::*;
 
-    const CALL: &str = "/v1/TokenService/Validate";
+    const CALL_PATH: &str = "/v1/TokenService/Validate";
 
-    fn later() -> Instant {
+    fn in_one_second() -> Instant {
         Instant::now() + Duration::from_secs(1)
     }
 
-    fn stranger(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
+    fn anonymous_slot(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
         limit.admit(Remote::default(), limit.open.admit(None, None))
     }
 
-    fn caller(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
-        let slot = stranger(limit);
-        slot.remote.identify();
+    fn identified_slot(limit: &ConnectionLimit) -> Arc<ConnectionSlot> {
+        let slot = anonymous_slot(limit);
+        slot.remote.mark_identified();
         slot
     }
 
@@ -285,37 +288,40 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn beyond_the_limit_probes_are_answered_and_the_rest_waits_for_another_to_close() {
-        let limit = ConnectionLimit::of(1);
-        let first = caller(&limit);
-        let second = caller(&limit);
-        assert!(first.allows(CALL));
-        for path in ALWAYS_ANSWERED {
+    async fn beyond_the_limit_probes_are_served_and_other_calls_wait() {
+        let limit = ConnectionLimit::with_capacity(1);
+        let first = identified_slot(&limit);
+        let second = identified_slot(&limit);
+        assert!(first.allows(CALL_PATH));
+        for path in EXEMPT_PATHS {
             assert!(second.allows(path), "{path}");
         }
-        assert!(!second.allows(CALL) && !stranger(&limit).allows(CALL));
+        assert!(!second.allows(CALL_PATH) && !anonymous_slot(&limit).allows(CALL_PATH));
         assert_eq!(limit.exceeded(), Some(1));
-        assert!(!second.wait(later()).await, "nobody waits longer than its time");
-        let mut waits = std::pin::pin!(second.wait(later()));
-        assert!(poll!(&mut waits).is_pending());
+        assert!(
+            !second.wait_for_permit(in_one_second()).await,
+            "nobody waits longer than its time"
+        );
+        let mut waiting = std::pin::pin!(second.wait_for_permit(in_one_second()));
+        assert!(poll!(&mut waiting).is_pending());
         close(&first);
-        assert!(waits.await);
-        assert!(second.allows(CALL));
+        assert!(waiting.await);
+        assert!(second.allows(CALL_PATH));
         close(&second);
-        assert!(caller(&limit).is_within_limit(), "what is closed makes room");
+        assert!(identified_slot(&limit).is_within_limit(), "what is closed makes room");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stranger_keeps_no_place_from_a_caller() {
-        let limit = ConnectionLimit::of(1);
-        let first = stranger(&limit);
-        let gone = stranger(&limit);
-        let begun = Instant::now();
-        assert!(first.allows(CALL) && first.wait(later()).await);
-        close(&gone);
-        gone.remote.identify();
-        assert!(caller(&limit).allows(CALL));
+    async fn anonymous_connection_yields_to_identified_caller() {
+        let limit = ConnectionLimit::with_capacity(1);
+        let first = anonymous_slot(&limit);
+        let closed = anonymous_slot(&limit);
+        let start = Instant::now();
+        assert!(first.allows(CALL_PATH) && first.wait_for_permit(in_one_second()).await);
+        close(&closed);
+        closed.remote.mark_identified();
+        assert!(identified_slot(&limit).allows(CALL_PATH));
         first.probation().closed().await;
-        assert!(begun.elapsed() < Duration::from_secs(1) && limit.exceeded().is_none());
+        assert!(start.elapsed() < Duration::from_secs(1) && limit.exceeded().is_none());
     }
 }

@@ -22,20 +22,20 @@ const HEADER_BYTES_MAX: usize = 4_096;
 /// Longest line of version 1.
 const LINE_BYTES_MAX: usize = 107;
 /// Initial delay before peeking at an incomplete header again. It doubles up to the maximum.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
-const LOOK_AGAIN_MAX: Duration = Duration::from_secs(1);
+const PEEK_BACKOFF_MIN: Duration = Duration::from_millis(2);
+const PEEK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The trusted proxies.
 #[derive(Debug, Clone, Default)]
-pub struct Proxies(Vec<IpRange>);
+pub struct TrustedProxies(Vec<IpRange>);
 
-impl Proxies {
+impl TrustedProxies {
     /// Parses the configured ranges. Invalid ones were already reported.
-    pub fn new(named: &[String]) -> Self {
-        Self(named.iter().filter_map(|range| range.trim().parse().ok()).collect())
+    pub fn new(ranges: &[String]) -> Self {
+        Self(ranges.iter().filter_map(|range| range.trim().parse().ok()).collect())
     }
 
-    pub(crate) fn are(&self, address: IpAddr) -> bool {
+    pub(crate) fn contains(&self, address: IpAddr) -> bool {
         !self.0.is_empty() && {
             let address = address.to_string();
             self.0.iter().any(|range| range.contains(&address))
@@ -44,66 +44,69 @@ impl Proxies {
 
     /// Returns the caller's address from a proxy's forwarding headers, if any.
     pub fn caller(&self, headers: &HeaderMap) -> Option<IpAddr> {
-        let last = |name, read: fn(&str) -> Vec<Option<IpAddr>>| {
+        let last_untrusted = |name, parse: fn(&str) -> Vec<Option<IpAddr>>| {
             let lines = headers.get_all(name).iter();
-            let named =
-                lines.flat_map(|line| line.to_str().map(read).unwrap_or_else(|_| vec![None]));
-            let mut named: Vec<Option<IpAddr>> = named.collect();
-            while named.len() > 1
-                && named.last().is_some_and(|it| it.is_some_and(|it| self.are(it)))
+            let hops =
+                lines.flat_map(|line| line.to_str().map(parse).unwrap_or_else(|_| vec![None]));
+            let mut hops: Vec<Option<IpAddr>> = hops.collect();
+            while hops.len() > 1
+                && hops.last().is_some_and(|hop| hop.is_some_and(|hop| self.contains(hop)))
             {
-                named.pop();
+                hops.pop();
             }
-            named.pop()
+            hops.pop()
         };
-        match (last("forwarded", forwarded), last("x-forwarded-for", forwarded_for)) {
-            (Some(one), Some(other)) if one != other => None,
-            (one, other) => one.or(other).flatten(),
+        match (
+            last_untrusted("forwarded", parse_forwarded),
+            last_untrusted("x-forwarded-for", parse_x_forwarded_for),
+        ) {
+            (Some(left), Some(right)) if left != right => None,
+            (left, right) => left.or(right).flatten(),
         }
     }
 }
 
 /// Parses the addresses in `X-Forwarded-For`, in order. An invalid entry yields `None`.
-fn forwarded_for(line: &str) -> Vec<Option<IpAddr>> {
-    line.split(',').map(address).collect()
+fn parse_x_forwarded_for(line: &str) -> Vec<Option<IpAddr>> {
+    line.split(',').map(parse_address).collect()
 }
 
 /// Parses the `for` addresses in `Forwarded`, in order. An invalid entry yields `None`.
-fn forwarded(line: &str) -> Vec<Option<IpAddr>> {
+fn parse_forwarded(line: &str) -> Vec<Option<IpAddr>> {
     let elements = line.split(',').map(|element| {
         let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
         let from = pairs.find(|(name, _)| name.eq_ignore_ascii_case("for"));
-        from.and_then(|(_, value)| address(value.trim_matches('"')))
+        from.and_then(|(_, value)| parse_address(value.trim_matches('"')))
     });
     elements.collect()
 }
 
 /// Parses an address with or without a port.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     let text = text.trim();
-    let alone = text.trim_start_matches('[').trim_end_matches(']').parse();
-    let address = alone.or_else(|_| text.parse().map(|address: SocketAddr| address.ip()));
+    let without_port = text.trim_start_matches('[').trim_end_matches(']').parse();
+    let address = without_port.or_else(|_| text.parse().map(|address: SocketAddr| address.ip()));
     address.ok().map(|address| address.to_canonical())
 }
 
 /// Consumes a PROXY protocol header, and returns the source address. Returns `None` if there is no
 /// header, or the proxy itself is the caller.
 pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
-    let mut seen = vec![0; HEADER_BYTES_MAX];
-    let mut pause = LOOK_AGAIN;
+    let mut buffer = vec![0; HEADER_BYTES_MAX];
+    let mut backoff = PEEK_BACKOFF_MIN;
     loop {
-        let len = stream.peek(&mut seen).await?;
-        match read_header(&seen[..len]) {
+        let len = stream.peek(&mut buffer).await?;
+        match parse_header(&buffer[..len]) {
             Header::None => return Ok(None),
             Header::Some { len, from } => {
-                stream.read_exact(&mut seen[..len]).await?;
+                stream.read_exact(&mut buffer[..len]).await?;
                 return Ok(from);
             }
-            Header::Broken => return Err(io::ErrorKind::InvalidData.into()),
+            Header::Malformed => return Err(io::ErrorKind::InvalidData.into()),
             // Poll, because a socket with unread bytes doesn't signal the arrival of more.
             Header::Partial if len > 0 && len < HEADER_BYTES_MAX => {
-                tokio::time::sleep(pause).await;
-                pause = (2 * pause).min(LOOK_AGAIN_MAX);
+                tokio::time::sleep(backoff).await;
+                backoff = (2 * backoff).min(PEEK_BACKOFF_MAX);
             }
             Header::Partial => return Err(io::ErrorKind::UnexpectedEof.into()),
         }
@@ -114,29 +117,34 @@ pub(crate) async fn take_header(stream: &mut TcpStream) -> io::Result<Option<Soc
 enum Header {
     None,
     Partial,
-    Broken,
+    Malformed,
     Some { len: usize, from: Option<SocketAddr> },
 }
 
 /// Whether a connection begins with a proxy's header.
-pub fn has_header(seen: &[u8]) -> bool {
-    matches!(read_header(seen), Header::Some { .. })
+pub fn has_header(buffer: &[u8]) -> bool {
+    matches!(parse_header(buffer), Header::Some { .. })
 }
 
-fn read_header(seen: &[u8]) -> Header {
-    let begins = |prefix: &[u8]| prefix.iter().zip(seen).all(|(one, other)| one == other);
-    if !begins(b"PROXY ") && !begins(v2::PROTOCOL_PREFIX) {
+fn parse_header(buffer: &[u8]) -> Header {
+    let matches_prefix =
+        |prefix: &[u8]| prefix.iter().zip(buffer).all(|(left, right)| left == right);
+    if !matches_prefix(b"PROXY ") && !matches_prefix(v2::PROTOCOL_PREFIX) {
         return Header::None;
     }
     // The parser rejects some lines that are only incomplete.
-    if begins(b"PROXY ") && seen.len() < LINE_BYTES_MAX && !seen.contains(&b'\n') {
+    if matches_prefix(b"PROXY ") && buffer.len() < LINE_BYTES_MAX && !buffer.contains(&b'\n') {
         return Header::Partial;
     }
-    match HeaderResult::parse(seen) {
+    match HeaderResult::parse(buffer) {
         HeaderResult::V1(Ok(header)) => {
             let from = match header.addresses {
-                v1::Addresses::Tcp4(it) => Some((it.source_address, it.source_port).into()),
-                v1::Addresses::Tcp6(it) => Some((it.source_address, it.source_port).into()),
+                v1::Addresses::Tcp4(addresses) => {
+                    Some((addresses.source_address, addresses.source_port).into())
+                }
+                v1::Addresses::Tcp6(addresses) => {
+                    Some((addresses.source_address, addresses.source_port).into())
+                }
                 v1::Addresses::Unknown => None,
             };
             Header::Some { len: header.header.len(), from }
@@ -144,14 +152,18 @@ fn read_header(seen: &[u8]) -> Header {
         HeaderResult::V2(Ok(header)) => {
             let from = match header.addresses {
                 _ if header.command == v2::Command::Local => None,
-                v2::Addresses::IPv4(it) => Some((it.source_address, it.source_port).into()),
-                v2::Addresses::IPv6(it) => Some((it.source_address, it.source_port).into()),
+                v2::Addresses::IPv4(addresses) => {
+                    Some((addresses.source_address, addresses.source_port).into())
+                }
+                v2::Addresses::IPv6(addresses) => {
+                    Some((addresses.source_address, addresses.source_port).into())
+                }
                 _ => None,
             };
             Header::Some { len: header.len(), from }
         }
         parsed if ppp::PartialResult::is_incomplete(&parsed) => Header::Partial,
-        _ => Header::Broken,
+        _ => Header::Malformed,
     }
 }
 
@@ -160,30 +172,37 @@ mod tests {
     use super::*;
 
     fn caller(headers: &[(&'static str, &str)]) -> Option<String> {
-        let proxies = Proxies::new(&["10.0.0.0/8".to_owned()]);
+        let proxies = TrustedProxies::new(&["10.0.0.0/8".to_owned()]);
         let mut map = HeaderMap::new();
         for (name, value) in headers {
             map.append(*name, value.parse().unwrap());
         }
-        proxies.caller(&map).map(|it| it.to_string())
+        proxies.caller(&map).map(|address| address.to_string())
     }
 
     #[test]
-    fn the_last_address_counts_that_is_no_proxys() {
-        let says = |name, value| caller(&[(name, value)]).unwrap_or_default();
-        assert_eq!(says("x-forwarded-for", "203.0.113.9"), "203.0.113.9");
-        assert_eq!(says("x-forwarded-for", "1.1.1.1, 203.0.113.9,10.0.0.2"), "203.0.113.9");
-        assert_eq!(says("x-forwarded-for", "[2001:db8::1]:4711"), "2001:db8::1");
-        assert_eq!(says("x-forwarded-for", "10.0.0.9, 10.0.0.2"), "10.0.0.9", "one of ours calls");
-        assert_eq!(says("forwarded", r#"for=1.1.1.1, For="[2001:db8::1]:80";by=x"#), "2001:db8::1");
+    fn caller_is_the_last_untrusted_address() {
+        let caller_from = |name, value| caller(&[(name, value)]).unwrap_or_default();
+        assert_eq!(caller_from("x-forwarded-for", "203.0.113.9"), "203.0.113.9");
+        assert_eq!(caller_from("x-forwarded-for", "1.1.1.1, 203.0.113.9,10.0.0.2"), "203.0.113.9");
+        assert_eq!(caller_from("x-forwarded-for", "[2001:db8::1]:4711"), "2001:db8::1");
+        assert_eq!(
+            caller_from("x-forwarded-for", "10.0.0.9, 10.0.0.2"),
+            "10.0.0.9",
+            "one of ours calls"
+        );
+        assert_eq!(
+            caller_from("forwarded", r#"for=1.1.1.1, For="[2001:db8::1]:80";by=x"#),
+            "2001:db8::1"
+        );
         // A hidden caller is not replaced by an earlier address.
-        assert_eq!(says("forwarded", "for=1.1.1.1, for=_hidden"), "");
-        assert_eq!(says("x-forwarded-for", "1.1.1.1, no-address"), "");
+        assert_eq!(caller_from("forwarded", "for=1.1.1.1, for=_hidden"), "");
+        assert_eq!(caller_from("x-forwarded-for", "1.1.1.1, no-address"), "");
     }
 
     #[test]
-    fn a_header_that_the_proxy_only_passed_on_is_not_believed() {
-        let both = |one, other| caller(&[("forwarded", one), ("x-forwarded-for", other)]);
+    fn conflicting_forwarding_headers_are_ignored() {
+        let both = |left, right| caller(&[("forwarded", left), ("x-forwarded-for", right)]);
         assert_eq!(both("for=1.1.1.1", "203.0.113.9"), None);
         assert_eq!(both("for=203.0.113.9", "203.0.113.9").as_deref(), Some("203.0.113.9"));
         let lines = [("x-forwarded-for", "1.1.1.1"), ("x-forwarded-for", "203.0.113.9")];
@@ -191,26 +210,26 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_front_of_a_connection_is_read_and_nothing_else() {
-        let remote = b"PROXY TCP4 203.0.113.9 10.0.0.1 40000 7401\r\nGET /";
+    fn proxy_protocol_headers_are_parsed_and_other_bytes_left_alone() {
+        let v1_header = b"PROXY TCP4 203.0.113.9 10.0.0.1 40000 7401\r\nGET /";
         let caller = SocketAddr::from(([203, 0, 113, 9], 40_000));
         let from = Some(caller);
-        assert_eq!(read_header(remote), Header::Some { len: remote.len() - 5, from });
-        assert_eq!(read_header(b"PROXY UNKNOWN\r\n"), Header::Some { len: 15, from: None });
-        for len in 1..remote.len() - 5 {
-            assert_eq!(read_header(&remote[..len]), Header::Partial, "{len} bytes");
+        assert_eq!(parse_header(v1_header), Header::Some { len: v1_header.len() - 5, from });
+        assert_eq!(parse_header(b"PROXY UNKNOWN\r\n"), Header::Some { len: 15, from: None });
+        for len in 1..v1_header.len() - 5 {
+            assert_eq!(parse_header(&v1_header[..len]), Header::Partial, "{len} bytes");
         }
-        let second = v2::Builder::with_addresses(
+        let v2_header = v2::Builder::with_addresses(
             v2::Version::Two | v2::Command::Proxy,
             v2::Protocol::Stream,
             (caller, SocketAddr::from(([10, 0, 0, 1], 7_401))),
         );
-        let second = second.build().unwrap();
-        assert_eq!(read_header(&second), Header::Some { len: second.len(), from });
-        assert_eq!(read_header(&second[..9]), Header::Partial);
-        assert_eq!(read_header(b"PROXY TCP4 nobody at all\r\n"), Header::Broken);
+        let v2_header = v2_header.build().unwrap();
+        assert_eq!(parse_header(&v2_header), Header::Some { len: v2_header.len(), from });
+        assert_eq!(parse_header(&v2_header[..9]), Header::Partial);
+        assert_eq!(parse_header(b"PROXY TCP4 nobody at all\r\n"), Header::Malformed);
         for other in [b"PRI * HTTP/2.0\r\n".as_slice(), b"GET / HTTP/1.1\r\n", b"\x16\x03\x01"] {
-            assert_eq!(read_header(other), Header::None);
+            assert_eq!(parse_header(other), Header::None);
         }
     }
 }

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_tls::waiting::aside;
+use jeton_tls::waiting::run_detached;
 use tracing::error;
 
 /// How often the files are checked.
-const REREAD_EVERY: Duration = Duration::from_secs(30);
+const REREAD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Calls `reread` periodically until `target` is dropped. Each call runs on another thread, since
 /// file I/O may hang, and calls never overlap.
-pub fn regularly<T: ?Sized + Send + Sync + 'static>(read: &Arc<T>, reread: fn(Arc<T>)) {
-    let read = Arc::downgrade(read);
+pub fn spawn_periodic<T: ?Sized + Send + Sync + 'static>(target: &Arc<T>, reread: fn(Arc<T>)) {
+    let target = Arc::downgrade(target);
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(REREAD_EVERY).await;
-            let Some(read) = read.upgrade() else { return };
-            if let Err(error) = aside("rereading", move || reread(read)).await {
+            tokio::time::sleep(REREAD_INTERVAL).await;
+            let Some(target) = target.upgrade() else { return };
+            if let Err(error) = run_detached("rereading", move || reread(target)).await {
                 error!(%error, "files could not be reread: the old certificates and keys stay");
             }
         }

@@ -27,7 +27,7 @@ pub enum TextError {
 }
 
 /// Reads a file that an operator wrote.
-pub fn bytes_of(path: &Path) -> io::Result<Vec<u8>> {
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let _wait = Wait::for_file(path);
     let mut bytes = Vec::new();
     let file = std::fs::OpenOptions::new().read(true).open(path)?;
@@ -43,24 +43,28 @@ pub fn bytes_of(path: &Path) -> io::Result<Vec<u8>> {
 /// [`TextError`] with the reason and the line.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => utf8(text),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, text @ ..] => decode_utf8(text),
+        [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
         // Text contains no zero bytes, so this is UTF-16 without a mark.
-        [1..=255, 0, ..] if bytes.len().is_multiple_of(2) => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] if bytes.len().is_multiple_of(2) => utf16(bytes, u16::from_be_bytes),
-        text => utf8(text),
+        [1..=255, 0, ..] if bytes.len().is_multiple_of(2) => {
+            decode_utf16(bytes, u16::from_le_bytes)
+        }
+        [0, 1..=255, ..] if bytes.len().is_multiple_of(2) => {
+            decode_utf16(bytes, u16::from_be_bytes)
+        }
+        text => decode_utf8(text),
     }
 }
 
-fn utf8(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
+fn decode_utf8(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
     std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
         TextError::Utf8 { line: before.iter().filter(|byte| **byte == b'\n').count() + 1 }
     })
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextError> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
         return Err(TextError::Utf16);
@@ -73,21 +77,21 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, TextErr
 mod tests {
     use super::*;
 
-    fn wide(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    fn encode_utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(unit).collect()
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn utf8_and_utf16_decode_with_or_without_bom() {
         let text = "pass 1: é😀\n";
-        let marked = format!("\u{feff}{text}");
+        let with_bom = format!("\u{feff}{text}");
         for bytes in [
             text.as_bytes().to_vec(),
-            marked.as_bytes().to_vec(),
-            wide(&marked, u16::to_le_bytes),
-            wide(&marked, u16::to_be_bytes),
-            wide(text, u16::to_le_bytes),
-            wide(text, u16::to_be_bytes),
+            with_bom.as_bytes().to_vec(),
+            encode_utf16(&with_bom, u16::to_le_bytes),
+            encode_utf16(&with_bom, u16::to_be_bytes),
+            encode_utf16(text, u16::to_le_bytes),
+            encode_utf16(text, u16::to_be_bytes),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:02x?}");
         }
@@ -95,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_an_error() {
+    fn invalid_encodings_are_refused() {
         assert_eq!(decode(b"a\nb\ncaf\xe9\n"), Err(TextError::Utf8 { line: 3 }));
         assert_eq!(decode(b"\xff\xfea"), Err(TextError::Utf16));
         assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(TextError::Utf16), "half a character");

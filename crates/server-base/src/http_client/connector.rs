@@ -15,7 +15,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::TokioIo;
 use jeton_core::text::error_chain;
-use jeton_tls::{ClientTls, Dial, Dialed, Files, Oldest};
+use jeton_tls::{ClientTls, Dialer, Files, Oldest, OutgoingConnection};
 use tokio::time::{Sleep, sleep};
 use tonic::codegen::Service;
 
@@ -52,11 +52,15 @@ impl HttpConnector {
         Ok(HttpConnection { stream, is_forwarded, stall_timer: None })
     }
 
-    fn dial(&self, uri: &Uri) -> Dial {
-        if is_https(uri) { Dial::servers(Arc::clone(&self.tls)) } else { Dial::plain() }
+    fn dial(&self, uri: &Uri) -> Dialer {
+        if is_https(uri) { Dialer::servers(Arc::clone(&self.tls)) } else { Dialer::plain() }
     }
 
-    async fn connect_through(&self, proxy: &Intercept, uri: &Uri) -> io::Result<TokioIo<Dialed>> {
+    async fn connect_through(
+        &self,
+        proxy: &Intercept,
+        uri: &Uri,
+    ) -> io::Result<TokioIo<OutgoingConnection>> {
         let mut dial = self.dial(proxy.uri());
         if !is_https(uri) {
             return dial.call(proxy.uri().clone()).await;
@@ -95,7 +99,7 @@ pub(super) fn is_https(uri: &Uri) -> bool {
 
 /// A connection to a server or a proxy.
 pub(super) struct HttpConnection {
-    stream: TokioIo<Dialed>,
+    stream: TokioIo<OutgoingConnection>,
     /// Whether a proxy forwards the requests, which must then contain absolute URLs.
     is_forwarded: bool,
     /// Runs while a write is blocked.

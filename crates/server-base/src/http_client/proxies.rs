@@ -7,27 +7,31 @@ use std::net::IpAddr;
 use axum::http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 
-use super::secrets::has_torn_password;
+use super::secrets::has_unescaped_password;
 
 /// Returns the proxy for a URI, if any. `env_var` looks up an environment variable.
 pub(super) fn proxy_for(
     uri: &Uri,
-    variable: impl Fn(&str) -> Option<String>,
+    env_var: impl Fn(&str) -> Option<String>,
 ) -> io::Result<Option<Intercept>> {
     let read = |name: &'static str| {
-        let values = [name, &name.to_ascii_lowercase()].map(&variable).into_iter().flatten();
+        let values = [name, &name.to_ascii_lowercase()].map(&env_var).into_iter().flatten();
         values.map(|value| (name, value.trim().to_owned())).find(|(_, value)| !value.is_empty())
     };
-    let own = if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
-    let Some((name, proxy)) = read(own).or_else(|| read("ALL_PROXY")) else { return Ok(None) };
-    let (_, except) = read("NO_PROXY").unwrap_or_default();
-    let through = |proxy: &str| Matcher::builder().all(proxy).no(&except).build().intercept(uri);
-    if except == "*" || through("any.invalid").is_none() || is_link_local(uri) {
+    let scheme_variable =
+        if uri.scheme_str() == Some("https") { "HTTPS_PROXY" } else { "HTTP_PROXY" };
+    let Some((name, proxy)) = read(scheme_variable).or_else(|| read("ALL_PROXY")) else {
+        return Ok(None);
+    };
+    let (_, no_proxy) = read("NO_PROXY").unwrap_or_default();
+    let intercept_with =
+        |proxy: &str| Matcher::builder().all(proxy).no(&no_proxy).build().intercept(uri);
+    if no_proxy == "*" || intercept_with("any.invalid").is_none() || is_link_local(uri) {
         return Ok(None);
     }
-    let proxy = through(&proxy)
-        .filter(|_| !has_torn_password(&proxy))
-        .filter(|it| matches!(it.uri().scheme_str(), Some("http" | "https")));
+    let proxy = intercept_with(&proxy)
+        .filter(|_| !has_unescaped_password(&proxy))
+        .filter(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
     match proxy {
         // For a proxy on another machine, this address would mean that machine.
         proxy if is_loopback(uri) => Ok(proxy.filter(|proxy| is_loopback(proxy.uri()))),
@@ -39,19 +43,19 @@ pub(super) fn proxy_for(
     }
 }
 
-fn address(uri: &Uri) -> Option<IpAddr> {
+fn host_ip(uri: &Uri) -> Option<IpAddr> {
     uri.host()?.trim_matches(['[', ']']).parse().ok()
 }
 
 pub(super) fn is_loopback(uri: &Uri) -> bool {
-    uri.host() == Some("localhost") || address(uri).is_some_and(|it| it.is_loopback())
+    uri.host() == Some("localhost") || host_ip(uri).is_some_and(|proxy| proxy.is_loopback())
 }
 
 /// Whether the host is link-local. Clouds serve credentials there, and a proxy would fetch those of
 /// its own machine.
 fn is_link_local(uri: &Uri) -> bool {
     uri.host() == Some("metadata.google.internal")
-        || matches!(address(uri), Some(IpAddr::V4(it)) if it.is_link_local())
+        || matches!(host_ip(uri), Some(IpAddr::V4(proxy)) if proxy.is_link_local())
 }
 
 #[cfg(test)]
@@ -59,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_usual_variables_choose_the_proxy() {
+    fn standard_environment_variables_select_the_proxy() {
         for (variables, url, expected) in [
             ("", "https://rp.example", "direct"),
             ("https_proxy=proxy:3128", "https://rp.example", "http://proxy:3128/"),
@@ -74,12 +78,12 @@ mod tests {
             ("ALL_PROXY=http://me:p#w@proxy", "https://rp.example", "ALL_PROXY names no"),
             ("HTTPS_PROXY=http://", "https://rp.example", "HTTPS_PROXY names no HTTP proxy"),
         ] {
-            let variable = |name: &str| {
-                let mut all = variables.split(' ').filter_map(|it| it.split_once('='));
-                all.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
+            let env_var = |name: &str| {
+                let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+                pairs.find(|(key, _)| *key == name).map(|(_, value)| value.to_owned())
             };
-            let found = match proxy_for(&url.parse().unwrap(), variable) {
-                Ok(proxy) => proxy.map_or("direct".to_owned(), |it| it.uri().to_string()),
+            let found = match proxy_for(&url.parse().unwrap(), env_var) {
+                Ok(proxy) => proxy.map_or("direct".to_owned(), |proxy| proxy.uri().to_string()),
                 Err(error) => error.to_string(),
             };
             assert!(found.starts_with(expected), "{variables}, {url}: {found}");

@@ -14,7 +14,7 @@ const TOKEN_PART_BYTES: usize = 32;
 /// A word of this length is hidden if a secret contains it.
 const SECRET_PART_BYTES: usize = 6;
 /// A text is withheld if it shares a run of this length with a secret, after normalization.
-const SKELETON_BYTES: usize = 12;
+const NORMALIZED_MATCH_BYTES: usize = 12;
 
 /// Returns the scheme, host and port of a URI.
 pub fn origin(uri: &Uri) -> String {
@@ -22,9 +22,9 @@ pub fn origin(uri: &Uri) -> String {
 }
 
 /// Returns the URL's origin, with `…` for a path or query, which may contain secrets.
-pub fn without_secrets(url: &str) -> String {
-    let is_sound = |uri: &Uri| uri.scheme().is_some() && !has_torn_password(url);
-    let Some(uri) = url.parse().ok().filter(is_sound) else {
+pub fn redact_url(url: &str) -> String {
+    let is_well_formed = |uri: &Uri| uri.scheme().is_some() && !has_unescaped_password(url);
+    let Some(uri) = url.parse().ok().filter(is_well_formed) else {
         return if url.is_empty() { "" } else { "…" }.to_owned();
     };
     let has_more = uri.path_and_query().is_some_and(|rest| rest != "/");
@@ -33,19 +33,19 @@ pub fn without_secrets(url: &str) -> String {
 
 /// Whether a URL may have a password with an unencoded `/`, `?` or `#`. Its beginning would be
 /// taken for the host and port.
-pub(super) fn has_torn_password(url: &str) -> bool {
+pub(super) fn has_unescaped_password(url: &str) -> bool {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     rest.split_once(['/', '?', '#'])
-        .is_some_and(|(it, rest)| it.contains(':') && rest.contains('@'))
+        .is_some_and(|(secret, rest)| secret.contains(':') && rest.contains('@'))
 }
 
 pub(super) fn host_and_port(uri: &Uri) -> &str {
-    uri.authority().and_then(|it| it.as_str().rsplit('@').next()).unwrap_or_default()
+    uri.authority().and_then(|secret| secret.as_str().rsplit('@').next()).unwrap_or_default()
 }
 
 fn user_and_password(uri: &Uri) -> Option<(&str, &str)> {
-    let (both, _) = uri.authority()?.as_str().rsplit_once('@')?;
-    Some(both.split_once(':').unwrap_or((both, "")))
+    let (userinfo, _) = uri.authority()?.as_str().rsplit_once('@')?;
+    Some(userinfo.split_once(':').unwrap_or((userinfo, "")))
 }
 
 /// Encodes a URL's user and password for basic authentication (RFC 7617).
@@ -55,28 +55,33 @@ pub(super) fn basic_credentials(uri: &Uri) -> Option<String> {
 }
 
 /// Returns the parts of a request that may be secrets, and the credentials of its proxy.
-pub fn secrets_of<B>(request: &Request<B>) -> Vec<String> {
-    secrets_with(request, |name| std::env::var(name).ok())
+pub fn collect_secrets<B>(request: &Request<B>) -> Vec<String> {
+    collect_secrets_with_env(request, |name| std::env::var(name).ok())
 }
 
 /// Collects a request's secrets, looking up the proxy variables with `env_var`.
-fn secrets_with<B>(request: &Request<B>, variable: impl Fn(&str) -> Option<String>) -> Vec<String> {
+fn collect_secrets_with_env<B>(
+    request: &Request<B>,
+    env_var: impl Fn(&str) -> Option<String>,
+) -> Vec<String> {
     let uri = request.uri();
-    let proxy = proxy_for(uri, variable).ok().flatten();
+    let proxy = proxy_for(uri, env_var).ok().flatten();
     let headers = request.headers().iter();
     let headers = headers.filter(|(name, value)| *name == AUTHORIZATION || value.is_sensitive());
     let values =
-        headers.map(|(_, value)| value).chain(proxy.as_ref().and_then(|it| it.basic_auth()));
+        headers.map(|(_, value)| value).chain(proxy.as_ref().and_then(|proxy| proxy.basic_auth()));
     let credentials = values.filter_map(|value| value.to_str().ok()?.rsplit(' ').next());
     let credentials: Vec<&str> = credentials.collect();
-    let decoded = credentials.iter().filter_map(|it| {
-        let basic = String::from_utf8(STANDARD.decode(it).ok()?).ok()?;
+    let decoded = credentials.iter().filter_map(|secret| {
+        let basic = String::from_utf8(STANDARD.decode(secret).ok()?).ok()?;
         Some(basic.split_once(':')?.1.to_owned())
     });
-    let password = user_and_password(uri).map(|(user, it)| if it.is_empty() { user } else { it });
+    let password =
+        user_and_password(uri).map(|(user, secret)| if secret.is_empty() { user } else { secret });
     let rest = [Some(uri.path()).filter(|path| *path != "/"), uri.query(), password];
     let sent = credentials.iter().copied().chain(rest.into_iter().flatten());
-    let forms = sent.flat_map(|it| [it.into(), percent_decode_str(it).decode_utf8_lossy().into()]);
+    let forms = sent
+        .flat_map(|secret| [secret.into(), percent_decode_str(secret).decode_utf8_lossy().into()]);
     forms
         .chain(decoded)
         .chain(basic_credentials(uri))
@@ -86,47 +91,54 @@ fn secrets_with<B>(request: &Request<B>, variable: impl Fn(&str) -> Option<Strin
 
 /// Redacts tokens and `secrets` from a server's error text. Fragments are redacted, too, because
 /// the text may be truncated anywhere.
-pub fn without_tokens(text: &str, secrets: &[String]) -> String {
+pub fn redact_text(text: &str, secrets: &[String]) -> String {
     let text = secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "…"));
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
-    let mut shown = String::new();
+    let mut redacted = String::new();
     for part in text.split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
         // A JSON object in base64 begins with `eyJ`.
         let is_hidden = word.len() >= TOKEN_PART_BYTES
             || word.contains("eyJ")
-            || (word.len() >= SECRET_PART_BYTES && secrets.iter().any(|it| it.contains(word)));
-        shown.push_str(if is_hidden { "…" } else { word });
-        shown.push_str(&part[word.len()..]);
+            || (word.len() >= SECRET_PART_BYTES
+                && secrets.iter().any(|secret| secret.contains(word)));
+        redacted.push_str(if is_hidden { "…" } else { word });
+        redacted.push_str(&part[word.len()..]);
     }
-    let rest = skeleton(&shown);
+    let rest = normalize(&redacted);
     let is_repeated = |secret: &String| {
-        let secret = skeleton(secret);
-        let mut parts =
-            secret.as_bytes().windows(secret.len().clamp(SECRET_PART_BYTES, SKELETON_BYTES));
-        parts.any(|part| rest.as_bytes().windows(part.len()).any(|it| it == part))
+        let secret = normalize(secret);
+        let mut parts = secret
+            .as_bytes()
+            .windows(secret.len().clamp(SECRET_PART_BYTES, NORMALIZED_MATCH_BYTES));
+        parts.any(|part| rest.as_bytes().windows(part.len()).any(|window| window == part))
     };
-    if secrets.iter().any(is_repeated) { "(the text repeats a secret)".to_owned() } else { shown }
+    if secrets.iter().any(is_repeated) {
+        "(the text repeats a secret)".to_owned()
+    } else {
+        redacted
+    }
 }
 
 /// Reduces a text to its lowercase letters and digits, dropping URL, JSON and HTML escapes.
-fn skeleton(text: &str) -> String {
-    let mut kept = String::new();
+fn normalize(text: &str) -> String {
+    let mut normalized = String::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let is_hex = |range| {
-            rest.get(range).is_some_and(|hex: &str| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
+            rest.get(range)
+                .is_some_and(|hex: &str| hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
         };
         let bytes = match first {
             '%' if is_hex(1..3) => 3,
             '\\' if rest[1..].starts_with('u') && is_hex(2..6) => 6,
-            '&' => rest.bytes().take(8).position(|it| it == b';').unwrap_or(1),
+            '&' => rest.bytes().take(8).position(|byte| byte == b';').unwrap_or(1),
             _ => first.len_utf8(),
         };
-        kept.extend(first.is_ascii_alphanumeric().then(|| first.to_ascii_lowercase()));
+        normalized.extend(first.is_ascii_alphanumeric().then(|| first.to_ascii_lowercase()));
         rest = &rest[bytes..];
     }
-    kept
+    normalized
 }
 
 #[cfg(test)]
@@ -134,16 +146,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_part_of_a_url_but_its_origin_is_shown() {
+    fn url_is_redacted_except_for_its_origin() {
         let url = "https://me:p%40ss@rp.example:8443/hook/T0KEN99?key=abc123";
-        assert_eq!(without_secrets(url), "https://rp.example:8443/…");
-        assert_eq!(without_secrets("me:pass@rp.example"), "…");
-        let secrets = secrets_of(&Request::post(url).body(()).unwrap());
+        assert_eq!(redact_url(url), "https://rp.example:8443/…");
+        assert_eq!(redact_url("me:pass@rp.example"), "…");
+        let secrets = collect_secrets(&Request::post(url).body(()).unwrap());
         let echo = "no /hook/T0KEN99?key=abc123 for Basic bWU6cEBzcw== (p@ss), bad key abc123";
-        assert_eq!(without_tokens(echo, &secrets), "no …?… for Basic … (…), bad key …");
-        assert_eq!(without_secrets("https://me:pa/ss@rp.example"), "…");
+        assert_eq!(redact_text(echo, &secrets), "no …?… for Basic … (…), bad key …");
+        assert_eq!(redact_url("https://me:pa/ss@rp.example"), "…");
         let request = Request::post("/").header(AUTHORIZATION, "Basic bWU6cEBzcw==").body(());
-        assert_eq!(without_tokens("bad me:p@ss", &secrets_of(&request.unwrap())), "bad me:…");
+        assert_eq!(redact_text("bad me:p@ss", &collect_secrets(&request.unwrap())), "bad me:…");
     }
 
     #[test]
@@ -158,10 +170,10 @@ mod tests {
             r"Ab3\/xY9\u002BQw2\/Lm8\u002BTt5=",
             "Gh5&amp;pL2&#33;w&#xe9;8",
         ] {
-            assert_eq!(without_tokens(echo, &secrets), "(the text repeats a secret)", "{echo}");
+            assert_eq!(redact_text(echo, &secrets), "(the text repeats a secret)", "{echo}");
         }
         let harmless = r"SignatureDoesNotMatch: 100%é \ué &é";
-        assert_eq!(without_tokens(harmless, &secrets), harmless);
+        assert_eq!(redact_text(harmless, &secrets), harmless);
     }
 
     #[test]
@@ -169,7 +181,10 @@ mod tests {
         let request = Request::post("http://rp.example").body(()).unwrap();
         let proxy =
             |name: &str| (name == "HTTP_PROXY").then(|| "http://me:p%40ss@proxy".to_owned());
-        let shown = without_tokens("Basic bWU6cEBzcw== is me:p@ss", &secrets_with(&request, proxy));
-        assert_eq!(shown, "Basic … is me:…");
+        let redacted = redact_text(
+            "Basic bWU6cEBzcw== is me:p@ss",
+            &collect_secrets_with_env(&request, proxy),
+        );
+        assert_eq!(redacted, "Basic … is me:…");
     }
 }

@@ -10,20 +10,20 @@ use tokio::time::Instant;
 use tonic::Code;
 use tracing::warn;
 
-use super::REFUSAL_PAUSE;
+use super::REFUSAL_DELAY;
 use crate::calls::failures::unexecuted;
-use crate::resources::accounts::{Account, Holding, Resource, refuse_at};
+use crate::resources::accounts::{Account, Resource, UsageGuard, next_refusal_time};
 
 /// After an idle period, this much time's worth of operations is accepted as a burst.
-const BURST: Duration = Duration::from_secs(1);
+const BURST_WINDOW: Duration = Duration::from_secs(1);
 /// Time between two refusals of one share.
-const REFUSAL_EVERY: Duration = Duration::from_millis(1);
+const REFUSAL_INTERVAL: Duration = Duration::from_millis(1);
 /// How often the log repeats the same warning for one share.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The target of a limit. `None` sets the default for all names without their own entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Limited {
+pub enum LimitTarget {
     /// A caller: by its identity's name, or by its address if access control is off.
     Identity(Option<String>),
     /// The tenant of an operation.
@@ -34,7 +34,7 @@ pub enum Limited {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limit {
     /// The identity or tenant that the limits apply to.
-    pub of: Limited,
+    pub target: LimitTarget,
     /// Operations per second.
     pub per_second: Option<u32>,
     /// Operations that are waiting for their response.
@@ -46,22 +46,22 @@ pub struct Limit {
 /// The limits and current usage of one identity or tenant.
 pub(super) struct Share {
     /// "identity" or "tenant".
-    pub(super) what: &'static str,
+    pub(super) scope: &'static str,
     name: String,
     pub(super) limit: Limit,
     pub(super) account: Arc<Account>,
-    pace: Mutex<Pace>,
+    rate_limiter: Mutex<RateLimiter>,
 }
 
 /// Two leaky buckets: one at the limit, and one at four fifths of it.
-struct Pace {
+struct RateLimiter {
     /// When the bucket will have drained.
-    hard: Instant,
-    soft: Instant,
+    hard_empty_at: Instant,
+    soft_empty_at: Instant,
     /// When the last refusal is sent.
-    refused: Instant,
+    last_refusal_at: Instant,
     /// When the near-limit warning and the refusal warning were last logged.
-    logged: [Option<Instant>; 2],
+    logged_at: [Option<Instant>; 2],
 }
 
 /// The limit that was reached.
@@ -73,12 +73,12 @@ pub(super) enum ReachedLimit {
 }
 
 impl ReachedLimit {
-    pub(super) fn word(self) -> &'static str {
-        self.words().0
+    pub(super) fn label(self) -> &'static str {
+        self.descriptions().0
     }
 
     /// Returns the limit's label, its unit, and advice for the caller.
-    fn words(self) -> (&'static str, &'static str, &'static str) {
+    fn descriptions(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::PerSecond => ("per_second", "operations a second", "repeat it after a pause"),
             Self::InFlight => {
@@ -91,89 +91,96 @@ impl ReachedLimit {
     }
 }
 
-impl Pace {
+impl RateLimiter {
     /// Counts one operation. Returns whether it is within the limit, and whether it is within four
     /// fifths of it.
-    fn take(&mut self, per_second: u32, now: Instant, times: u32) -> (bool, bool) {
-        let one = Duration::from_secs(1) / per_second / times;
-        let fits = |empty: &mut Instant, one: Duration| {
-            let next = (*empty).max(now) + one;
-            let fits = next <= now + BURST * times;
+    fn take(&mut self, per_second: u32, now: Instant, multiplier: u32) -> (bool, bool) {
+        let cost = Duration::from_secs(1) / per_second / multiplier;
+        let fits = |empty_at: &mut Instant, cost: Duration| {
+            let next = (*empty_at).max(now) + cost;
+            let fits = next <= now + BURST_WINDOW * multiplier;
             if fits {
-                *empty = next;
+                *empty_at = next;
             }
             fits
         };
-        (fits(&mut self.hard, one), fits(&mut self.soft, one * 5 / 4))
+        (fits(&mut self.hard_empty_at, cost), fits(&mut self.soft_empty_at, cost * 5 / 4))
     }
 }
 
 impl Share {
-    pub(super) fn new(what: &'static str, name: &str, limit: Limit) -> Self {
+    pub(super) fn new(scope: &'static str, name: &str, limit: Limit) -> Self {
         let now = Instant::now();
-        let pace = Mutex::new(Pace { hard: now, soft: now, refused: now, logged: [None, None] });
-        Self { what, name: name.to_owned(), limit, account: Arc::default(), pace }
+        let rate_limiter = Mutex::new(RateLimiter {
+            hard_empty_at: now,
+            soft_empty_at: now,
+            last_refusal_at: now,
+            logged_at: [None, None],
+        });
+        Self { scope, name: name.to_owned(), limit, account: Arc::default(), rate_limiter }
     }
 
     /// Counts an operation, or returns the limit that it exceeds. Also returns a limit that is
     /// nearly reached.
-    pub(super) fn enter(
+    pub(super) fn try_acquire(
         &self,
         now: Instant,
-        times: u32,
-    ) -> Result<(Option<Holding>, Option<ReachedLimit>), ReachedLimit> {
-        let mut counted = None;
+        multiplier: u32,
+    ) -> Result<(Option<UsageGuard>, Option<ReachedLimit>), ReachedLimit> {
+        let mut in_flight_guard = None;
         let mut near = None;
         if let Some(max) = self.limit.in_flight {
-            let all = max.saturating_mul(times) as usize;
-            let one =
-                self.account.take_one(Resource::Operations, all).ok_or(ReachedLimit::InFlight)?;
-            let others = self.account.taken(Resource::Operations).saturating_sub(1);
+            let effective_max = max.saturating_mul(multiplier) as usize;
+            let guard = self
+                .account
+                .try_acquire_one(Resource::Operations, effective_max)
+                .ok_or(ReachedLimit::InFlight)?;
+            let others = self.account.usage(Resource::Operations).saturating_sub(1);
             near = (others * 5 >= max as usize * 4).then_some(ReachedLimit::InFlight);
-            counted = Some(one);
+            in_flight_guard = Some(guard);
         }
         if let Some(max) = self.limit.per_second {
-            let (fits, far) = self.pace.lock().take(max, now, times);
+            let (fits, is_below_soft_limit) = self.rate_limiter.lock().take(max, now, multiplier);
             if !fits {
                 return Err(ReachedLimit::PerSecond);
             }
-            near = near.or((!far).then_some(ReachedLimit::PerSecond));
+            near = near.or((!is_below_soft_limit).then_some(ReachedLimit::PerSecond));
         }
-        Ok((counted, near))
+        Ok((in_flight_guard, near))
     }
 
     /// Schedules a refusal after the previous ones, with a bounded delay, and returns its time.
-    pub(super) fn hold(&self, now: Instant) -> Instant {
-        let refused = &mut self.pace.lock().refused;
-        *refused = refuse_at(*refused, REFUSAL_EVERY, REFUSAL_PAUSE, now);
+    pub(super) fn schedule_refusal(&self, now: Instant) -> Instant {
+        let refused = &mut self.rate_limiter.lock().last_refusal_at;
+        *refused = next_refusal_time(*refused, REFUSAL_INTERVAL, REFUSAL_DELAY, now);
         *refused
     }
 
     /// Whether the share has recent traffic or open guards, and so must not be evicted.
-    pub(super) fn is_pressed(&self, now: Instant) -> bool {
-        Arc::strong_count(&self.account) > 1 || self.pace.lock().hard > now
+    pub(super) fn is_in_use(&self, now: Instant) -> bool {
+        Arc::strong_count(&self.account) > 1 || self.rate_limiter.lock().hard_empty_at > now
     }
 
     /// Formats the limit with its unit.
-    fn in_words(&self, met: ReachedLimit) -> String {
-        let limit = match met {
+    fn describe(&self, reached: ReachedLimit) -> String {
+        let limit = match reached {
             ReachedLimit::PerSecond => self.limit.per_second,
             ReachedLimit::InFlight => self.limit.in_flight,
             ReachedLimit::Connections => self.limit.connections,
         };
-        format!("{} {}", limit.unwrap_or(u32::MAX), met.words().1)
+        format!("{} {}", limit.unwrap_or(u32::MAX), reached.descriptions().1)
     }
 
     /// Warns that the share is near or beyond its limit, at most once per [`LOG_INTERVAL`].
-    pub(super) fn log(&self, met: ReachedLimit, refused: bool, now: Instant) {
-        let logged = &mut self.pace.lock().logged[usize::from(refused)];
-        if logged.is_some_and(|last| now < last + LOG_EVERY) {
+    pub(super) fn log(&self, reached: ReachedLimit, refused: bool, now: Instant) {
+        let logged_at = &mut self.rate_limiter.lock().logged_at[usize::from(refused)];
+        if logged_at.is_some_and(|last| now < last + LOG_INTERVAL) {
             return;
         }
-        *logged = Some(now);
-        let what = self.what;
+        *logged_at = Some(now);
+        let what = self.scope;
         let name = &self.name;
-        let limit = self.in_words(met);
+        let limit = self.describe(reached);
         if refused {
             warn!(what, name, limit, "beyond its limit: operations are refused")
         } else {
@@ -181,15 +188,15 @@ impl Share {
         }
     }
 
-    pub(super) fn refusal(&self, met: ReachedLimit) -> Failure {
-        let what = self.what;
+    pub(super) fn refusal(&self, reached: ReachedLimit) -> Failure {
+        let what = self.scope;
         let name = &self.name;
-        let limit = self.in_words(met);
-        let then = met.words().2;
-        let words = format!(
+        let limit = self.describe(reached);
+        let advice = reached.descriptions().2;
+        let message = format!(
             "the {what} {name:?} has reached its limit of {limit} at this node; the request was \
-             not executed: {then}"
+             not executed: {advice}"
         );
-        unexecuted(Code::ResourceExhausted, reason::OVERLOADED, words).retry_after(REFUSAL_PAUSE)
+        unexecuted(Code::ResourceExhausted, reason::OVERLOADED, message).retry_after(REFUSAL_DELAY)
     }
 }

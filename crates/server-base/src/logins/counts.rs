@@ -20,19 +20,19 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 /// Minimum interval between two counts.
-const EVERY: Duration = Duration::from_secs(1);
+const COUNT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Rows evaluated per view of the state, which blocks the apply path.
 const PAGE_ROWS: usize = 16;
 /// Larger sets of keys are processed outside the view, so that they don't block the apply path.
-const KEYS_BYTES: usize = 16 << 10;
+const INLINE_KEYS_BYTES_MAX: usize = 16 << 10;
 /// The delay after a step, as a multiple of the step's duration.
-const PAUSES: u32 = 4;
+const STEP_DELAY_FACTOR: u32 = 4;
 /// Maximum interval between two counts.
-const REST_MAX: Duration = Duration::from_secs(3);
+const COUNT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// The interval between counts, as a multiple of a count's duration, within the bounds above.
-const RESTS: u32 = 50;
+const COUNT_INTERVAL_FACTOR: u32 = 50;
 /// If the counts are older than this, the delay after a step shrinks to the step's duration.
-const LATE: Duration = Duration::from_secs(3);
+const STALENESS_THRESHOLD: Duration = Duration::from_secs(3);
 /// With more pending rows than this, the thread stops yielding, because their keys take memory.
 const BACKLOG_MAX: usize = 50_000;
 
@@ -49,31 +49,31 @@ impl LoginCounts {
     }
 
     /// Returns the counts of one tenant.
-    pub fn of(&self, tenant: &TenantId) -> Option<ActiveLogins> {
+    pub fn for_tenant(&self, tenant: &TenantId) -> Option<ActiveLogins> {
         self.newest()?.get(tenant).cloned()
     }
 
     /// Updates the counts periodically until the future is dropped.
     pub async fn run(node: Node, newest: Arc<Self>) {
         let mut counter = None;
-        let mut counted = None::<Instant>;
-        let mut rest = EVERY;
+        let mut counted_at = None::<Instant>;
+        let mut interval = COUNT_INTERVAL_MIN;
         loop {
-            sleep(rest).await;
+            sleep(interval).await;
             // This needs no other node.
-            let until = Instant::now() + EVERY;
-            let point = node.read_point(Consistency::AtLeast(Position(0)), until).await;
+            let deadline = Instant::now() + COUNT_INTERVAL_MIN;
+            let point = node.read_point(Consistency::AtLeast(Position(0)), deadline).await;
             let Ok(point) = point else { continue };
             loop {
-                let began = Instant::now();
+                let step_start = Instant::now();
                 let (sender, receiver) = oneshot::channel();
-                let of = node.clone();
-                let hurries = counter.as_ref().map(LoginCounter::backlog) > Some(BACKLOG_MAX);
+                let thread_node = node.clone();
+                let is_backlogged = counter.as_ref().map(LoginCounter::backlog) > Some(BACKLOG_MAX);
                 let started = background::start("jeton-logins", move || {
-                    if !hurries {
-                        background::let_others_first();
+                    if !is_backlogged {
+                        background::lower_priority();
                     }
-                    let counts = count_step(&mut counter, &of, point.now);
+                    let counts = count_step(&mut counter, &thread_node, point.now);
                     // The receiver is gone if the server is stopping.
                     let _ = sender.send((counter, counts));
                 });
@@ -82,13 +82,14 @@ impl LoginCounts {
                     Err(_) => None,
                 };
                 // Without a counter, the next step starts a full scan.
-                let (kept, counts) = done.unwrap_or((None, Ok(None)));
-                counter = kept;
+                let (returned_counter, counts) = done.unwrap_or((None, Ok(None)));
+                counter = returned_counter;
                 match counts {
                     Ok(Some(counts)) => {
                         *newest.0.write() = Some(Arc::new(counts));
-                        counted = Some(Instant::now());
-                        rest = (began.elapsed() * RESTS).clamp(EVERY, REST_MAX);
+                        counted_at = Some(Instant::now());
+                        interval = (step_start.elapsed() * COUNT_INTERVAL_FACTOR)
+                            .clamp(COUNT_INTERVAL_MIN, COUNT_INTERVAL_MAX);
                         break;
                     }
                     Ok(None) => {}
@@ -98,9 +99,10 @@ impl LoginCounts {
                         break;
                     }
                 }
-                let late = counted.is_none_or(|at| at.elapsed() > LATE);
-                if !hurries {
-                    sleep(began.elapsed() * if late { 1 } else { PAUSES }).await;
+                let is_stale = counted_at.is_none_or(|at| at.elapsed() > STALENESS_THRESHOLD);
+                if !is_backlogged {
+                    sleep(step_start.elapsed() * if is_stale { 1 } else { STEP_DELAY_FACTOR })
+                        .await;
                 }
             }
         }
@@ -116,31 +118,34 @@ fn count_step(
     let budget = Budget::new(Work::STEP);
     while !budget.is_spent() {
         budget.spend(Work::ORDINARY);
-        let (exact_at, many) = node.view(|rows, meta| {
-            let keys = rows.touched(LoginCounter::follows);
+        let (exact_at, deferred_keys) = node.view(|rows, meta| {
+            let keys = rows.touched(LoginCounter::write_hint);
             if !keys.complete {
                 *counter = None;
             }
-            let known = match counter {
-                Some(known) => known,
+            let current = match counter {
+                Some(current) => current,
                 None => {
-                    let mut begun = LoginCounter::default();
-                    begun.restart(rows)?;
-                    counter.insert(begun)
+                    let mut fresh = LoginCounter::default();
+                    fresh.restart(rows)?;
+                    counter.insert(fresh)
                 }
             };
-            if keys.bytes() > KEYS_BYTES {
+            if keys.bytes() > INLINE_KEYS_BYTES_MAX {
                 return Ok((None, Some(keys)));
             }
-            keys.iter().for_each(|(key, note)| known.touched(key, note));
-            let is_exact = known.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
+            keys.iter().for_each(|(key, note)| current.record_write(key, note));
+            let is_exact = current.catch_up(&Metered::new(rows, &budget), now, PAGE_ROWS)?;
             Ok((is_exact.then_some(meta.position), None))
         })?;
-        let Some(known) = counter else { continue };
+        let Some(current) = counter else { continue };
         if let Some(position) = exact_at {
-            return Ok(Some(known.count(now, position)));
+            return Ok(Some(current.count(now, position)));
         }
-        many.iter().flat_map(|keys| keys.iter()).for_each(|(key, note)| known.touched(key, note));
+        deferred_keys
+            .iter()
+            .flat_map(|keys| keys.iter())
+            .for_each(|(key, note)| current.record_write(key, note));
     }
     Ok(None)
 }

@@ -48,53 +48,53 @@ use tracing::warn;
 use thread::HistoryThread;
 
 /// Maximum number of queued events. The thread drains the queue once a second.
-const WAITING_MAX: usize = 32_768;
+const PENDING_EVENTS_MAX: usize = 32_768;
 /// Maximum number of queued erasures.
-const ERASED_MAX: usize = 1 << 20;
+const PENDING_ERASURES_MAX: usize = 1 << 20;
 /// Erasures that are read from the state at once. Applying commands waits meanwhile.
-const ERASED_PAGE: usize = 1_000;
+const ERASURE_PAGE_SIZE: usize = 1_000;
 /// Capacity of the thread's job queue.
 const JOBS_MAX: usize = 1_024;
 /// Maximum number of events in one response.
 pub const EVENTS_MAX: usize = 1_000;
 
 /// Selects a subject's events or, without a subject, all reuse events of the tenant.
-type Whose = (TenantId, Option<SubjectId>);
+type HistoryQuery = (TenantId, Option<SubjectId>);
 
 /// This node's history of logins, and the thread that writes it.
 pub struct History {
     jobs: SyncSender<Job>,
     shared: Arc<WriterQueue>,
     /// The thread's state and inbox, until [`Self::start`] takes them.
-    keeper: Mutex<Option<(HistoryThread, Receiver<Job>)>>,
+    unstarted_thread: Mutex<Option<(HistoryThread, Receiver<Job>)>>,
 }
 
 #[derive(Default)]
 struct WriterQueue {
-    waiting: Mutex<Waiting>,
+    pending: Mutex<PendingChanges>,
     /// Events that were not written.
     lost: Arc<AtomicU64>,
 }
 
 /// Changes that are queued for the history thread.
 #[derive(Default)]
-struct Waiting {
+struct PendingChanges {
     /// Whether the stored history must be removed first.
-    is_void: bool,
+    is_invalidated: bool,
     events: Vec<(TenantId, SubjectId, LoginEvent)>,
     /// Subjects to erase, each up to a position.
-    erased: Vec<Erasure>,
+    erasures: Vec<Erasure>,
 }
 
 enum Job {
-    Find(Whose, oneshot::Sender<Found>),
-    Compact(compactor::Caller),
+    Find(HistoryQuery, oneshot::Sender<HistoryResult>),
+    Compact(compactor::CompactionWaiter),
     Close(oneshot::Sender<()>),
 }
 
 /// This node's result for a history query.
 #[derive(Default)]
-pub struct Found {
+pub struct HistoryResult {
     pub events: Vec<v1::LoginEvent>,
     /// The time since which the history is complete, or 0 if there is no history.
     pub since_unix_ms: u64,
@@ -104,13 +104,19 @@ pub struct Found {
 impl History {
     /// Creates a history in `data_dir` with a retention of `days`. Events are queued until
     /// [`Self::start`]. Dropped events are counted in `lost`.
-    pub fn new(data_dir: &Path, days: u64, clock: Arc<dyn Clock>, lost: Arc<AtomicU64>) -> Self {
+    pub fn new(
+        data_dir: &Path,
+        retention_days: u64,
+        clock: Arc<dyn Clock>,
+        lost: Arc<AtomicU64>,
+    ) -> Self {
         let (jobs, inbox) = sync_channel(JOBS_MAX);
         let shared = Arc::new(WriterQueue { lost, ..WriterQueue::default() });
         let dir = data_dir.join(LOGINS);
         let since = clock.wall();
-        let keeper = HistoryThread { since, dir, days, clock, shared: Arc::clone(&shared) };
-        Self { jobs, shared, keeper: Mutex::new(Some((keeper, inbox))) }
+        let unstarted_thread =
+            HistoryThread { since, dir, retention_days, clock, shared: Arc::clone(&shared) };
+        Self { jobs, shared, unstarted_thread: Mutex::new(Some((unstarted_thread, inbox))) }
     }
 
     /// Removes the history's files, for a node whose history has been turned off.
@@ -127,12 +133,12 @@ impl History {
 
     /// Starts the thread. The key is on `disk`.
     pub fn start(&self, disk: Arc<dyn Disk>, node: &Node) {
-        let Some((keeper, inbox)) = self.keeper.lock().take() else { return };
+        let Some((unstarted_thread, inbox)) = self.unstarted_thread.lock().take() else { return };
         self.repeat_erasures(node);
-        let lacking = node.lacking_space();
+        let space_shortfall = node.lacking_space();
         let started = background::thread("jeton-history", move || {
-            background::let_others_first();
-            keeper.run(&disk, &inbox, lacking);
+            background::lower_priority();
+            unstarted_thread.run(&disk, &inbox, space_shortfall);
         });
         if let Err(error) = started {
             warn!(%error, "there is no history of logins");
@@ -143,44 +149,47 @@ impl History {
     fn repeat_erasures(&self, node: &Node) {
         let mut last = None;
         loop {
-            let page = node.view(|rows, _| personal_data::erased(rows, last.as_ref(), ERASED_PAGE));
-            let Ok(page) = page else { return self.void() };
+            let page = node.view(|rows, _| {
+                personal_data::list_erasures(rows, last.as_ref(), ERASURE_PAGE_SIZE)
+            });
+            let Ok(page) = page else { return self.invalidate() };
             let Some(erasure) = page.last() else { return };
             last = Some(erasure.clone());
-            self.shared.waiting.lock().erased.extend(page);
+            self.shared.pending.lock().erasures.extend(page);
         }
     }
 
-    pub(crate) fn note(&self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
-        let mut waiting = self.shared.waiting.lock();
-        if waiting.events.len() < WAITING_MAX {
-            waiting.events.push((tenant.clone(), subject.clone(), event));
+    pub(crate) fn record(&self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
+        let mut pending = self.shared.pending.lock();
+        if pending.events.len() < PENDING_EVENTS_MAX {
+            pending.events.push((tenant.clone(), subject.clone(), event));
         } else {
             self.shared.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Removes the events of a subject up to this position.
-    pub(crate) fn erase(&self, tenant: &TenantId, subject: &SubjectId, until: Position) {
-        let mut waiting = self.shared.waiting.lock();
-        if waiting.erased.len() < ERASED_MAX {
-            waiting.erased.push(((tenant.clone(), subject.clone()), until));
+    pub(crate) fn erase(&self, tenant: &TenantId, subject: &SubjectId, up_to: Position) {
+        let mut pending = self.shared.pending.lock();
+        if pending.erasures.len() < PENDING_ERASURES_MAX {
+            pending.erasures.push(((tenant.clone(), subject.clone()), up_to));
         } else {
-            *waiting = Waiting { is_void: true, ..Waiting::default() };
+            *pending = PendingChanges { is_invalidated: true, ..PendingChanges::default() };
         }
     }
 
     /// Removes everything: this node has missed commands.
-    pub(crate) fn void(&self) {
+    pub(crate) fn invalidate(&self) {
         // Queued events may belong to subjects whose erasure was missed.
-        *self.shared.waiting.lock() = Waiting { is_void: true, ..Waiting::default() };
+        *self.shared.pending.lock() =
+            PendingChanges { is_invalidated: true, ..PendingChanges::default() };
     }
 
     /// Returns the matching events, or `None` if the thread is busy or has stopped.
-    pub async fn find(&self, whose: Whose) -> Option<Found> {
-        let (sender, found) = oneshot::channel();
-        self.jobs.try_send(Job::Find(whose, sender)).ok()?;
-        found.await.ok()
+    pub async fn find(&self, query: HistoryQuery) -> Option<HistoryResult> {
+        let (sender, receiver) = oneshot::channel();
+        self.jobs.try_send(Job::Find(query, sender)).ok()?;
+        receiver.await.ok()
     }
 
     /// Compacts the files immediately, removing the events of all subjects erased so far.

@@ -1,6 +1,6 @@
 //! How long operations take at this node: from their arrival until their response is ready.
 
-use jeton_raft::Durations;
+use jeton_raft::DurationHistogram;
 use jeton_wire::operation::Kind;
 use tokio::time::Instant;
 
@@ -8,11 +8,11 @@ use super::list;
 use super::page::Page;
 
 /// A histogram of durations for each kind of operation.
-pub struct Latencies(Vec<Durations>);
+pub struct Latencies(Vec<DurationHistogram>);
 
 impl Default for Latencies {
     fn default() -> Self {
-        Self(Kind::ALL.iter().map(|_| Durations::default()).collect())
+        Self(Kind::ALL.iter().map(|_| DurationHistogram::default()).collect())
     }
 }
 
@@ -23,15 +23,15 @@ impl Latencies {
     }
 
     /// Returns each histogram, and whether its operations may wait for other callers.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&Durations, bool)> {
+    pub(super) fn histograms(&self) -> impl Iterator<Item = (&DurationHistogram, bool)> {
         Kind::ALL
             .iter()
             .map(|kind| (&self.0[*kind as usize], matches!(kind, Kind::Acquire | Kind::Await)))
     }
 
     /// Writes the histograms of all kinds that have occurred.
-    pub(super) fn show(&self, page: &mut Page) {
-        page.begin(&list::OPERATION_TIME);
+    pub(super) fn render(&self, page: &mut Page) {
+        page.header(&list::OPERATION_TIME);
         for kind in Kind::ALL {
             let durations = &self.0[*kind as usize];
             if durations.count() > 0 {

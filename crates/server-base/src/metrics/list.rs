@@ -49,7 +49,7 @@ pub struct Metric {
 impl Metric {
     /// Returns the help text as one line.
     #[must_use]
-    pub fn sentence(&self) -> String {
+    pub fn help_text(&self) -> String {
         self.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
     }
 }
@@ -316,7 +316,7 @@ pub fn reference() -> String {
             metric.kind.as_str(),
             metric.unit,
             labels.join(", "),
-            metric.sentence(),
+            metric.help_text(),
         ));
     }
     page
@@ -335,16 +335,16 @@ mod tests {
             let name = metric.name;
             assert!(seen.insert(name), "{name} is there twice");
             assert!(name.starts_with("jeton_"), "{name}");
-            let word = |c: char| c.is_ascii_lowercase() || c == '_';
-            assert!(name.chars().all(word), "{name}");
+            let is_name_char = |c: char| c.is_ascii_lowercase() || c == '_';
+            assert!(name.chars().all(is_name_char), "{name}");
             assert_eq!(name.ends_with("_total"), metric.kind == Type::Counter, "{name}");
             let base = name.trim_end_matches("_total");
             for (unit, suffix) in [("bytes", "_bytes"), ("seconds", "_seconds")] {
                 assert_eq!(metric.unit.starts_with(unit), base.ends_with(suffix), "{name}");
             }
-            let sentence = metric.sentence();
-            assert!(sentence.ends_with('.') && !sentence.contains('|'), "{name}: {sentence}");
-            assert!(!sentence.contains('\\'), "the exposition would need escapes: {name}");
+            let help_text = metric.help_text();
+            assert!(help_text.ends_with('.') && !help_text.contains('|'), "{name}: {help_text}");
+            assert!(!help_text.contains('\\'), "the exposition would need escapes: {name}");
         }
     }
 }

@@ -15,26 +15,26 @@ use super::tally::Tally;
 
 /// Outcomes with cells of their own: 0 is success, the others are codes of refusals. Higher codes
 /// share the last cell.
-const OUTCOMES: usize = 96;
+const OUTCOME_CELLS: usize = 96;
 /// Rotations that returned a token or named a newer one, by their outcome.
-const ROTATIONS: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
+const ROTATION_OUTCOMES: [&str; 4] = ["rotated", "replayed", "adopted", "superseded"];
 
 /// Counts of operations, by their kind and outcome.
-pub struct Operations {
+pub struct OperationCounters {
     cells: Vec<AtomicU64>,
     /// In the order of [`ROTATION_OUTCOMES`].
-    rotations: [AtomicU64; ROTATIONS.len()],
+    rotations: [AtomicU64; ROTATION_OUTCOMES.len()],
     failures: Tally,
 }
 
-impl Default for Operations {
+impl Default for OperationCounters {
     fn default() -> Self {
-        let cells = (0..Kind::ALL.len() * OUTCOMES).map(|_| AtomicU64::default()).collect();
+        let cells = (0..Kind::ALL.len() * OUTCOME_CELLS).map(|_| AtomicU64::default()).collect();
         Self { cells, rotations: Default::default(), failures: Tally::default() }
     }
 }
 
-impl Operations {
+impl OperationCounters {
     /// Counts results that are sent.
     pub(crate) fn count(&self, results: &[v1::OperationResult]) {
         for response in results.iter().filter_map(|result| result.response.as_ref()) {
@@ -53,8 +53,9 @@ impl Operations {
             }
             return;
         };
-        let code = refusal.map_or(0, |refusal| usize::try_from(refusal.code).unwrap_or(OUTCOMES));
-        let cell = kind as usize * OUTCOMES + code.min(OUTCOMES - 1);
+        let code =
+            refusal.map_or(0, |refusal| usize::try_from(refusal.code).unwrap_or(OUTCOME_CELLS));
+        let cell = kind as usize * OUTCOME_CELLS + code.min(OUTCOME_CELLS - 1);
         self.cells[cell].fetch_add(1, Ordering::Relaxed);
         match response {
             Response::Rotate(rotated) => self.count_rotation(rotated),
@@ -65,7 +66,7 @@ impl Operations {
                     Some(Outcome::Stopped(stopped)) => stopped.answer.as_slice(),
                     Some(Outcome::Refusal(_)) | None => &[],
                 };
-                for answer in answers.iter().filter_map(|it| it.answer.as_ref()) {
+                for answer in answers.iter().filter_map(|part| part.answer.as_ref()) {
                     if let PartAnswer::Rotate(rotated) = answer {
                         self.count_rotation(rotated);
                     }
@@ -77,31 +78,32 @@ impl Operations {
 
     fn count_rotation(&self, rotated: &v1::RotateResponse) {
         use v1::rotate_response::Outcome;
-        let place = match &rotated.outcome {
+        let index = match &rotated.outcome {
             Some(Outcome::Rotated(_)) => 0,
             Some(Outcome::Replayed(_)) => 1,
             Some(Outcome::Adopted(_)) => 2,
             Some(Outcome::Superseded(_)) => 3,
             Some(Outcome::Refusal(_)) | None => return,
         };
-        self.rotations[place].fetch_add(1, Ordering::Relaxed);
+        self.rotations[index].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Writes the successes of all kinds, even if there were none, but only refusals that have
     /// occurred.
-    pub(super) fn show(&self, page: &mut Page) {
-        page.begin(&list::OPERATIONS);
+    pub(super) fn render(&self, page: &mut Page) {
+        page.header(&list::OPERATIONS);
         for kind in Kind::ALL {
-            for outcome in 0..OUTCOMES {
-                let count = self.cells[*kind as usize * OUTCOMES + outcome].load(Ordering::Relaxed);
+            for outcome in 0..OUTCOME_CELLS {
+                let count =
+                    self.cells[*kind as usize * OUTCOME_CELLS + outcome].load(Ordering::Relaxed);
                 if count > 0 || outcome == 0 {
                     page.sample(&list::OPERATIONS, &[kind.label(), &outcome_name(outcome)], count);
                 }
             }
         }
         let counts = self.rotations.iter().map(|count| count.load(Ordering::Relaxed));
-        page.by(&list::ROTATIONS, ROTATIONS.into_iter().zip(counts));
-        self.failures.show(page, &list::FAILURES);
+        page.labeled(&list::ROTATIONS, ROTATION_OUTCOMES.into_iter().zip(counts));
+        self.failures.render(page, &list::FAILURES);
     }
 }
 
@@ -126,8 +128,8 @@ mod tests {
     }
 
     #[test]
-    fn every_answer_is_counted_by_kind_and_outcome() {
-        let operations = Operations::default();
+    fn responses_are_counted_by_kind_and_outcome() {
+        let operations = OperationCounters::default();
         let revoked = v1::Refusal { code: Code::Revoked.into(), ..v1::Refusal::default() };
         let newer = v1::Refusal { code: 9_999, ..v1::Refusal::default() };
         let rotate = |outcome| {
@@ -148,8 +150,8 @@ mod tests {
             result(Response::Failure(failure)),
         ]);
         let mut page = Page::default();
-        operations.show(&mut page);
-        let text = page.text();
+        operations.render(&mut page);
+        let text = page.into_text();
         for line in [
             "jeton_operations_total{operation=\"rotate\",outcome=\"ok\"} 3",
             "jeton_operations_total{operation=\"rotate\",outcome=\"revoked\"} 1",
@@ -165,8 +167,8 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_cell_for_every_code_of_a_refusal() {
+    fn every_refusal_code_has_a_counter() {
         let last = (0..).take_while(|code| Code::try_from(*code).is_ok()).last();
-        assert!(last.is_some_and(|code| (code as usize) < OUTCOMES - 1), "{last:?}");
+        assert!(last.is_some_and(|code| (code as usize) < OUTCOME_CELLS - 1), "{last:?}");
     }
 }

@@ -19,13 +19,13 @@ use super::page::Page;
 /// Maximum number of (tenant, limit) series. Further refusals are counted without their tenant.
 const SERIES_MAX: usize = 4_096;
 /// Each pair is logged at most once in this time.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The limit label for oversized requests, which may be refused before their tenant is known.
 pub const REQUEST_SIZE: &str = "REQUEST_SIZE";
 
 /// Refusals by tenant and limit. The tenant is empty if it is not known.
 #[derive(Default)]
-pub struct OverLimit(Mutex<BTreeMap<(String, String), Series>>);
+pub struct OverLimitCounters(Mutex<BTreeMap<(String, String), Series>>);
 
 #[derive(Default)]
 struct Series {
@@ -33,22 +33,22 @@ struct Series {
     logged_at: Option<Instant>,
 }
 
-impl OverLimit {
+impl OverLimitCounters {
     /// Counts a refusal. `error` is what the caller was sent; it contains none of its values.
     pub fn count(&self, tenant: &str, limit: &str, error: &dyn Display) {
         let tenant = if TenantId::new(tenant).is_ok() { tenant } else { "" };
-        let mut all = self.0.lock();
+        let mut by_key = self.0.lock();
         let now = Instant::now();
         let mut key = (tenant.to_owned(), limit.to_owned());
-        if all.len() >= SERIES_MAX && !all.contains_key(&key) {
+        if by_key.len() >= SERIES_MAX && !by_key.contains_key(&key) {
             key.0.clear();
         }
-        let series = all.entry(key).or_default();
+        let series = by_key.entry(key).or_default();
         series.count += 1;
-        if series.logged_at.is_none_or(|at| at + LOG_EVERY <= now) {
+        if series.logged_at.is_none_or(|at| at + LOG_INTERVAL <= now) {
             series.logged_at = Some(now);
             let refused = series.count;
-            drop(all);
+            drop(by_key);
             tracing::warn!(
                 tenant, limit, refused, %error, "a request was refused for its size or cost"
             );
@@ -101,14 +101,15 @@ impl OverLimit {
     }
 
     /// Writes the counts by tenant and limit, or only by limit without `include_names`.
-    pub(super) fn show(&self, page: &mut Page, names: bool) {
-        let all = self.0.lock();
-        let mut shown: BTreeMap<[&str; 2], u64> = BTreeMap::new();
-        for ((tenant, limit), series) in &*all {
-            *shown.entry([if names { tenant } else { "" }, limit]).or_default() += series.count;
+    pub(super) fn render(&self, page: &mut Page, include_names: bool) {
+        let by_key = self.0.lock();
+        let mut totals: BTreeMap<[&str; 2], u64> = BTreeMap::new();
+        for ((tenant, limit), series) in &*by_key {
+            *totals.entry([if include_names { tenant } else { "" }, limit]).or_default() +=
+                series.count;
         }
-        page.begin(&list::OVER_LIMIT);
-        for (labels, count) in shown {
+        page.header(&list::OVER_LIMIT);
+        for (labels, count) in totals {
             page.sample(&list::OVER_LIMIT, &labels, count);
         }
     }
@@ -120,19 +121,19 @@ mod tests {
 
     use super::*;
 
-    fn samples(counts: &OverLimit, names: bool) -> Vec<String> {
+    fn samples(counts: &OverLimitCounters, include_names: bool) -> Vec<String> {
         let mut page = Page::default();
-        counts.show(&mut page, names);
-        let text = page.text();
+        counts.render(&mut page, include_names);
+        let text = page.into_text();
         text.lines()
-            .filter_map(|it| it.strip_prefix(list::OVER_LIMIT.name))
+            .filter_map(|line| line.strip_prefix(list::OVER_LIMIT.name))
             .map(Into::into)
             .collect()
     }
 
     #[test]
-    fn fields_are_named_without_their_place_and_tenants_only_for_those_who_may_see_them() {
-        let counts = OverLimit::default();
+    fn labels_omit_field_paths_and_hide_tenants_unless_permitted() {
+        let counts = OverLimitCounters::default();
         for (tenant, field, problem) in [
             ("a", "then[3].put_record.value", "has 300000 bytes: the limit is 262144"),
             ("b", "value", "has 300000 bytes: the limit is 262144"),
@@ -149,8 +150,8 @@ mod tests {
     }
 
     #[test]
-    fn invented_tenants_take_bounded_memory() {
-        let counts = OverLimit::default();
+    fn arbitrary_tenant_names_use_bounded_memory() {
+        let counts = OverLimitCounters::default();
         for number in 0..2 * SERIES_MAX {
             counts.count(&format!("t{number}"), "WORK_MAX", &"too much");
         }

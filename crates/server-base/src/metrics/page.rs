@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use jeton_raft::Durations;
+use jeton_raft::DurationHistogram;
 
 use super::list::Metric;
 
@@ -15,10 +15,10 @@ pub(crate) struct Page(String);
 
 impl Page {
     /// Writes the header of a metric. Its samples must follow.
-    pub(crate) fn begin(&mut self, metric: &Metric) {
+    pub(crate) fn header(&mut self, metric: &Metric) {
         let name = metric.name;
         let kind = metric.kind.as_str();
-        self.0.push_str(&format!("# HELP {name} {}\n# TYPE {name} {kind}\n", metric.sentence()));
+        self.0.push_str(&format!("# HELP {name} {}\n# TYPE {name} {kind}\n", metric.help_text()));
     }
 
     /// Writes a sample of `metric`, with the values of its labels in their order.
@@ -29,14 +29,19 @@ impl Page {
     }
 
     /// Writes all samples of a histogram with these labels.
-    pub(crate) fn histogram(&mut self, metric: &Metric, labels: &[&str], durations: &Durations) {
+    pub(crate) fn histogram(
+        &mut self,
+        metric: &Metric,
+        labels: &[&str],
+        durations: &DurationHistogram,
+    ) {
         assert_eq!(labels.len(), metric.labels.len(), "{} has other labels", metric.name);
         let labels = || metric.labels.iter().copied().zip(labels.iter().copied());
         let name = |part| format!("{}_{part}", metric.name);
         // Read before the buckets, and used as their maximum: durations that are added meanwhile
         // must not make a smaller bucket exceed a larger one.
         let count = durations.count();
-        for (bound, up_to) in durations.up_to() {
+        for (bound, up_to) in durations.cumulative_counts() {
             let bound = bound.as_secs_f64().to_string();
             self.line(&name("bucket"), labels().chain([("le", &*bound)]), up_to.min(count));
         }
@@ -52,12 +57,12 @@ impl Page {
         value: impl Display,
     ) {
         self.0.push_str(name);
-        let mut before = '{';
+        let mut separator = '{';
         for (label, text) in labels {
-            self.0.push_str(&format!("{before}{label}=\"{}\"", escaped(text)));
-            before = ',';
+            self.0.push_str(&format!("{separator}{label}=\"{}\"", escape_label(text)));
+            separator = ',';
         }
-        if before == ',' {
+        if separator == ',' {
             self.0.push('}');
         }
         // Writing to a string can't fail.
@@ -65,37 +70,37 @@ impl Page {
     }
 
     /// Writes a metric with one sample and no labels.
-    pub(crate) fn one(&mut self, metric: &Metric, value: impl Display) {
-        self.begin(metric);
+    pub(crate) fn scalar(&mut self, metric: &Metric, value: impl Display) {
+        self.header(metric);
         self.sample(metric, &[], value);
     }
 
     /// Writes a metric without labels. If the value is `None`, the metric has no sample.
     pub(crate) fn optional(&mut self, metric: &Metric, value: Option<impl Display>) {
-        self.begin(metric);
+        self.header(metric);
         if let Some(value) = value {
             self.sample(metric, &[], value);
         }
     }
 
     /// Writes a metric with one label, and its samples.
-    pub(crate) fn by<L: AsRef<str>, V: Display>(
+    pub(crate) fn labeled<L: AsRef<str>, V: Display>(
         &mut self,
         metric: &Metric,
         samples: impl IntoIterator<Item = (L, V)>,
     ) {
-        self.begin(metric);
+        self.header(metric);
         for (label, value) in samples {
             self.sample(metric, &[label.as_ref()], value);
         }
     }
 
-    pub(crate) fn text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         self.0
     }
 }
 
-fn escaped(text: &str) -> String {
+fn escape_label(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
@@ -107,12 +112,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_carry_their_labels_escaped() {
+    fn label_values_are_escaped() {
         let mut page = Page::default();
-        page.begin(&list::OPERATIONS);
+        page.header(&list::OPERATIONS);
         page.sample(&list::OPERATIONS, &["rotate", "a\"b\\c\nd"], 3);
-        page.one(&list::TERM, 7);
-        let text = page.text();
+        page.scalar(&list::TERM, 7);
+        let text = page.into_text();
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[0].starts_with("# HELP jeton_operations_total Operations answered"));
         assert_eq!(lines[1], "# TYPE jeton_operations_total counter");
@@ -124,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_has_all_that_is_counted_in_its_last_bucket() {
-        let durations = Durations::default();
+    fn histogram_buckets_are_cumulative() {
+        let durations = DurationHistogram::default();
         for ms in [2, 3, 60_000] {
             durations.add(Duration::from_millis(ms));
         }
         let mut page = Page::default();
         page.histogram(&list::STAGE_TIME, &["log"], &durations);
-        let text = page.text();
+        let text = page.into_text();
         for line in [
             r#"jeton_stage_seconds_bucket{stage="log",le="0.001"} 0"#,
             r#"jeton_stage_seconds_bucket{stage="log",le="0.0025"} 1"#,

@@ -2,48 +2,50 @@
 
 use std::collections::BTreeMap;
 
-use jeton_raft::{Problem, Severity, Stages, Status};
+use jeton_raft::{Problem, Severity, StageLatencies, Status};
 
 use super::list;
 use super::page::Page;
 
 /// Writes all metrics of a node's status.
-pub(super) fn show(page: &mut Page, status: &Status) {
+pub(super) fn render(page: &mut Page, status: &Status) {
     list::render(page, status);
-    let leads = status.leader == Some(status.node);
-    let members = || status.members.iter().filter(|_| leads).map(|it| (it.id.to_string(), it));
+    let is_leader = status.leader == Some(status.node);
+    let members = || {
+        status.members.iter().filter(|_| is_leader).map(|member| (member.id.to_string(), member))
+    };
     let lag = members().filter_map(|(id, member)| Some((id, member.health.lag_entries?)));
-    page.by(&list::LAG, lag);
+    page.labeled(&list::LAG, lag);
     let reachable = members().filter_map(|(id, member)| Some((id, u8::from(member.reachable?))));
-    page.by(&list::REACHABLE, reachable);
+    page.labeled(&list::REACHABLE, reachable);
     let level = members().filter_map(|(id, member)| Some((id, member.health.level?)));
-    page.by(&list::MEMBER_LEVEL, level);
+    page.labeled(&list::MEMBER_LEVEL, level);
     let seconds = |ms: i64| ms as f64 / 1_000.0;
     page.optional(&list::CLOCK_SKEW, status.clock_skew_ms.map(seconds));
     page.optional(&list::CLUSTER_CLOCK_AHEAD, status.cluster_clock_ahead_ms.map(seconds));
     let backlogs = status
         .backlog
         .iter()
-        .flat_map(|it| [("expiry", it.expiry), ("revocations", it.revocations)]);
-    page.by(
+        .flat_map(|backlog| [("expiry", backlog.expiry), ("revocations", backlog.revocations)]);
+    page.labeled(
         &list::SWEEP_BACKLOG,
         backlogs.map(|(sweep, age)| (sweep.to_owned(), age.as_secs_f64())),
     );
     let checks = &status.local_checks;
-    page.by(
+    page.labeled(
         &list::CHECKS,
         [("locally", checks.answered_locally), ("round", checks.answered_by_round)],
     );
     let waits = || checks.waits.by_member.iter().map(|(node, waits)| (node.to_string(), waits));
-    page.by(&list::END_WAITS, waits().map(|(node, (count, _))| (node, count)));
-    page.by(&list::END_WAIT_TIME, waits().map(|(node, (_, time))| (node, time.as_secs_f64())));
-    page.begin(&list::STAGE_TIME);
-    let Stages { log, commit, read } = &status.stages;
+    page.labeled(&list::END_WAITS, waits().map(|(node, (count, _))| (node, count)));
+    page.labeled(&list::END_WAIT_TIME, waits().map(|(node, (_, time))| (node, time.as_secs_f64())));
+    page.header(&list::STAGE_TIME);
+    let StageLatencies { log, commit, read } = &status.stages;
     for (stage, durations) in [("log", log), ("commit", commit), ("read", read)] {
         page.histogram(&list::STAGE_TIME, &[stage], durations);
     }
     if let Some(free) = status.disk_free {
-        page.one(&list::DISK_FREE, free);
+        page.scalar(&list::DISK_FREE, free);
     }
 }
 
@@ -53,7 +55,7 @@ pub(super) fn problems(page: &mut Page, problems: &[Problem]) {
     for problem in problems {
         *counts.entry((problem.kind(), problem.severity())).or_insert(0) += 1;
     }
-    page.begin(&list::PROBLEMS);
+    page.header(&list::PROBLEMS);
     for ((kind, severity), count) in counts {
         let severity = match severity {
             Severity::Warning => "warning",

@@ -10,7 +10,7 @@ use super::page::Page;
 /// Names beyond this many are counted together, since the number of labels must be bounded.
 const NAMES_MAX: usize = 64;
 /// The label for all names beyond [`NAMES_MAX`].
-const OTHER: &str = "other";
+const OVERFLOW_LABEL: &str = "other";
 
 /// Counters by name. The names come from the program, never from callers.
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub struct Tally(Mutex<BTreeMap<String, u64>>);
 impl Tally {
     /// Initializes these counters to 0, because an alert sees no increase if the first sample of a
     /// series is 1.
-    pub fn begin(&self, names: &[&str]) {
+    pub fn register(&self, names: &[&str]) {
         let mut counts = self.0.lock();
         for name in names {
             counts.entry((*name).to_owned()).or_default();
@@ -32,7 +32,7 @@ impl Tally {
             *count += 1;
             return;
         }
-        let name = if counts.len() < NAMES_MAX { name } else { OTHER };
+        let name = if counts.len() < NAMES_MAX { name } else { OVERFLOW_LABEL };
         *counts.entry(name.to_owned()).or_default() += 1;
     }
 
@@ -42,8 +42,8 @@ impl Tally {
     }
 
     /// Writes all counts as samples of `metric`. The name is its only label.
-    pub(crate) fn show(&self, page: &mut Page, metric: &Metric) {
-        page.by(metric, self.0.lock().iter());
+    pub(crate) fn render(&self, page: &mut Page, metric: &Metric) {
+        page.labeled(metric, self.0.lock().iter());
     }
 }
 
@@ -60,7 +60,7 @@ mod tests {
         tally.add("name0");
         let counts = tally.0.lock();
         assert_eq!(counts["name0"], 2);
-        assert_eq!(counts[OTHER], NAMES_MAX as u64);
+        assert_eq!(counts[OVERFLOW_LABEL], NAMES_MAX as u64);
         assert_eq!(counts.len(), NAMES_MAX + 1);
     }
 }

@@ -7,16 +7,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jeton_core::ids::UnixMs;
-use jeton_raft::{Clock, Durations};
+use jeton_raft::{Clock, DurationHistogram};
 use jeton_wire::pb::admin_v1::TrafficSample;
 use parking_lot::Mutex;
 
 use super::Metrics;
 
-const SAMPLE_MS: u64 = 10_000;
-const KEPT_MS: u64 = 3_600_000;
+const SAMPLE_INTERVAL_MS: u64 = 10_000;
+const RETENTION_MS: u64 = 3_600_000;
 /// A sample is displayed only this long after its end, when all nodes should have taken it.
-const SETTLED_MS: u64 = 1_000;
+const SETTLE_DELAY_MS: u64 = 1_000;
 
 /// The samples of one node.
 #[derive(Default)]
@@ -29,23 +29,25 @@ impl Traffic {
     /// Takes samples until it is dropped.
     pub async fn run(metrics: Arc<Metrics>, clock: Arc<dyn Clock>) {
         let clock = metrics.traffic.clock.get_or_init(|| clock);
-        let mut before = totals(&metrics);
+        let mut previous = totals(&metrics);
         loop {
             // A timer may fire a moment before the wall clock gets there.
             let now = clock.wall().0;
-            let at_unix_ms = (now + SETTLED_MS).next_multiple_of(SAMPLE_MS);
+            let at_unix_ms = (now + SETTLE_DELAY_MS).next_multiple_of(SAMPLE_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(at_unix_ms - now)).await;
             let total = totals(&metrics);
             let mut sample = TrafficSample { at_unix_ms, ..total.clone() };
-            combine(&mut sample, &std::mem::replace(&mut before, total), u64::saturating_sub);
+            combine(&mut sample, &std::mem::replace(&mut previous, total), u64::saturating_sub);
             let mut samples = metrics.traffic.samples.lock();
-            samples.retain(|it| it.at_unix_ms < at_unix_ms && at_unix_ms < it.at_unix_ms + KEPT_MS);
+            samples.retain(|old| {
+                old.at_unix_ms < at_unix_ms && at_unix_ms < old.at_unix_ms + RETENTION_MS
+            });
             samples.push_back(sample);
         }
     }
 
     /// This node's samples.
-    pub fn own(&self) -> Vec<TrafficSample> {
+    pub fn local_samples(&self) -> Vec<TrafficSample> {
         self.samples.lock().iter().cloned().collect()
     }
 
@@ -58,8 +60,8 @@ impl Traffic {
 /// Adds the samples of several nodes, and replaces their durations by percentiles.
 pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
     let mut sums = BTreeMap::<u64, TrafficSample>::new();
-    let shown = now.0.saturating_sub(KEPT_MS)..=now.0.saturating_sub(SETTLED_MS);
-    for sample in samples.iter().filter(|it| shown.contains(&it.at_unix_ms)) {
+    let window = now.0.saturating_sub(RETENTION_MS)..=now.0.saturating_sub(SETTLE_DELAY_MS);
+    for sample in samples.iter().filter(|sample| window.contains(&sample.at_unix_ms)) {
         let sum = sums.entry(sample.at_unix_ms).or_default();
         combine(sum, sample, u64::saturating_add);
         sum.active_logins = sum.active_logins.max(sample.active_logins);
@@ -76,38 +78,46 @@ pub fn sum(samples: Vec<TrafficSample>, now: UnixMs) -> Vec<TrafficSample> {
 
 /// Returns the cumulative counts since the node started.
 fn totals(metrics: &Metrics) -> TrafficSample {
-    let mut all = TrafficSample {
+    let mut total = TrafficSample {
         failures: metrics.operations.failures(),
-        active_logins: metrics.logins.newest().map(|counts| counts.values().map(|logins| logins.families).sum()),
+        active_logins: metrics
+            .logins
+            .newest()
+            .map(|counts| counts.values().map(|logins| logins.families).sum()),
         ..TrafficSample::default()
     };
-    for (durations, may_wait) in metrics.latencies.all().chain([(&metrics.redis.took, false)]) {
+    for (durations, may_wait) in
+        metrics.latencies.histograms().chain([(&metrics.redis.latencies, false)])
+    {
         let calls = durations.count();
-        let timed = durations.up_to().map(|(_, calls)| calls);
-        let calls_by_duration = if may_wait { Vec::new() } else { timed.chain([calls]).collect() };
+        let buckets = durations.cumulative_counts().map(|(_, calls)| calls);
+        let calls_by_duration =
+            if may_wait { Vec::new() } else { buckets.chain([calls]).collect() };
         let part = TrafficSample { calls, calls_by_duration, ..TrafficSample::default() };
-        combine(&mut all, &part, u64::saturating_add);
+        combine(&mut total, &part, u64::saturating_add);
     }
-    all
+    total
 }
 
-fn combine(into: &mut TrafficSample, other: &TrafficSample, with: fn(u64, u64) -> u64) {
-    into.calls = with(into.calls, other.calls);
-    into.failures = with(into.failures, other.failures);
+fn combine(into: &mut TrafficSample, other: &TrafficSample, operator: fn(u64, u64) -> u64) {
+    into.calls = operator(into.calls, other.calls);
+    into.failures = operator(into.failures, other.failures);
     let cells = &mut into.calls_by_duration;
     cells.resize(cells.len().max(other.calls_by_duration.len()), 0);
-    cells.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = with(*a, *b));
+    cells.iter_mut().zip(&other.calls_by_duration).for_each(|(a, b)| *a = operator(*a, *b));
 }
 
 /// Interpolates between two bounds, as Prometheus does. The last cell counts all calls.
-fn percentile(up_to: &[u64], share: f64) -> u32 {
-    let Some(all) = up_to.last().filter(|all| **all > 0) else { return 0 };
-    let wanted = *all as f64 * share;
+fn percentile(cumulative_counts: &[u64], quantile: f64) -> u32 {
+    let Some(total) = cumulative_counts.last().filter(|total| **total > 0) else { return 0 };
+    let rank = *total as f64 * quantile;
     let mut lower = (0.0, 0.0);
-    for ((bound, _), calls) in Durations::default().up_to().zip(up_to) {
+    for ((bound, _), calls) in
+        DurationHistogram::default().cumulative_counts().zip(cumulative_counts)
+    {
         let upper = (bound.as_micros() as f64, *calls as f64);
-        if upper.1 >= wanted {
-            let part = (wanted - lower.1) / (upper.1 - lower.1);
+        if upper.1 >= rank {
+            let part = (rank - lower.1) / (upper.1 - lower.1);
             return (lower.0 + (upper.0 - lower.0) * part).round() as u32;
         }
         lower = upper;

@@ -5,36 +5,36 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::list;
 use super::page::Page;
-use crate::resources::accounts::{Account, Holding, Resource};
+use crate::resources::accounts::{Account, Resource, UsageGuard};
 
 /// Watchers of revocations, over gRPC and HTTP.
 #[derive(Debug, Default)]
-pub struct Watching {
+pub struct WatchMetrics {
     open: Arc<Account>,
-    cut_off: AtomicU64,
+    disconnected: AtomicU64,
     reads: AtomicU64,
 }
 
-impl Watching {
+impl WatchMetrics {
     /// Counts a watcher until the returned guard is dropped.
-    pub fn open(&self) -> Holding {
-        self.open.take(Resource::Watches, 1)
+    pub fn open(&self) -> UsageGuard {
+        self.open.acquire(Resource::Watches, 1)
     }
 
     /// Counts a watcher that was disconnected because it was too slow.
-    pub fn cut_off(&self) {
-        self.cut_off.fetch_add(1, Ordering::Relaxed);
+    pub fn count_disconnect(&self) {
+        self.disconnected.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a read of feed rows.
-    pub(crate) fn read(&self) {
+    pub(crate) fn count_read(&self) {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn show(&self, page: &mut Page) {
-        let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        page.one(&list::WATCHERS, self.open.taken(Resource::Watches));
-        page.one(&list::WATCHERS_CUT_OFF, of(&self.cut_off));
-        page.one(&list::FEED_READS, of(&self.reads));
+    pub(super) fn render(&self, page: &mut Page) {
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        page.scalar(&list::WATCHERS, self.open.usage(Resource::Watches));
+        page.scalar(&list::WATCHERS_CUT_OFF, load(&self.disconnected));
+        page.scalar(&list::FEED_READS, load(&self.reads));
     }
 }

@@ -5,7 +5,7 @@ use jeton_wire::Violation;
 use serde_json::{Map, Value};
 
 /// The values that CAEP allows for some fields.
-const VALUES: [(&str, &[&str]); 7] = [
+const ALLOWED_VALUES: [(&str, &[&str]); 7] = [
     ("initiating_entity", &["admin", "user", "policy", "system"]),
     ("credential-change/change_type", &["create", "revoke", "update", "delete"]),
     ("assurance-level-change/change_direction", &["increase", "decrease"]),
@@ -19,16 +19,16 @@ const VALUES: [(&str, &[&str]); 7] = [
 /// the required fields are there.
 pub(crate) fn check(signal: &Signal) -> Result<(), Violation> {
     let details: Map<String, Value> = serde_json::from_str(&signal.details).unwrap_or_default();
-    for (field, allowed) in VALUES {
+    for (field, allowed) in ALLOWED_VALUES {
         let (event, name) = field.split_once('/').unwrap_or(("", field));
-        let is_meant = event.is_empty() || event == signal::word_of(&signal.event);
-        let Some(value) = details.get(name).filter(|_| is_meant) else { continue };
+        let applies = event.is_empty() || event == signal::short_name(&signal.event);
+        let Some(value) = details.get(name).filter(|_| applies) else { continue };
         if !value.as_str().is_some_and(|value| allowed.contains(&value)) {
             let problem = format!("has an invalid {name}: write one of {}", allowed.join(", "));
             return Err(Violation::new("details", problem));
         }
     }
-    let device = details.get("subject").and_then(|named| named.get("device"));
+    let device = details.get("subject").and_then(|subject| subject.get("device"));
     if device.is_some_and(|device| !device["format"].is_string()) {
         let problem =
             "has a subject.device without a format: write {\"format\":\"opaque\",\"id\":…}";

@@ -31,17 +31,19 @@ use jeton_wire::{Failure, check, reply};
 use tokio::time::{Instant, timeout_at};
 use tonic::codegen::http::Extensions;
 
-use crate::access::{self, CATCH_UP, Caller};
+use crate::access::{self, CATCH_UP_TIMEOUT, Caller};
 use crate::admission::{Action, Denial, Permit, Submission};
 use crate::calls::failures;
 use crate::calls::local_state::{catch_up, read_state};
 use crate::connections::limit;
 use crate::limits::LimitRefusal;
-use crate::operations::lock_waiters::{AcquireName, AcquireReplies, LockWaiters};
+use crate::operations::lock_waiters::{AcquireKey, AcquireReplySink, LockWaiters};
 use crate::operations::mac_keys::{MacCheck, MacKeys};
-use crate::operations::pending::{Followup, Pending};
+use crate::operations::pending::{Followup, PendingOperation};
 use crate::operations::reads::{PendingRead, Reader, local, relayed};
-use crate::operations::response_queue::{Gauge, Ready, Replied, ResponseQueue, Slot, result_of};
+use crate::operations::response_queue::{
+    OperationReply, QueueMetrics, ReadyBatch, ResponseQueue, Slot, operation_result,
+};
 use crate::operations::responses::{self, ResponseWriter, WriteResult};
 use crate::operations::{caep, minting, revocation_counts};
 use crate::services::Services;
@@ -82,153 +84,166 @@ impl Dispatcher {
 
     /// Returns a queue for the sender of a request that has arrived. Its operations count as
     /// outstanding on this node.
-    pub fn queue(&self, held_max: usize, request: &Extensions) -> Arc<ResponseQueue> {
+    pub fn queue(&self, capacity: usize, request: &Extensions) -> Arc<ResponseQueue> {
         let caller = access::caller(request);
         let unread = limit::unread(request);
         // A unary call's message may have arrived long after the call began.
-        caller.forget();
+        caller.invalidate_identity();
         let Services { admission, account, metrics, .. } = &*self.services;
-        let gauge = Gauge { node: Arc::clone(account), latencies: Arc::clone(&metrics.latencies) };
-        ResponseQueue::new(held_max, gauge, unread, admission.requester(&caller))
+        let gauge =
+            QueueMetrics { node: Arc::clone(account), latencies: Arc::clone(&metrics.latencies) };
+        ResponseQueue::new(capacity, gauge, unread, admission.requester(&caller))
     }
 
     /// Accepts the operations of one message, received at `received`.
-    pub fn take(
+    pub fn dispatch(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
         received: Instant,
-        caller: &Arc<ResponseQueue>,
+        queue: &Arc<ResponseQueue>,
     ) {
-        let mut doubtful = Vec::new();
-        if self.services.access.knows(caller.who()) {
-            self.take_all(operations, received, caller, |it, _| doubtful.push(it))
+        let mut deferred = Vec::new();
+        if self.services.access.can_identify_locally(queue.requesting_caller()) {
+            self.admit_all(operations, received, queue, |operation, _| deferred.push(operation))
         } else {
-            doubtful = operations
+            deferred = operations
         }
-        if !doubtful.is_empty() {
-            self.take_after_catch_up(doubtful, received, caller);
+        if !deferred.is_empty() {
+            self.dispatch_after_catch_up(deferred, received, queue);
         }
     }
 
     /// Dispatches operations after a read barrier, because a lagging node may wrongly refuse their
     /// caller or fail to identify it.
-    fn take_after_catch_up(
+    fn dispatch_after_catch_up(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
         received: Instant,
-        caller: &Arc<ResponseQueue>,
+        queue: &Arc<ResponseQueue>,
     ) {
         // The open slot keeps the caller's queue from ending while this waits.
-        let until = received + CATCH_UP;
+        let deadline = received + CATCH_UP_TIMEOUT;
         let kind = Kind::Validate;
-        let own = Arc::clone(caller);
-        let call = Call { tag: 0, kind, received, deadline: until, caller: own };
-        let slot = caller.open(call.pending(Arc::default(), Permit::of_node()));
+        let call_queue = Arc::clone(queue);
+        let call = Call { tag: 0, kind, received, deadline, queue: call_queue };
+        let slot = queue.open(call.pending(Arc::default(), Permit::internal()));
         let bytes = |operation| pipeline::operation_len(operation) + size_of::<v1::Operation>();
-        let held = caller.unread.hold(operations.iter().map(bytes).sum());
+        let memory_guard = queue.unread.hold(operations.iter().map(bytes).sum());
         let dispatcher = Arc::clone(self);
-        let caller = Arc::clone(caller);
+        let queue = Arc::clone(queue);
         tokio::spawn(async move {
             let access = &dispatcher.services.access;
-            let identified = access.identify(caller.who(), until).await;
-            let forbid = |operation: v1::Operation, failure| {
+            let identified = access.identify(queue.requesting_caller(), deadline).await;
+            let on_forbidden = |operation: v1::Operation, failure| {
                 let failure = identified.clone().err().unwrap_or(failure);
-                let failure = dispatcher.log_refusal(&operation, caller.who(), failure);
-                caller.answer(operation.tag, Err(failure));
+                let failure =
+                    dispatcher.log_refusal(&operation, queue.requesting_caller(), failure);
+                queue.respond(operation.tag, Err(failure));
             };
-            dispatcher.take_all(operations, received, &caller, forbid);
-            caller.withdraw(slot);
-            drop(held);
+            dispatcher.admit_all(operations, received, &queue, on_forbidden);
+            queue.withdraw(slot);
+            drop(memory_guard);
         });
     }
 
     /// Writes the refusal of a caller to the audit log.
-    fn log_refusal(&self, operation: &v1::Operation, who: &Caller, failure: Failure) -> Failure {
+    fn log_refusal(
+        &self,
+        operation: &v1::Operation,
+        requester: &Caller,
+        failure: Failure,
+    ) -> Failure {
         let Some(request) = &operation.request else { return failure };
         let tenant = check::tenant(operation::tenant(request)).ok();
-        let path = Kind::of(request).path();
-        let trace = Trace::parse(&operation.traceparent).or(who.trace);
-        self.services.access.refused_in(trace, path, who, tenant.as_ref(), failure)
+        let path = Kind::from_request(request).path();
+        let trace = Trace::parse(&operation.traceparent).or(requester.trace);
+        self.services.access.audit_refusal_in_trace(
+            trace,
+            path,
+            requester,
+            tenant.as_ref(),
+            failure,
+        )
     }
 
     /// Admits and starts operations, passing forbidden ones to `on_forbidden`. Validation comes
     /// later, so that callers without permission don't learn whether a request is valid.
-    fn take_all(
+    fn admit_all(
         self: &Arc<Self>,
         operations: Vec<v1::Operation>,
         received: Instant,
-        caller: &Arc<ResponseQueue>,
-        mut forbid: impl FnMut(v1::Operation, Failure),
+        queue: &Arc<ResponseQueue>,
+        mut on_forbidden: impl FnMut(v1::Operation, Failure),
     ) {
-        let mut asking = Vec::new();
+        let mut reads = Vec::new();
         let mut tenant = Arc::<str>::default();
         for operation in operations {
             let tag = operation.tag;
             // The operations of a message usually have the same tenant.
-            let named = operation.request.as_ref().map_or("", operation::tenant);
-            if *tenant != *named {
-                tenant = named.into();
+            let tenant_name = operation.request.as_ref().map_or("", operation::tenant);
+            if *tenant != *tenant_name {
+                tenant = tenant_name.into();
             }
             let admitted = match &operation.request {
                 Some(request) => {
-                    let action = Action::operation(request, caller.who());
-                    self.services.admission.admit(&caller.who, Some(named), action)
+                    let action = Action::operation(request, queue.requesting_caller());
+                    self.services.admission.admit(&queue.requester, Some(tenant_name), action)
                 }
                 // An empty request fails validation below, for all callers.
-                None => Ok(Permit::of_node()),
+                None => Ok(Permit::internal()),
             };
-            let taken = match admitted.map_err(|denial| *denial) {
+            let dispatched = match admitted.map_err(|denial| *denial) {
                 Ok(permit) => {
-                    self.take_one(operation, &tenant, permit, received, caller, &mut asking)
+                    self.dispatch_one(operation, &tenant, permit, received, queue, &mut reads)
                 }
                 Err(Denial::Unavailable(failure)) => Err(failure),
-                Err(Denial::Limited(failure, until)) => {
-                    caller.hold_off(tag, LimitRefusal { failure, until });
+                Err(Denial::Limited(failure, respond_at)) => {
+                    queue.refuse_after_delay(tag, LimitRefusal { failure, respond_at });
                     continue;
                 }
                 Err(Denial::Forbidden(failure)) => {
-                    forbid(operation, failure);
+                    on_forbidden(operation, failure);
                     continue;
                 }
             };
-            if let Err(failure) = taken {
+            if let Err(failure) = dispatched {
                 self.services.metrics.over_limit.count_failure(&tenant, &failure);
-                caller.answer(tag, Err(failure));
+                queue.respond(tag, Err(failure));
             }
         }
-        if !asking.is_empty() {
+        if !reads.is_empty() {
             let reader = Arc::clone(&self.reader);
-            let caller = Arc::clone(caller);
-            run(async move { reader.answer(asking, &caller).await });
+            let queue = Arc::clone(queue);
+            poll_or_spawn(async move { reader.serve(reads, &queue).await });
         }
     }
 
-    fn take_one(
+    fn dispatch_one(
         self: &Arc<Self>,
         operation: v1::Operation,
         tenant: &Arc<str>,
         permit: Permit,
         received: Instant,
-        caller: &Arc<ResponseQueue>,
-        asking: &mut Vec<PendingRead>,
+        queue: &Arc<ResponseQueue>,
+        reads: &mut Vec<PendingRead>,
     ) -> Result<(), Failure> {
         let v1::Operation { tag, deadline_ms, traceparent, request } = operation;
         let deadline = received + decode::deadline(deadline_ms)?;
         let mut request = check::required("request", request)?;
         let minted = minting::mint(&self.keys, &mut request)?;
-        let kind = Kind::of(&request);
+        let kind = Kind::from_request(&request);
         permit.describe_operation(&request, &traceparent);
-        let call = Call { tag, kind, received, deadline, caller: Arc::clone(caller) };
-        let pending = Pending { minted, ..call.pending(Arc::clone(tenant), permit) };
+        let call = Call { tag, kind, received, deadline, queue: Arc::clone(queue) };
+        let pending = PendingOperation { minted, ..call.pending(Arc::clone(tenant), permit) };
         let relayed =
-            self.services.node.lags().then(|| relayed::handed_on(request.clone(), deadline));
+            self.services.node.lags().then(|| relayed::encode_request(request.clone(), deadline));
         let may_be_check = local::may_be_check(&request);
         match operation::decode(Some(request))? {
             CheckedRequest::Read(read) => {
-                let slot = caller.open(pending);
-                let fresh = read.consistency == decode::Consistency::Linearizable;
-                let relayed = relayed.filter(|_| fresh);
-                asking.push(PendingRead { read, relayed, may_be_check, kind, slot, deadline });
+                let slot = queue.open(pending);
+                let is_linearizable = read.consistency == decode::Consistency::Linearizable;
+                let relayed = relayed.filter(|_| is_linearizable);
+                reads.push(PendingRead { read, relayed, may_be_check, kind, slot, deadline });
             }
             CheckedRequest::Write(mut write) => {
                 // Client libraries always send these times, also while the cluster is upgraded.
@@ -248,19 +263,24 @@ impl Dispatcher {
     }
 
     /// Verifies the tokens, if there are any, and submits the command to the node.
-    fn write(self: &Arc<Self>, write: Write, pending: Pending, call: Call) -> Result<(), Failure> {
+    fn write(
+        self: &Arc<Self>,
+        write: Write,
+        pending: PendingOperation,
+        call: Call,
+    ) -> Result<(), Failure> {
         let Some(tenant) = &write.command.tenant else {
-            return Err(reply::bug("a mutation names no tenant"));
+            return Err(reply::internal_error("a mutation names no tenant"));
         };
-        let verdict = self.verify_macs(&write, tenant)?;
-        if verdict == MacCheck::Forged {
-            call.caller.answer(call.tag, self.refuse(call.kind, Refusal::NotFound));
+        let mac_check = self.verify_macs(&write, tenant)?;
+        if mac_check == MacCheck::Forged {
+            call.queue.respond(call.tag, self.refuse(call.kind, Refusal::NotFound));
             return Ok(());
         }
-        let needs = Followup::of(&write.command, tenant, call.received);
+        let followup = Followup::new(&write.command, tenant, call.received);
         let permit = pending.permit.clone();
-        let slot = call.caller.open(Pending { needs, ..pending });
-        if verdict == MacCheck::Genuine {
+        let slot = call.queue.open(PendingOperation { followup, ..pending });
+        if mac_check == MacCheck::Genuine {
             self.submit(&permit, write.command, slot, call);
             return Ok(());
         }
@@ -270,7 +290,7 @@ impl Dispatcher {
         let tenant = tenant.clone();
         tokio::spawn(async move {
             let caught_up = catch_up(&this.services.node, call.deadline).await;
-            match caught_up.and_then(|_| this.refusal_of(&write, &tenant)) {
+            match caught_up.and_then(|_| this.refusal_after_catch_up(&write, &tenant)) {
                 Ok(None) => this.submit(&permit, write.command, slot, call),
                 Ok(Some(refusal)) => {
                     let mut response = this.refuse(call.kind, refusal);
@@ -279,12 +299,12 @@ impl Dispatcher {
                         let checks = this.services.node.local_checks();
                         let waited = checks.wait_for_end(Position(revoked.position));
                         if timeout_at(call.deadline, waited).await.is_err() {
-                            response = Err(failures::overdue());
+                            response = Err(failures::timed_out());
                         }
                     }
-                    call.caller.complete(slot, response);
+                    call.queue.complete(slot, response);
                 }
-                Err(failure) => call.caller.complete(slot, Err(failure)),
+                Err(failure) => call.queue.complete(slot, Err(failure)),
             }
         });
         Ok(())
@@ -305,25 +325,29 @@ impl Dispatcher {
     }
 
     fn submit(&self, permit: &Permit, command: Command, slot: Slot, call: Call) {
-        let Call { received, deadline, caller, .. } = call;
-        let sink: Arc<dyn ReplySink> = match AcquireName::of(&command) {
-            None => caller,
+        let Call { received: received_at, deadline, queue, .. } = call;
+        let sink: Arc<dyn ReplySink> = match AcquireKey::from_command(&command) {
+            None => queue,
             Some(name) => {
                 let waiters = Arc::clone(&self.lock_waiters);
-                Arc::new(AcquireReplies { name, deadline, caller, waiters })
+                Arc::new(AcquireReplySink { name, deadline, caller: queue, waiters })
             }
         };
-        let submission = Submission { command, received, deadline, tag: slot.0, sink };
+        let submission = Submission { command, received_at, deadline, tag: slot.0, sink };
         permit.submit(&self.services.node, submission);
     }
 
     /// Verifies a write's tokens again after a read barrier, and returns the refusal, if any.
-    fn refusal_of(&self, write: &Write, tenant: &TenantId) -> Result<Option<Refusal>, Failure> {
+    fn refusal_after_catch_up(
+        &self,
+        write: &Write,
+        tenant: &TenantId,
+    ) -> Result<Option<Refusal>, Failure> {
         Ok(match self.verify_macs(write, tenant)? {
             MacCheck::Genuine => None,
             MacCheck::Forged => Some(Refusal::NotFound),
             MacCheck::Unknown if self.may_be_imported(write, tenant)? => None,
-            MacCheck::Unknown => Some(self.keys.why_unknown(tenant)?),
+            MacCheck::Unknown => Some(self.keys.unknown_token_refusal(tenant)?),
         })
     }
 
@@ -334,7 +358,7 @@ impl Dispatcher {
         else {
             return Ok(false);
         };
-        read_state(&self.services.node, |rows, _| read::is_moving_in(rows, tenant))
+        read_state(&self.services.node, |rows, _| read::is_importing(rows, tenant))
     }
 
     /// Builds a refusal without a log entry, at this node's last applied position. Revoking a token
@@ -350,10 +374,14 @@ impl Dispatcher {
     }
 
     /// Converts a queue's completed and expired operations into results.
-    pub fn results(&self, ready: Ready, caller: &Arc<ResponseQueue>) -> Vec<v1::OperationResult> {
+    pub fn results(
+        &self,
+        ready: ReadyBatch,
+        queue: &Arc<ResponseQueue>,
+    ) -> Vec<v1::OperationResult> {
         let applied =
-            |(pending, reply): &Replied| Some((pending.tag, reply.as_ref().ok()?.position));
-        caller.traced.applied(ready.replies.iter().filter_map(applied));
+            |(pending, reply): &OperationReply| Some((pending.tag, reply.as_ref().ok()?.position));
+        queue.traced.record_positions(ready.replies.iter().filter_map(applied));
         let mut results = ready.done;
         results.reserve(ready.replies.len() + ready.overdue.len());
         // If the leader is lost, all outstanding operations fail at once. The new leader is then
@@ -362,24 +390,24 @@ impl Dispatcher {
         for (pending, replied) in ready.replies {
             let tag = pending.tag;
             let response = match replied {
-                Ok(reply) => self.respond(pending, reply, caller),
+                Ok(reply) => self.respond(pending, reply, queue),
                 Err(error) => {
                     let leader =
-                        leader.get_or_insert_with(|| failures::leader(&self.services.node));
-                    let failure = failures::of_proposal(&error, leader.clone());
+                        leader.get_or_insert_with(|| failures::leader_address(&self.services.node));
+                    let failure = failures::from_propose_error(&error, leader.clone());
                     self.services.metrics.over_limit.count_failure(&pending.tenant, &failure);
                     Some(Err(failure))
                 }
             };
-            results.extend(response.map(|response| result_of(tag, response)));
+            results.extend(response.map(|response| operation_result(tag, response)));
         }
         for pending in ready.overdue {
-            results.push(result_of(pending.tag, Err(failures::overdue())));
+            results.push(operation_result(pending.tag, Err(failures::timed_out())));
         }
         self.services.metrics.operations.count(&results);
-        for call in caller.traced.end(&results) {
-            let took = call.ended.duration_since(call.received);
-            context::note(call.trace, call.kind, took, call.failure.as_ref());
+        for call in queue.traced.end(&results) {
+            let latency = call.ended.duration_since(call.received);
+            context::log_if_slow_or_failed(call.trace, call.kind, latency, call.failure.as_ref());
             if let Some(spans) = &self.spans {
                 spans.add(call);
             }
@@ -391,19 +419,19 @@ impl Dispatcher {
     /// then passes through the queue again.
     fn respond(
         &self,
-        pending: Pending,
+        pending: PendingOperation,
         reply: Reply,
-        caller: &Arc<ResponseQueue>,
+        queue: &Arc<ResponseQueue>,
     ) -> Option<Result<Response, Failure>> {
-        responses::audit(&pending, &reply);
+        responses::log_security_events(&pending, &reply);
         self.services.metrics.over_limit.count_outcome(&pending.tenant, &reply.outcome);
-        let reply = revocation_counts::settle(&self.services, &pending, reply, caller)?;
+        let reply = revocation_counts::count_or_retry(&self.services, &pending, reply, queue)?;
         match self.responses.write(&pending, reply) {
             Ok(WriteResult::Response(response)) => Some(Ok(response)),
             Ok(WriteResult::KeyUnknown(reply)) => {
                 let responses = self.responses.clone();
-                caller.complete_later(pending.clone(), async move {
-                    responses.write_later(&pending, reply).await
+                queue.complete_later(pending.clone(), async move {
+                    responses.write_after_catch_up(&pending, reply).await
                 });
                 None
             }
@@ -414,7 +442,7 @@ impl Dispatcher {
 
 /// Polls the work once here, and spawns a task only if it has to wait. Starting a task may wake
 /// another thread.
-fn run(work: impl Future<Output = ()> + Send + 'static) {
+fn poll_or_spawn(work: impl Future<Output = ()> + Send + 'static) {
     let mut work = Box::pin(work);
     if work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
         tokio::spawn(work);
@@ -428,14 +456,14 @@ struct Call {
     kind: Kind,
     received: Instant,
     deadline: Instant,
-    caller: Arc<ResponseQueue>,
+    queue: Arc<ResponseQueue>,
 }
 
 impl Call {
-    fn pending(&self, tenant: Arc<str>, permit: Permit) -> Pending {
+    fn pending(&self, tenant: Arc<str>, permit: Permit) -> PendingOperation {
         let Self { tag, kind, received, deadline, .. } = *self;
-        let needs = Followup::Nothing;
+        let followup = Followup::Nothing;
         let minted = None;
-        Pending { tag, kind, tenant, received, deadline, needs, minted, permit }
+        PendingOperation { tag, kind, tenant, received, deadline, followup, minted, permit }
     }
 }

@@ -38,7 +38,7 @@ impl EventSink for EventFanout {
 
     fn login(&self, tenant: &TenantId, subject: &SubjectId, event: LoginEvent) {
         if let Some(history) = &self.history {
-            history.note(tenant, subject, event);
+            history.record(tenant, subject, event);
         }
     }
 
@@ -56,14 +56,14 @@ impl EventSink for EventFanout {
         }
     }
 
-    fn jumped(&self) {
+    fn snapshot_installed(&self) {
         if let Some(subscribers) = self.subscribers.get() {
-            subscribers.jumped();
+            subscribers.snapshot_installed();
         }
         self.feeds.wake_all();
-        self.lock_waiters.look_at_all();
+        self.lock_waiters.recheck_all();
         if let Some(history) = &self.history {
-            history.void();
+            history.invalidate();
         }
     }
 }

@@ -34,29 +34,29 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::admission::Permit;
-use crate::calls::failures::{self, unreadable};
+use crate::calls::failures::{self, state_unreadable};
 use crate::operations::response_queue::{ResponseQueue, Slot};
 
 /// Interval between scans for disconnected callers and expired deadlines.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const SCAN_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a lost caller has to retry at another node before its queue entry is withdrawn.
-const LINGER: Duration = Duration::from_secs(2);
+const WITHDRAW_DELAY: Duration = Duration::from_secs(2);
 /// A node that has not been ready for this time sends its waiting callers to another one.
-const UNREADY_MAX: Duration = Duration::from_secs(2);
+const UNREADY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the command that withdraws a queue entry.
-const WITHDRAW_DEADLINE: Duration = Duration::from_secs(30);
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Identifies an `Acquire`.
 #[derive(Clone)]
-pub(crate) struct AcquireName {
+pub(crate) struct AcquireKey {
     pub(crate) tenant: TenantId,
     pub(crate) lock: LockName,
     pub(crate) request: RequestId,
 }
 
-impl AcquireName {
+impl AcquireKey {
     /// Returns the command's key, or `None` if it is not an `Acquire`.
-    pub(crate) fn of(command: &Command) -> Option<Self> {
+    pub(crate) fn from_command(command: &Command) -> Option<Self> {
         let Operation::Acquire(acquire) = &command.operation else { return None };
         let tenant = command.tenant.clone()?;
         let lock = acquire.lock.clone();
@@ -66,19 +66,22 @@ impl AcquireName {
 
 /// Receives the reply to an `Acquire`, and forwards a final reply to the caller. If the caller was
 /// queued, its slot stays open until the lock is granted or refused.
-pub(crate) struct AcquireReplies {
-    pub(crate) name: AcquireName,
+pub(crate) struct AcquireReplySink {
+    pub(crate) name: AcquireKey,
     pub(crate) deadline: Instant,
     pub(crate) caller: Arc<ResponseQueue>,
     pub(crate) waiters: Arc<LockWaiters>,
 }
 
-impl ReplySink for AcquireReplies {
+impl ReplySink for AcquireReplySink {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         match result {
-            Ok(Reply { position, outcome: Ok(Done::Queued { asked }), .. }) => {
-                let by = WaitingCaller::new(&self.caller, Slot(tag), self.deadline);
-                self.waiters.enter(position, Waiting { name: self.name.clone(), asked, by });
+            Ok(Reply { position, outcome: Ok(Done::Queued { asked: requested_at }), .. }) => {
+                let caller = WaitingCaller::new(&self.caller, Slot(tag), self.deadline);
+                self.waiters.add_lock_waiter(
+                    position,
+                    LockWaiter { name: self.name.clone(), requested_at, caller },
+                );
             }
             result => self.caller.reply(tag, result),
         }
@@ -93,12 +96,12 @@ impl ReplySink for AcquireReplies {
 pub(crate) struct WaitingCaller {
     queue: Weak<ResponseQueue>,
     slot: Slot,
-    until: Instant,
+    deadline: Instant,
 }
 
 impl WaitingCaller {
-    pub(crate) fn new(queue: &Arc<ResponseQueue>, slot: Slot, until: Instant) -> Self {
-        Self { queue: Arc::downgrade(queue), slot, until }
+    pub(crate) fn new(queue: &Arc<ResponseQueue>, slot: Slot, deadline: Instant) -> Self {
+        Self { queue: Arc::downgrade(queue), slot, deadline }
     }
 
     /// Returns the caller's response queue, unless the caller has disconnected.
@@ -106,7 +109,7 @@ impl WaitingCaller {
         self.queue.upgrade().filter(|queue| !queue.is_abandoned())
     }
 
-    fn answer(&self, result: Result<Response, Failure>) {
+    fn respond(&self, result: Result<Response, Failure>) {
         if let Some(queue) = self.queue.upgrade() {
             queue.complete(self.slot, result);
         }
@@ -114,41 +117,41 @@ impl WaitingCaller {
 }
 
 /// A caller that waits for a lock.
-struct Waiting {
-    name: AcquireName,
+struct LockWaiter {
+    name: AcquireKey,
     /// The position of the request that the caller sent through this node.
-    asked: Position,
-    by: WaitingCaller,
+    requested_at: Position,
+    caller: WaitingCaller,
 }
 
 /// A caller that waits for the result of a flight.
-pub(crate) struct Awaiting {
+pub(crate) struct FlightWaiter {
     pub(crate) tenant: TenantId,
-    pub(crate) asked: FlightQuery,
-    pub(crate) by: WaitingCaller,
+    pub(crate) query: FlightQuery,
+    pub(crate) caller: WaitingCaller,
 }
 
 #[derive(Default)]
 struct Inner {
-    acquires: HashMap<Position, Vec<Waiting>>,
-    flights: HashMap<(TenantId, LockName), Vec<Awaiting>>,
+    acquires: HashMap<Position, Vec<LockWaiter>>,
+    flights: HashMap<(TenantId, LockName), Vec<FlightWaiter>>,
     /// Queue entries whose notice may have arrived before they were registered here.
-    fresh: Vec<Position>,
+    unchecked: Vec<Position>,
     changed: HashSet<(TenantId, LockName)>,
-    jumped: bool,
-    lingering: Vec<(Instant, TenantId, Withdraw)>,
+    state_replaced: bool,
+    pending_withdrawals: Vec<(Instant, TenantId, Withdraw)>,
     closed: bool,
 }
 
 impl Inner {
     fn is_empty(&self) -> bool {
-        self.acquires.is_empty() && self.flights.is_empty() && self.lingering.is_empty()
+        self.acquires.is_empty() && self.flights.is_empty() && self.pending_withdrawals.is_empty()
     }
 
-    fn linger(&mut self, waiting: Waiting) {
-        let AcquireName { tenant, lock, request } = waiting.name;
-        let withdraw = Withdraw { lock, acquire: request, asked: Some(waiting.asked) };
-        self.lingering.push((Instant::now() + LINGER, tenant, withdraw));
+    fn schedule_withdrawal(&mut self, waiting: LockWaiter) {
+        let AcquireKey { tenant, lock, request } = waiting.name;
+        let withdraw = Withdraw { lock, acquire: request, asked: Some(waiting.requested_at) };
+        self.pending_withdrawals.push((Instant::now() + WITHDRAW_DELAY, tenant, withdraw));
     }
 }
 
@@ -156,40 +159,40 @@ impl Inner {
 #[derive(Default)]
 pub struct LockWaiters {
     inner: Mutex<Inner>,
-    more: Notify,
+    wakeup: Notify,
 }
 
 impl LockWaiters {
     /// Locks the state to add a caller. During shutdown, fails the caller instead and returns
     /// `None`.
-    fn room_for(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, Inner>> {
+    fn lock_unless_closed(&self, caller: &WaitingCaller) -> Option<MutexGuard<'_, Inner>> {
         let inner = self.inner.lock();
         if !inner.closed {
             return Some(inner);
         }
         drop(inner);
-        caller.answer(Err(failures::shutting_down()));
+        caller.respond(Err(failures::shutting_down()));
         None
     }
 
     /// Registers a caller that was queued at `queued_at`. Its slot stays open until the lock is
     /// granted or refused.
-    fn enter(&self, place: Position, waiting: Waiting) {
-        let Some(mut inner) = self.room_for(&waiting.by) else { return };
-        inner.fresh.push(place);
-        inner.acquires.entry(place).or_default().push(waiting);
+    fn add_lock_waiter(&self, queued_at: Position, waiting: LockWaiter) {
+        let Some(mut inner) = self.lock_unless_closed(&waiting.caller) else { return };
+        inner.unchecked.push(queued_at);
+        inner.acquires.entry(queued_at).or_default().push(waiting);
         drop(inner);
-        self.more.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Adds a caller that waits for a result, and checks for the result once more.
-    pub(crate) fn enter_flight(&self, awaiting: Awaiting) {
-        let key = (awaiting.tenant.clone(), awaiting.asked.lock.clone());
-        let Some(mut inner) = self.room_for(&awaiting.by) else { return };
+    pub(crate) fn add_flight_waiter(&self, awaiting: FlightWaiter) {
+        let key = (awaiting.tenant.clone(), awaiting.query.lock.clone());
+        let Some(mut inner) = self.lock_unless_closed(&awaiting.caller) else { return };
         inner.changed.insert(key.clone());
         inner.flights.entry(key).or_default().push(awaiting);
         drop(inner);
-        self.more.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Handles a notice from the state machine about a lock.
@@ -202,26 +205,26 @@ impl LockWaiters {
                 if inner.flights.contains_key(&key) {
                     inner.changed.insert(key);
                     drop(inner);
-                    self.more.notify_one();
+                    self.wakeup.notify_one();
                 }
             }
         }
     }
 
     /// Checks all callers: the state was replaced as a whole, so anything may have changed.
-    pub(crate) fn look_at_all(&self) {
-        self.inner.lock().jumped = true;
-        self.more.notify_one();
+    pub(crate) fn recheck_all(&self) {
+        self.inner.lock().state_replaced = true;
+        self.wakeup.notify_one();
     }
 
     /// Sends the reply to all callers that wait on this queue entry.
-    fn settle(&self, place: Position, reply: &Reply) {
+    fn settle(&self, queued_at: Position, reply: &Reply) {
         let mut inner = self.inner.lock();
-        for waiting in inner.acquires.remove(&place).unwrap_or_default() {
-            match waiting.by.queue() {
-                Some(queue) => queue.reply(waiting.by.slot.0, Ok(reply.clone())),
+        for waiting in inner.acquires.remove(&queued_at).unwrap_or_default() {
+            match waiting.caller.queue() {
+                Some(queue) => queue.reply(waiting.caller.slot.0, Ok(reply.clone())),
                 // The lock was granted to a caller that has gone.
-                None if reply.outcome.is_ok() => inner.linger(waiting),
+                None if reply.outcome.is_ok() => inner.schedule_withdrawal(waiting),
                 None => {}
             }
         }
@@ -232,108 +235,121 @@ impl LockWaiters {
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        let gone = (std::mem::take(&mut inner.acquires), std::mem::take(&mut inner.flights));
+        let drained = (std::mem::take(&mut inner.acquires), std::mem::take(&mut inner.flights));
         drop(inner);
-        let acquires = gone.0.into_values().flatten().map(|waiting| waiting.by);
-        let flights = gone.1.into_values().flatten().map(|awaiting| awaiting.by);
-        acquires.chain(flights).for_each(|by| by.answer(Err(failures::shutting_down())));
+        let acquires = drained.0.into_values().flatten().map(|waiting| waiting.caller);
+        let flights = drained.1.into_values().flatten().map(|awaiting| awaiting.caller);
+        acquires.chain(flights).for_each(|caller| caller.respond(Err(failures::shutting_down())));
     }
 
     /// Sends waiting callers to another node, since this one gets no notices.
-    fn send_elsewhere(&self) {
+    fn redirect_waiters(&self) {
         let mut inner = self.inner.lock();
-        let gone: Vec<Waiting> = inner.acquires.drain().flat_map(|(_, waiting)| waiting).collect();
-        for waiting in gone {
-            if let Some(queue) = waiting.by.queue() {
+        let drained: Vec<LockWaiter> =
+            inner.acquires.drain().flat_map(|(_, waiting)| waiting).collect();
+        for waiting in drained {
+            if let Some(queue) = waiting.caller.queue() {
                 let why = "this node has lost contact with the cluster";
-                queue.reply(waiting.by.slot.0, Err(ProposeError::Unknown { why }));
+                queue.reply(waiting.caller.slot.0, Err(ProposeError::Unknown { why }));
             }
-            inner.linger(waiting);
+            inner.schedule_withdrawal(waiting);
         }
     }
 
     /// Removes disconnected and timed-out callers, and withdraws the queue entries whose delay has
     /// passed.
-    fn look_through(&self, node: &Node) {
+    fn expire_waiters(&self, node: &Node) {
         let now = Instant::now();
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
-        let is_lost = |it: &mut Waiting| it.by.until <= now || it.by.queue().is_none();
-        let lost: Vec<_> =
-            inner.acquires.values_mut().flat_map(|all| all.extract_if(.., is_lost)).collect();
+        let is_lost = |waiter: &mut LockWaiter| {
+            waiter.caller.deadline <= now || waiter.caller.queue().is_none()
+        };
+        let lost: Vec<_> = inner
+            .acquires
+            .values_mut()
+            .flat_map(|waiters| waiters.extract_if(.., is_lost))
+            .collect();
         inner.acquires.retain(|_, waiting| !waiting.is_empty());
         for waiting in lost {
-            waiting.by.answer(Err(failures::overdue()));
-            inner.linger(waiting);
+            waiting.caller.respond(Err(failures::timed_out()));
+            inner.schedule_withdrawal(waiting);
         }
         for awaiting in inner.flights.values_mut() {
-            awaiting.retain(|awaiting| awaiting.by.queue().is_some());
+            awaiting.retain(|awaiting| awaiting.caller.queue().is_some());
         }
         inner.flights.retain(|_, awaiting| !awaiting.is_empty());
-        for (_, tenant, withdraw) in inner.lingering.extract_if(.., |(until, ..)| *until <= now) {
+        for (_, tenant, withdraw) in
+            inner.pending_withdrawals.extract_if(.., |(deadline, ..)| *deadline <= now)
+        {
             let operation = Operation::Withdraw(withdraw);
             let command = Command { tenant: Some(tenant), request: None, operation };
-            Permit::of_node().submit_and_forget(node, command, now + WITHDRAW_DEADLINE);
+            Permit::internal().submit_and_forget(node, command, now + WITHDRAW_TIMEOUT);
         }
     }
 
     /// Checks queue entries that may have been settled before they were registered here.
-    fn look_at_places(&self, node: &Node, places: Vec<Position>) {
-        for place in places {
-            let name = self.inner.lock().acquires.get(&place).map(|w| w[0].name.clone());
+    fn check_acquires(&self, node: &Node, queue_positions: Vec<Position>) {
+        for queued_at in queue_positions {
+            let name =
+                self.inner.lock().acquires.get(&queued_at).map(|waiters| waiters[0].name.clone());
             let Some(name) = name else { continue };
-            let AcquireName { tenant, lock, request } = &name;
-            let seen =
-                node.view(|view, meta| read::settled(view, meta, tenant, lock, *request, place));
-            match seen {
-                Ok(Some(reply)) => self.settle(place, &reply),
+            let AcquireKey { tenant, lock, request } = &name;
+            let result = node.view(|view, meta| {
+                read::acquire_result(view, meta, tenant, lock, *request, queued_at)
+            });
+            match result {
+                Ok(Some(reply)) => self.settle(queued_at, &reply),
                 Ok(None) => {}
                 // Only log the error. The caller waits until its deadline.
-                Err(error) => drop(unreadable(&error)),
+                Err(error) => drop(state_unreadable(&error)),
             }
         }
     }
 
     /// Checks whether these flights have results, and answers their callers.
-    fn look_at_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
+    fn check_flights(&self, node: &Node, keys: impl IntoIterator<Item = (TenantId, LockName)>) {
         let now = Instant::now();
         for key in keys {
             let awaiting = self.inner.lock().flights.remove(&key).unwrap_or_default();
-            let mut left = Vec::new();
-            for awaiting in awaiting.into_iter().filter(|it| it.by.queue().is_some()) {
-                let lock = &awaiting.asked.lock;
-                let after = awaiting.asked.after;
+            let mut still_waiting = Vec::new();
+            for awaiting in awaiting.into_iter().filter(|waiter| waiter.caller.queue().is_some()) {
+                let lock = &awaiting.query.lock;
+                let after = awaiting.query.after;
                 let mut position = Position::default();
-                let seen = node.ask(|view, meta| {
+                let result = node.query(|view, meta| {
                     position = meta.position;
                     read::flight(view, meta, &awaiting.tenant, lock, after)
                 });
                 let read = mark(position, None);
-                match seen {
-                    Ok(Ok(Flight::Flying(_))) if awaiting.by.until > now => left.push(awaiting),
-                    Ok(Ok(flight)) => {
-                        awaiting.by.answer(Ok(Response::Await(r#await::reply(read, flight))))
+                match result {
+                    Ok(Ok(Flight::Flying(_))) if awaiting.caller.deadline > now => {
+                        still_waiting.push(awaiting)
                     }
+                    Ok(Ok(flight)) => awaiting
+                        .caller
+                        .respond(Ok(Response::Await(r#await::encode_response(read, flight)))),
                     Ok(Err(refusal)) => {
-                        awaiting.by.answer(operation::refuse(Kind::Await, read, refusal))
+                        awaiting.caller.respond(operation::refuse(Kind::Await, read, refusal))
                     }
-                    Err(error) => awaiting.by.answer(Err(unreadable(&error))),
+                    Err(error) => awaiting.caller.respond(Err(state_unreadable(&error))),
                 }
             }
-            if !left.is_empty() {
-                self.inner.lock().flights.entry(key).or_default().extend(left);
+            if !still_waiting.is_empty() {
+                self.inner.lock().flights.entry(key).or_default().extend(still_waiting);
             }
         }
     }
 
     /// Returns when the task must run next even without a notice, or `None` if it is idle.
-    fn next_look(&self, tick: Instant) -> Option<Instant> {
+    fn next_wakeup(&self, tick: Instant) -> Option<Instant> {
         let inner = self.inner.lock();
         if inner.is_empty() {
             return None;
         }
-        let until = inner.flights.values().flatten().map(|awaiting| awaiting.by.until).min();
-        Some(until.map_or(tick, |until| until.min(tick)))
+        let deadline =
+            inner.flights.values().flatten().map(|awaiting| awaiting.caller.deadline).min();
+        Some(deadline.map_or(tick, |deadline| deadline.min(tick)))
     }
 
     /// Serves this node's waiting callers until the server ends.
@@ -341,39 +357,40 @@ impl LockWaiters {
         let mut tick = Instant::now();
         let mut ready_at = Instant::now();
         loop {
-            let next = self.next_look(tick);
+            let next = self.next_wakeup(tick);
             tokio::select! {
                 biased;
-                () = self.more.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = tokio::time::sleep_until(next.unwrap_or(tick)), if next.is_some() => {}
             }
             let now = Instant::now();
-            let (fresh, changed) = {
+            let (unchecked, changed) = {
                 let mut inner = self.inner.lock();
-                let all = std::mem::take(&mut inner.jumped);
-                let mut fresh = std::mem::take(&mut inner.fresh);
+                let check_all = std::mem::take(&mut inner.state_replaced);
+                let mut unchecked = std::mem::take(&mut inner.unchecked);
                 let mut changed = std::mem::take(&mut inner.changed);
-                let over =
-                    inner.flights.iter().filter(|(_, waiters)| waiters.iter().any(|waiter| waiter.by.until <= now));
-                changed.extend(over.map(|(key, _)| key.clone()));
-                if all {
-                    fresh = inner.acquires.keys().copied().collect();
+                let timed_out = inner.flights.iter().filter(|(_, waiters)| {
+                    waiters.iter().any(|waiter| waiter.caller.deadline <= now)
+                });
+                changed.extend(timed_out.map(|(key, _)| key.clone()));
+                if check_all {
+                    unchecked = inner.acquires.keys().copied().collect();
                     changed.extend(inner.flights.keys().cloned());
                 }
-                (fresh, changed)
+                (unchecked, changed)
             };
-            self.look_at_places(&node, fresh);
-            self.look_at_flights(&node, changed);
+            self.check_acquires(&node, unchecked);
+            self.check_flights(&node, changed);
             if now < tick {
                 continue;
             }
-            tick = now + LOOK_EVERY;
-            self.look_through(&node);
+            tick = now + SCAN_INTERVAL;
+            self.expire_waiters(&node);
             // While nobody waited, nothing checked whether the node was ready.
             if node.status().ready() || next.is_none() {
                 ready_at = now;
-            } else if now.saturating_duration_since(ready_at) >= UNREADY_MAX {
-                self.send_elsewhere();
+            } else if now.saturating_duration_since(ready_at) >= UNREADY_TIMEOUT {
+                self.redirect_waiters();
             }
         }
     }

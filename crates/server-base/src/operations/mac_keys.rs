@@ -52,16 +52,17 @@ impl MacKeys {
             (Presented::Native(token), Some(mac)) => (token, mac),
             (Presented::Native(_), None) => return Ok(MacCheck::Forged),
             (Presented::Opaque(digest), _) => {
-                let known =
-                    read_state(&self.node, |rows, _| read::may_know(rows, tenant, *digest))?;
+                let known = read_state(&self.node, |rows, _| {
+                    read::may_contain_digest(rows, tenant, *digest)
+                })?;
                 return Ok(if known { MacCheck::Genuine } else { MacCheck::Unknown });
             }
         };
-        let own =
+        let compute_mac =
             |keys: &TenantKeys| keys.mac(token.kid, token.family, token.generation, token.digest);
-        let own = self.with(tenant, own)?;
-        Ok(match own {
-            Some(own) if own == *mac => MacCheck::Genuine,
+        let expected = self.with_keys(tenant, compute_mac)?;
+        Ok(match expected {
+            Some(expected) if expected == *mac => MacCheck::Genuine,
             Some(_) => MacCheck::Forged,
             None => MacCheck::Unknown,
         })
@@ -76,7 +77,7 @@ impl MacKeys {
         kid: Kid,
         token: &Rotated,
     ) -> Result<Option<Mac>, Failure> {
-        self.with(tenant, |keys| keys.mac(kid, token.family, token.generation, digest))
+        self.with_keys(tenant, |keys| keys.mac(kid, token.family, token.generation, digest))
     }
 
     /// Returns the secret from which nodes derive the families that they mint for callers, or
@@ -89,28 +90,28 @@ impl MacKeys {
 
     /// Returns the refusal for a token that is still [`MacCheck::Unknown`] after a read barrier:
     /// either the tenant or the key doesn't exist.
-    pub(crate) fn why_unknown(&self, tenant: &TenantId) -> Result<Refusal, Failure> {
-        let known = self.with(tenant, |_| Some(()))?;
+    pub(crate) fn unknown_token_refusal(&self, tenant: &TenantId) -> Result<Refusal, Failure> {
+        let known = self.with_keys(tenant, |_| Some(()))?;
         Ok(known.map_or(Refusal::TenantUnknown, |()| Refusal::NotFound))
     }
 
     /// Calls `lookup` with the cached keys and, on a miss, with the keys in the state.
-    fn with<R>(
+    fn with_keys<R>(
         &self,
         tenant: &TenantId,
-        ask: impl Fn(&TenantKeys) -> Option<R>,
+        lookup: impl Fn(&TenantKeys) -> Option<R>,
     ) -> Result<Option<R>, Failure> {
-        let kept = self.tenants.read().get(tenant).cloned();
-        if let Some(answer) = kept.as_deref().and_then(&ask) {
-            return Ok(Some(answer));
+        let cached = self.tenants.read().get(tenant).cloned();
+        if let Some(result) = cached.as_deref().and_then(&lookup) {
+            return Ok(Some(result));
         }
         let fresh = read_state(&self.node, |rows, _| read::tenant_keys(rows, tenant))?;
         let Some(fresh) = fresh else { return Ok(None) };
-        let answer = ask(&fresh);
+        let result = lookup(&fresh);
         // Cache only on a hit, so that a flood of tokens with unknown keys takes no write lock.
-        if answer.is_some() {
+        if result.is_some() {
             self.tenants.write().insert(tenant.clone(), Arc::new(fresh));
         }
-        Ok(answer)
+        Ok(result)
     }
 }

@@ -59,15 +59,18 @@ pub(crate) fn mint(
     request: &mut Request,
 ) -> Result<Option<Arc<MintedToken>>, Failure> {
     let minted = match request {
-        Request::CreateFamily(create) if create.mint => Some(first(keys, create)?),
-        Request::Rotate(rotate) if rotate.successor.is_none() => successor(rotate)?,
+        Request::CreateFamily(create) if create.mint => Some(mint_first_token(keys, create)?),
+        Request::Rotate(rotate) if rotate.successor.is_none() => mint_successor(rotate)?,
         _ => None,
     };
     Ok(minted.map(Arc::new))
 }
 
 /// Mints the first token of a family.
-fn first(keys: &MacKeys, create: &mut v1::CreateFamilyRequest) -> Result<MintedToken, Failure> {
+fn mint_first_token(
+    keys: &MacKeys,
+    create: &mut v1::CreateFamilyRequest,
+) -> Result<MintedToken, Failure> {
     let tenant = check::tenant(&create.tenant)?;
     if !create.secret_digest.is_empty() {
         let problem = "is set beside mint: send one of them";
@@ -75,17 +78,18 @@ fn first(keys: &MacKeys, create: &mut v1::CreateFamilyRequest) -> Result<MintedT
     }
     let name = create.request.as_mut();
     let name = name.ok_or_else(|| Violation::new("request", "is missing: name the request"))?;
-    let sent = check::request_id("request.id", &name.id)?;
+    let request_id = check::request_id("request.id", &name.id)?;
     // If this node doesn't know the tenant yet, there are no earlier attempts to repeat.
     let pepper = keys.pepper(&tenant)?.map_or_else(random, Ok)?;
-    let seal::Drawn { request, family, secret } = seal::draw(&pepper, &tenant, sent);
+    let seal::DerivedFamily { request, family, secret } =
+        seal::derive_family(&pepper, &tenant, request_id);
     name.id = Bytes::copy_from_slice(&request.0);
     if create.family_id.is_empty() {
         create.family_id = Bytes::copy_from_slice(&family.0);
     }
     create.mint = false;
     let (token, digest) = if create.opaque {
-        opaque(secret.expose())
+        opaque_token(secret.expose())
     } else {
         let family = check::family("family_id", &create.family_id)?;
         let digest = secret.digest();
@@ -97,8 +101,8 @@ fn first(keys: &MacKeys, create: &mut v1::CreateFamilyRequest) -> Result<MintedT
 
 /// Mints the successor of a token that was presented as text. `None` if there was no text, or if it
 /// can't be a token of this tenant: then the state machine decides.
-fn successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Failure> {
-    let Some(text) = rotate.token.as_ref().map(|token| &token.text).filter(|it| !it.is_empty())
+fn mint_successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Failure> {
+    let Some(text) = rotate.token.as_ref().map(|token| &token.text).filter(|text| !text.is_empty())
     else {
         return Ok(None);
     };
@@ -109,20 +113,24 @@ fn successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Fail
     let (presented, token, digest, sealed) = match NativeToken::parse(text) {
         Ok(NativeToken { secret: presented, family, generation, .. }) => {
             let secret = Secret::new(*secret);
-            let place = SealContext { tenant: &tenant, family, generation, client: &client };
-            let sealed = seal::seal(&presented, place, &secret, &nonce);
+            let context = SealContext { tenant: &tenant, family, generation, client: &client };
+            let sealed = seal::seal(&presented, context, &secret, &nonce);
             let digest = secret.digest();
             let token = Token::Native { secret, family, generation: generation.next() };
             (Token::Native { secret: presented, family, generation }, token, digest, sealed)
         }
         Err(_) => {
-            let known = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
-            let (token, digest) = opaque(&secret);
+            let presented_digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
+            let (token, digest) = opaque_token(&secret);
             let Token::Opaque(minted) = &token else { unreachable!("it was just minted") };
             let presented = text.as_bytes();
-            let place =
-                TextSealContext { tenant: &tenant, presented, digest: known, client: &client };
-            let sealed = seal::seal_text(place, minted.as_bytes(), &nonce);
+            let context = TextSealContext {
+                tenant: &tenant,
+                presented,
+                digest: presented_digest,
+                client: &client,
+            };
+            let sealed = seal::seal_text(context, minted.as_bytes(), &nonce);
             (Token::Opaque(Zeroizing::new(text.clone())), token, digest, sealed)
         }
     };
@@ -131,7 +139,7 @@ fn successor(rotate: &mut v1::RotateRequest) -> Result<Option<MintedToken>, Fail
     Ok(Some(MintedToken { tenant, token, presented: Some((presented, client)) }))
 }
 
-fn opaque(secret: &[u8; SECRET_BYTES]) -> (Token, SecretDigest) {
+fn opaque_token(secret: &[u8; SECRET_BYTES]) -> (Token, SecretDigest) {
     let mut text = Zeroizing::new(String::with_capacity(SECRET_BYTES.div_ceil(3) * 4));
     URL_SAFE_NO_PAD.encode_string(secret, &mut text);
     let digest = opaque_digest(&text).expect("43 characters are enough for a token");
@@ -142,19 +150,19 @@ impl MintedToken {
     /// Writes the token into the response, if the operation issued one.
     pub(crate) fn add_token(&self, mut response: Response) -> Result<Response, Failure> {
         match &mut response {
-            Response::CreateFamily(r) => {
-                if let Some(v1::create_family_response::Outcome::Created(issued)) = &r.outcome {
-                    r.token = self.text(&self.token, issued)?;
+            Response::CreateFamily(body) => {
+                if let Some(v1::create_family_response::Outcome::Created(issued)) = &body.outcome {
+                    body.token = self.format_token(&self.token, issued)?;
                 }
             }
-            Response::Rotate(r) => {
+            Response::Rotate(body) => {
                 use v1::rotate_response::Outcome;
-                match &r.outcome {
+                match &body.outcome {
                     Some(Outcome::Rotated(issued) | Outcome::Adopted(issued)) => {
-                        r.token = self.text(&self.token, issued)?;
+                        body.token = self.format_token(&self.token, issued)?;
                     }
                     Some(Outcome::Replayed(v1::ReplayedToken { token: Some(issued), seal })) => {
-                        r.token = self.text(&self.open(seal)?, issued)?;
+                        body.token = self.format_token(&self.open_successor(seal)?, issued)?;
                     }
                     _ => {}
                 }
@@ -165,40 +173,40 @@ impl MintedToken {
     }
 
     /// Opens the seal with the successor that an earlier call got.
-    fn open(&self, sealed: &[u8]) -> Result<Token, Failure> {
+    fn open_successor(&self, sealed: &[u8]) -> Result<Token, Failure> {
         let Some((presented, client)) = &self.presented else {
-            return Err(reply::bug("a seal for a token that was not presented"));
+            return Err(reply::internal_error("a seal for a token that was not presented"));
         };
         let tenant = &self.tenant;
         let opened = match presented {
             &Token::Native { ref secret, family, generation } => {
-                let place = SealContext { tenant, family, generation, client };
-                let secret = seal::open(secret, place, sealed);
+                let context = SealContext { tenant, family, generation, client };
+                let secret = seal::open(secret, context, sealed);
                 let generation = generation.next();
                 secret.map(|secret| Token::Native { secret, family, generation })
             }
             Token::Opaque(text) => {
                 let digest = opaque_digest(text).unwrap_or(SecretDigest([0; 16]));
                 let presented = text.as_bytes();
-                let place = TextSealContext { tenant, presented, digest, client };
-                seal::open_text(place, sealed).map(Token::Opaque)
+                let context = TextSealContext { tenant, presented, digest, client };
+                seal::open_text(context, sealed).map(Token::Opaque)
             }
         };
         opened.map_err(|error| {
-            let words = format!(
+            let message = format!(
                 "another caller has exchanged the token, and its seal can't be opened here: {error}"
             );
-            Failure::from(Status::failed_precondition(words))
+            Failure::from(Status::failed_precondition(message))
         })
     }
 
-    fn text(&self, token: &Token, issued: &v1::IssuedToken) -> Result<String, Failure> {
-        let issued = answer::issued("token", issued).map_err(Failure::from)?;
+    fn format_token(&self, token: &Token, issued: &v1::IssuedToken) -> Result<String, Failure> {
+        let issued = answer::decode_issued("token", issued).map_err(Failure::from)?;
         let (secret, family, generation) = match token {
             Token::Opaque(text) => return Ok(text.to_string()),
             Token::Native { secret, family, generation } => (secret.clone(), *family, *generation),
         };
-        let key = issued.key.ok_or_else(|| reply::bug("a native token has no mac"))?;
+        let key = issued.key.ok_or_else(|| reply::internal_error("a native token has no mac"))?;
         let kid = key.kid;
         let mac = key.mac;
         let tenant_tag = tenant_tag(&self.tenant);
@@ -212,15 +220,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_a_token_is_printed() {
-        let (token, _) = opaque(&[7; 32]);
+    fn debug_output_omits_the_token() {
+        let (token, _) = opaque_token(&[7; 32]);
         let minted = MintedToken { tenant: TenantId::new("acme").unwrap(), token, presented: None };
         assert_eq!(format!("{minted:?}"), r#"MintedToken { tenant: acme, .. }"#);
     }
 
     #[test]
-    fn a_minted_opaque_token_is_one_that_any_client_takes() {
-        let (Token::Opaque(text), digest) = opaque(&[0xff; 32]) else { panic!("opaque") };
+    fn minted_opaque_token_has_a_valid_format() {
+        let (Token::Opaque(text), digest) = opaque_token(&[0xff; 32]) else { panic!("opaque") };
         assert_eq!((text.len(), opaque_digest(&text)), (43, Some(digest)));
     }
 }

@@ -14,7 +14,7 @@ use crate::operations::minting::MintedToken;
 
 /// An operation that waits for its response.
 #[derive(Clone)]
-pub(crate) struct Pending {
+pub(crate) struct PendingOperation {
     /// Chosen by the caller.
     pub(crate) tag: u64,
     pub(crate) kind: Kind,
@@ -25,7 +25,7 @@ pub(crate) struct Pending {
     /// When the caller stops waiting.
     pub(crate) deadline: Instant,
     /// The work needed to turn the node's reply into a response.
-    pub(crate) needs: Followup,
+    pub(crate) followup: Followup,
     /// The token that this node has minted for the operation.
     pub(crate) minted: Option<Arc<MintedToken>>,
     /// Counts the operation against the limits until it completes, and writes its audit line.
@@ -39,23 +39,23 @@ pub(crate) enum Followup {
     /// The MAC of the issued token.
     Mac(IssuedSecret),
     /// The MACs of all tokens that a transaction issues.
-    Macs(Arc<Parts>),
+    Macs(Arc<TransactionParts>),
     /// The number of revoked items. The revocation is retried if too many sweeps are pending.
     Count(Arc<MatchingRevocation>),
 }
 
 impl Followup {
     /// Determines the follow-up for a write that arrived at `received`.
-    pub(crate) fn of(command: &Command, tenant: &TenantId, received: Instant) -> Self {
+    pub(crate) fn new(command: &Command, tenant: &TenantId, received: Instant) -> Self {
         let mac = |digest| Self::Mac(IssuedSecret { tenant: tenant.clone(), digest });
         match &command.operation {
             Operation::CreateFamily(create) => mac(create.digest),
             Operation::Rotate(rotate) => mac(rotate.successor),
             Operation::Transact(transact) => {
-                let parts = |parts: &[Part]| parts.iter().map(PendingPart::of).collect();
+                let parts = |parts: &[Part]| parts.iter().map(PendingPart::new).collect();
                 let then = parts(&transact.then);
                 let otherwise = parts(&transact.otherwise);
-                Self::Macs(Arc::new(Parts { tenant: tenant.clone(), then, otherwise }))
+                Self::Macs(Arc::new(TransactionParts { tenant: tenant.clone(), then, otherwise }))
             }
             Operation::RevokeWhere(revoke) => {
                 let tenant = tenant.clone();
@@ -77,16 +77,16 @@ pub(crate) struct IssuedSecret {
 
 /// The operations of a transaction's two branches, for building its response.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct TransactionParts {
     pub(crate) tenant: TenantId,
     then: Vec<PendingPart>,
     otherwise: Vec<PendingPart>,
 }
 
-impl Parts {
+impl TransactionParts {
     /// Returns the operations of the branch that was chosen.
-    pub(crate) fn branch(&self, held: bool) -> &[PendingPart] {
-        if held { &self.then } else { &self.otherwise }
+    pub(crate) fn branch(&self, comparisons_held: bool) -> &[PendingPart] {
+        if comparisons_held { &self.then } else { &self.otherwise }
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct PendingPart {
 }
 
 impl PendingPart {
-    fn of(part: &Part) -> Self {
+    fn new(part: &Part) -> Self {
         let minted = match part {
             Part::CreateFamily(create) => Some(create.digest),
             Part::Rotate(rotate) => Some(rotate.successor),

@@ -19,8 +19,8 @@ use jeton_wire::query::Query;
 use tokio::time::Instant;
 
 use crate::calls::failures;
-use crate::calls::local_state::reach;
-use crate::metrics::OverLimit;
+use crate::calls::local_state::wait_for_read_point;
+use crate::metrics::OverLimitCounters;
 use crate::operations::lock_waiters::LockWaiters;
 use crate::operations::mac_keys::MacKeys;
 use crate::operations::response_queue::{ResponseQueue, Slot};
@@ -32,7 +32,7 @@ pub(crate) struct Reader {
     pub(crate) keys: Arc<MacKeys>,
     pub(crate) lock_waiters: Arc<LockWaiters>,
     pub(crate) pacer: Arc<ReadPacer>,
-    pub(crate) over_limit: Arc<OverLimit>,
+    pub(crate) over_limit: Arc<OverLimitCounters>,
 }
 
 /// A read that waits for its barrier.
@@ -58,33 +58,33 @@ type ReadResult = Result<Response, ReadError>;
 )]
 enum ReadPlan<'a> {
     /// Already served, with one or two accesses to the rows.
-    Now(ReadResult),
+    Ready(ReadResult),
     /// Runs in many short steps.
-    Later(BoxFuture<'a, ReadResult>),
+    Stepwise(BoxFuture<'a, ReadResult>),
     /// Runs in many short steps, and needs a permit for a page of a listing.
     Page(BoxFuture<'a, ReadResult>),
     /// Answered later: the caller waits for a flight, in [`LockWaiters`].
-    WhenLanded,
+    AwaitFlight,
 }
 
 impl Reader {
     /// Serves all reads of a message.
-    pub(crate) async fn answer(&self, mut asking: Vec<PendingRead>, caller: &Arc<ResponseQueue>) {
+    pub(crate) async fn serve(&self, mut reads: Vec<PendingRead>, queue: &Arc<ResponseQueue>) {
         if self.keys.node.local_checks().setting(|setting| setting.is_on) {
-            for read in std::mem::take(&mut asking) {
-                if !(read.may_be_check && self.check_locally(&read, caller).await) {
-                    asking.push(read);
+            for read in std::mem::take(&mut reads) {
+                if !(read.may_be_check && self.check_locally(&read, queue).await) {
+                    reads.push(read);
                 }
             }
         }
-        let relayed = asking.extract_if(.., |asking| asking.relayed.is_some());
-        let relayed: Vec<_> = relayed.map(|asking| self.relay(asking, caller)).collect();
+        let relayed = reads.extract_if(.., |pending| pending.relayed.is_some());
+        let relayed: Vec<_> = relayed.map(|pending| self.relay(pending, queue)).collect();
         let mut groups = Vec::new();
-        while let Some(first) = asking.last() {
+        while let Some(first) = reads.last() {
             let consistency = first.read.consistency;
             let (group, rest): (Vec<_>, Vec<_>) =
-                asking.into_iter().partition(|asking| asking.read.consistency == consistency);
-            asking = rest;
+                reads.into_iter().partition(|pending| pending.read.consistency == consistency);
+            reads = rest;
             let consistency = match consistency {
                 decode::Consistency::Linearizable => Consistency::Linearizable,
                 decode::Consistency::AtLeast(position) => Consistency::AtLeast(position),
@@ -92,142 +92,155 @@ impl Reader {
             };
             groups.push((consistency, group));
         }
-        let groups = groups.iter().map(|(how, group)| self.answer_group(*how, group, caller));
+        let groups =
+            groups.iter().map(|(consistency, group)| self.serve_group(*consistency, group, queue));
         join(join_all(groups), join_all(relayed)).await;
     }
 
-    fn answer_group<'a>(
+    fn serve_group<'a>(
         &'a self,
         consistency: Consistency,
         group: &'a [PendingRead],
-        caller: &'a Arc<ResponseQueue>,
+        queue: &'a Arc<ResponseQueue>,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let Some(deadline) = group.iter().map(|asking| asking.deadline).max() else { return };
-            let point = match reach(&self.keys.node, consistency, deadline).await {
+            let Some(deadline) = group.iter().map(|pending| pending.deadline).max() else { return };
+            let point = match wait_for_read_point(&self.keys.node, consistency, deadline).await {
                 Ok(point) => point,
-                Err(failure) => return refuse(group, &failure, caller),
+                Err(failure) => return fail_all(group, &failure, queue),
             };
             let point = &point;
-            let mut later = Vec::new();
+            let mut stepwise = Vec::new();
             let mut pages = Vec::new();
-            let mut looked_at = 0;
-            for asking in group {
-                if caller.unread.is_full() {
+            let mut started = 0;
+            for pending in group {
+                if queue.unread.is_full() {
                     break;
                 }
-                looked_at += 1;
-                let reads = self.paced(asking, caller);
-                let answer = match reads.turn(asking.deadline).await {
-                    Ok(_turn) => self.answer_one(asking, reads, point, caller),
-                    Err(failure) => ReadPlan::Now(Err(failure.into())),
+                started += 1;
+                let reads = self.paced_reads(pending, queue);
+                let plan = match reads.acquire(pending.deadline).await {
+                    Ok(_permit) => self.plan_read(pending, reads, point, queue),
+                    Err(failure) => ReadPlan::Ready(Err(failure.into())),
                 };
-                match answer {
-                    ReadPlan::Now(shown) => {
-                        caller.complete(asking.slot, self.response_of(asking, point, shown))
+                match plan {
+                    ReadPlan::Ready(result) => {
+                        queue.complete(pending.slot, self.to_response(pending, point, result))
                     }
-                    ReadPlan::Later(shown) => later.push(async move {
-                        caller.complete(asking.slot, self.response_of(asking, point, shown.await));
+                    ReadPlan::Stepwise(result) => stepwise.push(async move {
+                        queue
+                            .complete(pending.slot, self.to_response(pending, point, result.await));
                     }),
-                    ReadPlan::Page(shown) => pages.push(async move {
-                        let room = caller.page(asking.deadline).await;
-                        let page = match room {
-                            Some(_) => self.response_of(asking, point, shown.await),
-                            None => Err(failures::not_taken("pages of listings")),
+                    ReadPlan::Page(result) => pages.push(async move {
+                        let permit = queue.acquire_page(pending.deadline).await;
+                        let page = match permit {
+                            Some(_) => self.to_response(pending, point, result.await),
+                            None => Err(failures::slow_consumer("pages of listings")),
                         };
-                        caller.complete_page(asking.slot, page, room);
+                        queue.complete_page(pending.slot, page, permit);
                     }),
-                    ReadPlan::WhenLanded => {}
+                    ReadPlan::AwaitFlight => {}
                 }
             }
-            let rest = &group[looked_at..];
+            let rest = &group[started..];
             let rest = async move {
                 if rest.is_empty() {
                     return;
                 }
                 // These reads get a barrier of their own, as if they had arrived only then.
-                if caller.has_room(deadline).await {
-                    self.answer_group(consistency, rest, caller).await
+                if queue.wait_for_memory(deadline).await {
+                    self.serve_group(consistency, rest, queue).await
                 } else {
-                    refuse(rest, &failures::not_taken("answers"), caller)
+                    fail_all(rest, &failures::slow_consumer("answers"), queue)
                 }
             };
-            join3(join_all(later), join_all(pages), rest).await;
+            join3(join_all(stepwise), join_all(pages), rest).await;
         })
     }
 
-    fn paced<'a>(&'a self, asking: &'a PendingRead, caller: &ResponseQueue) -> PacedReads<'a> {
+    fn paced_reads<'a>(
+        &'a self,
+        pending: &'a PendingRead,
+        queue: &ResponseQueue,
+    ) -> PacedReads<'a> {
         PacedReads {
             pacer: &self.pacer,
             node: &self.keys.node,
-            tenant: &asking.read.tenant,
-            caller: caller.who.number(),
-            kind: asking.kind.label(),
+            tenant: &pending.read.tenant,
+            caller_id: queue.requester.caller_id(),
+            kind: pending.kind.label(),
         }
     }
 
     /// Starts one read. This is the only place that dispatches on all kinds of queries.
-    fn answer_one<'a>(
+    fn plan_read<'a>(
         &'a self,
-        asking: &'a PendingRead,
+        pending: &'a PendingRead,
         reads: PacedReads<'a>,
         point: &ReadPoint,
-        caller: &Arc<ResponseQueue>,
+        queue: &Arc<ResponseQueue>,
     ) -> ReadPlan<'a> {
-        let rows = RowReader::new(reads, point, asking.deadline);
-        match &asking.read.query {
+        let rows = RowReader::new(reads, point, pending.deadline);
+        match &pending.read.query {
             Query::Validate { token, mac, client, binding } => {
-                let shown = (token, mac.as_ref());
-                ReadPlan::Now(queries::validate(&rows, &self.keys, shown, client.as_ref(), binding))
+                let presented = (token, mac.as_ref());
+                ReadPlan::Ready(queries::validate(
+                    &rows,
+                    &self.keys,
+                    presented,
+                    client.as_ref(),
+                    binding,
+                ))
             }
-            Query::Family(family) => ReadPlan::Now(queries::family(&rows, *family)),
-            Query::FamilyOf { token, mac } => {
-                ReadPlan::Now(queries::family_of(&rows, &self.keys, (token, mac.as_ref())))
+            Query::Family(family) => ReadPlan::Ready(queries::family(&rows, *family)),
+            Query::FamilyByToken { token, mac } => {
+                ReadPlan::Ready(queries::family_by_token(&rows, &self.keys, (token, mac.as_ref())))
             }
             Query::Access(tokens) if tokens.len() > 1 => {
-                ReadPlan::Later(Box::pin(queries::check_many(rows, tokens)))
+                ReadPlan::Stepwise(Box::pin(queries::check_many(rows, tokens)))
             }
-            Query::Access(tokens) => ReadPlan::Now(queries::check_access(&rows, tokens)),
-            Query::Revocation(at) => ReadPlan::Now(queries::revocation(&rows, *at)),
+            Query::Access(tokens) => ReadPlan::Ready(queries::check_access(&rows, tokens)),
+            Query::Revocation(position) => ReadPlan::Ready(queries::revocation(&rows, *position)),
             Query::Record { kind, by, include_suspended: true } => {
-                ReadPlan::Now(queries::record_to_delete(&rows, kind, by))
+                ReadPlan::Ready(queries::record_to_delete(&rows, kind, by))
             }
-            Query::Record { kind, by, .. } => ReadPlan::Now(queries::record(&rows, kind, by)),
-            Query::Session(session) => ReadPlan::Now(queries::session(&rows, session)),
-            Query::Lock(lock) => ReadPlan::Now(queries::lock(&rows, lock)),
-            Query::Flight(asked) => match queries::flight(&rows, asked) {
-                Some(shown) => ReadPlan::Now(shown),
+            Query::Record { kind, by, .. } => ReadPlan::Ready(queries::record(&rows, kind, by)),
+            Query::Session(session) => ReadPlan::Ready(queries::session(&rows, session)),
+            Query::Lock(lock) => ReadPlan::Ready(queries::lock(&rows, lock)),
+            Query::Flight(query) => match queries::flight(&rows, query) {
+                Some(result) => ReadPlan::Ready(result),
                 None => {
-                    self.lock_waiters.enter_flight(queries::awaiting(asking, asked, caller));
-                    ReadPlan::WhenLanded
+                    self.lock_waiters
+                        .add_flight_waiter(queries::flight_waiter(pending, query, queue));
+                    ReadPlan::AwaitFlight
                 }
             },
-            Query::Families(asked) => ReadPlan::Page(Box::pin(queries::families(rows, asked))),
+            Query::Families(query) => ReadPlan::Page(Box::pin(queries::families(rows, query))),
             Query::FamilyCount(query) => {
-                ReadPlan::Later(Box::pin(queries::count_families(rows, query)))
+                ReadPlan::Stepwise(Box::pin(queries::count_families(rows, query)))
             }
-            Query::Records(asked) => ReadPlan::Page(Box::pin(queries::records(rows, asked))),
-            Query::Sessions(asked) => ReadPlan::Page(Box::pin(queries::sessions(rows, asked))),
-            Query::SessionClients(asked) => {
-                ReadPlan::Page(Box::pin(queries::session_clients(rows, asked)))
+            Query::Records(query) => ReadPlan::Page(Box::pin(queries::records(rows, query))),
+            Query::Sessions(query) => ReadPlan::Page(Box::pin(queries::sessions(rows, query))),
+            Query::SessionClients(query) => {
+                ReadPlan::Page(Box::pin(queries::session_clients(rows, query)))
             }
-            Query::Matching(asked) => ReadPlan::Later(Box::pin(queries::dry_run(rows, asked))),
+            Query::Matching(query) => ReadPlan::Stepwise(Box::pin(queries::dry_run(rows, query))),
         }
     }
 
     /// Converts the result into the caller's response.
-    fn response_of(
+    fn to_response(
         &self,
-        asking: &PendingRead,
+        pending: &PendingRead,
         point: &ReadPoint,
-        shown: ReadResult,
+        result: ReadResult,
     ) -> Result<Response, Failure> {
-        let tenant = asking.read.tenant.as_str();
-        match shown {
+        let tenant = pending.read.tenant.as_str();
+        match result {
             Ok(response) => Ok(response),
             Err(ReadError::Refused(refusal)) => {
                 self.over_limit.count_refusal(tenant, &refusal);
-                operation::refuse(asking.kind, rows::mark(point), refusal)
+                operation::refuse(pending.kind, rows::mark(point), refusal)
             }
             Err(ReadError::Failed(failure)) => {
                 self.over_limit.count_failure(tenant, &failure);
@@ -237,8 +250,8 @@ impl Reader {
     }
 }
 
-fn refuse(group: &[PendingRead], failure: &Failure, caller: &ResponseQueue) {
-    for asking in group {
-        caller.complete(asking.slot, Err(failure.clone()));
+fn fail_all(group: &[PendingRead], failure: &Failure, queue: &ResponseQueue) {
+    for pending in group {
+        queue.complete(pending.slot, Err(failure.clone()));
     }
 }

@@ -37,16 +37,16 @@ use crate::access::Caller;
 use crate::admission::Requester;
 use crate::limits::LimitRefusal;
 use crate::metrics::Latencies;
-use crate::operations::pending::Pending;
-use crate::resources::accounts::{Account, Holding, Resource};
-use crate::resources::unread_responses::{ROOM_PAUSE, Unread};
+use crate::operations::pending::PendingOperation;
+use crate::resources::accounts::{Account, Resource, UsageGuard};
+use crate::resources::unread_responses::{CAPACITY_POLL_INTERVAL, UnreadResponses};
 use crate::traces::traced_calls::TracedCalls;
 
 /// How long after its deadline the queue fails an operation. Normally the node replies at the
 /// deadline, with more details.
-const OVERDUE: Duration = Duration::from_secs(1);
+const DEADLINE_GRACE: Duration = Duration::from_secs(1);
 /// Interval between scans for overdue operations.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const OVERDUE_SCAN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The weight of an operation whose response may contain stored values. It lets one connection hold
 /// about 500 such responses, of 64 KiB each.
@@ -65,36 +65,36 @@ fn weight(kind: Kind) -> usize {
 pub(crate) struct Slot(pub(crate) u64);
 
 /// A reply of the node, with the operation that it answers.
-pub(crate) type Replied = (Pending, Result<Reply, ProposeError>);
+pub(crate) type OperationReply = (PendingOperation, Result<Reply, ProposeError>);
 
 /// A batch of results that are ready to be sent.
 #[derive(Default)]
-pub struct Ready {
+pub struct ReadyBatch {
     /// Replies that have yet to be converted into results.
-    pub(crate) replies: Vec<Replied>,
+    pub(crate) replies: Vec<OperationReply>,
     /// Finished results.
     pub(crate) done: Vec<v1::OperationResult>,
     /// Operations that were not answered in time.
-    pub(crate) overdue: Vec<Pending>,
+    pub(crate) overdue: Vec<PendingOperation>,
     /// The memory that the batch occupies until it is sent.
-    pub room: Room,
+    pub memory: ResponseMemory,
 }
 
 /// The byte count and page permits of unsent results, released on drop.
 #[derive(Default)]
-pub struct Room {
-    held: Option<Holding>,
+pub struct ResponseMemory {
+    bytes: Option<UsageGuard>,
     pages: Vec<OwnedSemaphorePermit>,
 }
 
-impl Room {
+impl ResponseMemory {
     /// Returns the guard that counts the results' bytes as unread.
-    pub fn bytes(&mut self, unread: &Unread) -> &mut Holding {
-        self.held.get_or_insert_with(|| unread.hold(0))
+    pub fn bytes(&mut self, unread: &UnreadResponses) -> &mut UsageGuard {
+        self.bytes.get_or_insert_with(|| unread.hold(0))
     }
 }
 
-impl Ready {
+impl ReadyBatch {
     fn is_empty(&self) -> bool {
         self.replies.is_empty() && self.done.is_empty() && self.overdue.is_empty()
     }
@@ -103,71 +103,72 @@ impl Ready {
 #[derive(Default)]
 struct Entry {
     /// Incremented on each reuse of the entry, which makes slots unique.
-    uses: u32,
-    pending: Option<Pending>,
+    generation: u32,
+    pending: Option<PendingOperation>,
 }
 
 #[derive(Default)]
 struct Inner {
-    places: Vec<Entry>,
+    entries: Vec<Entry>,
     free: Vec<u32>,
     /// Counts the pending operations as outstanding on this node. Always set in a queue.
-    open: Option<Holding>,
+    outstanding: Option<UsageGuard>,
     /// The sum of the weights of all pending operations.
     weight: usize,
-    replies: Vec<Replied>,
+    replies: Vec<OperationReply>,
     done: Vec<v1::OperationResult>,
     /// Results to be sent later, the earliest first.
-    later: VecDeque<(Instant, v1::OperationResult)>,
-    room: Room,
+    delayed: VecDeque<(Instant, v1::OperationResult)>,
+    memory: ResponseMemory,
     closed: bool,
     /// The status that ends the stream after all responses.
-    end: Option<Status>,
+    final_status: Option<Status>,
     abandoned: bool,
     /// When to scan for overdue operations next, however busy the queue is.
-    look_at: Option<Instant>,
+    next_scan_at: Option<Instant>,
 }
 
 impl Inner {
-    fn held(&self) -> usize {
-        self.weight + self.replies.len() + self.done.len() + self.later.len()
+    fn occupancy(&self) -> usize {
+        self.weight + self.replies.len() + self.done.len() + self.delayed.len()
     }
 
     /// Moves delayed results that are due to the finished ones.
-    fn bring(&mut self, now: Instant) {
-        while let Some((_, result)) = self.later.pop_front_if(|(at, _)| *at <= now) {
+    fn release_due(&mut self, now: Instant) {
+        while let Some((_, result)) = self.delayed.pop_front_if(|(due, _)| *due <= now) {
             self.done.push(result);
         }
     }
 
-    fn close_slot(&mut self, slot: Slot) -> Option<Pending> {
-        let at = (slot.0 & u64::from(u32::MAX)) as usize;
-        let uses = (slot.0 >> 32) as u32;
-        self.places.get(at).filter(|place| place.uses == uses)?;
-        self.close_at(at)
+    fn close_slot(&mut self, slot: Slot) -> Option<PendingOperation> {
+        let index = (slot.0 & u64::from(u32::MAX)) as usize;
+        let generation = (slot.0 >> 32) as u32;
+        self.entries.get(index).filter(|entry| entry.generation == generation)?;
+        self.close_at(index)
     }
 
-    fn close_at(&mut self, at: usize) -> Option<Pending> {
-        let pending = self.places[at].pending.take()?;
-        self.free.push(at as u32);
-        if let Some(open) = &mut self.open {
-            open.give_back(1);
+    fn close_at(&mut self, index: usize) -> Option<PendingOperation> {
+        let pending = self.entries[index].pending.take()?;
+        self.free.push(index as u32);
+        if let Some(open) = &mut self.outstanding {
+            open.release(1);
         }
         self.weight -= weight(pending.kind);
         Some(pending)
     }
 
     /// Removes and returns the overdue operations, if a scan is due.
-    fn overdue(&mut self, now: Instant) -> Vec<Pending> {
-        if now < *self.look_at.get_or_insert(now + LOOK_EVERY) {
+    fn take_overdue(&mut self, now: Instant) -> Vec<PendingOperation> {
+        if now < *self.next_scan_at.get_or_insert(now + OVERDUE_SCAN_INTERVAL) {
             return Vec::new();
         }
-        self.look_at = Some(now + LOOK_EVERY);
-        let is_late = |place: &Entry| {
-            place.pending.as_ref().is_some_and(|pending| pending.deadline + OVERDUE < now)
+        self.next_scan_at = Some(now + OVERDUE_SCAN_INTERVAL);
+        let is_late = |entry: &Entry| {
+            entry.pending.as_ref().is_some_and(|pending| pending.deadline + DEADLINE_GRACE < now)
         };
-        let late: Vec<_> = (0..self.places.len()).filter(|at| is_late(&self.places[*at])).collect();
-        late.into_iter().filter_map(|at| self.close_at(at)).collect()
+        let late: Vec<_> =
+            (0..self.entries.len()).filter(|index| is_late(&self.entries[*index])).collect();
+        late.into_iter().filter_map(|index| self.close_at(index)).collect()
     }
 }
 
@@ -175,18 +176,18 @@ impl Inner {
 pub struct ResponseQueue {
     inner: Mutex<Inner>,
     ready: Notify,
-    room: Notify,
+    capacity_freed: Notify,
     /// The connection's unread responses. While they exceed their limit, no requests are read.
-    pub unread: Arc<Unread>,
-    held_max: usize,
+    pub unread: Arc<UnreadResponses>,
+    capacity: usize,
     latencies: Arc<Latencies>,
-    pub who: Requester,
+    pub requester: Requester,
     pub traced: TracedCalls,
 }
 
 /// Counts the outstanding operations of the whole server, and how long finished ones took.
 #[derive(Clone, Default)]
-pub(crate) struct Gauge {
+pub(crate) struct QueueMetrics {
     pub(crate) node: Arc<Account>,
     pub(crate) latencies: Arc<Latencies>,
 }
@@ -194,54 +195,54 @@ pub(crate) struct Gauge {
 impl ResponseQueue {
     /// Creates a queue for up to `capacity` operations and responses.
     pub(crate) fn new(
-        held_max: usize,
-        gauge: Gauge,
-        unread: Arc<Unread>,
-        who: Requester,
+        capacity: usize,
+        metrics: QueueMetrics,
+        unread: Arc<UnreadResponses>,
+        requester: Requester,
     ) -> Arc<Self> {
-        let Gauge { node, latencies } = gauge;
-        let open = Some(Holding::none(node, Resource::Operations));
+        let QueueMetrics { node, latencies } = metrics;
+        let outstanding = Some(UsageGuard::empty(node, Resource::Operations));
         Arc::new(Self {
-            inner: Mutex::new(Inner { open, ..Inner::default() }),
+            inner: Mutex::new(Inner { outstanding, ..Inner::default() }),
             ready: Notify::new(),
-            room: Notify::new(),
+            capacity_freed: Notify::new(),
             unread,
-            held_max,
+            capacity,
             latencies,
-            who,
+            requester,
             traced: TracedCalls::default(),
         })
     }
 
     /// Returns the caller that the queue belongs to.
-    pub fn who(&self) -> &Caller {
-        &self.who.caller
+    pub fn requesting_caller(&self) -> &Caller {
+        &self.requester.caller
     }
 
     /// Opens a slot for an operation.
-    pub(crate) fn open(&self, pending: Pending) -> Slot {
+    pub(crate) fn open(&self, pending: PendingOperation) -> Slot {
         let mut inner = self.inner.lock();
-        if let Some(open) = &mut inner.open {
+        if let Some(open) = &mut inner.outstanding {
             open.add(1);
         }
         inner.weight += weight(pending.kind);
-        let at = match inner.free.pop() {
-            Some(at) => at as usize,
+        let index = match inner.free.pop() {
+            Some(index) => index as usize,
             None => {
-                inner.places.push(Entry::default());
-                inner.places.len() - 1
+                inner.entries.push(Entry::default());
+                inner.entries.len() - 1
             }
         };
-        let place = &mut inner.places[at];
-        place.uses = place.uses.wrapping_add(1);
-        place.pending = Some(pending);
-        Slot((u64::from(place.uses) << 32) | at as u64)
+        let entry = &mut inner.entries[index];
+        entry.generation = entry.generation.wrapping_add(1);
+        entry.pending = Some(pending);
+        Slot((u64::from(entry.generation) << 32) | index as u64)
     }
 
     /// Completes an operation whose reply has already left the queue, once `response` is ready.
     pub(crate) fn complete_later(
         self: &Arc<Self>,
-        pending: Pending,
+        pending: PendingOperation,
         response: impl Future<Output = Result<Response, Failure>> + Send + 'static,
     ) {
         let queue = Arc::clone(self);
@@ -267,9 +268,9 @@ impl ResponseQueue {
         if inner.abandoned {
             return;
         }
-        let result = result_of(pending.tag, result);
-        inner.room.bytes(&self.unread).add(pipeline::result_len(&result));
-        inner.room.pages.extend(page);
+        let result = operation_result(pending.tag, result);
+        inner.memory.bytes(&self.unread).add(pipeline::result_len(&result));
+        inner.memory.pages.extend(page);
         inner.done.push(result);
         drop(inner);
         self.ready.notify_one();
@@ -277,14 +278,14 @@ impl ResponseQueue {
 
     /// Waits until the connection may buffer more responses. Returns `false` on timeout, or if the
     /// queue was abandoned.
-    pub(crate) async fn has_room(&self, until: Instant) -> bool {
-        self.unread.room(until).await && !self.is_abandoned()
+    pub(crate) async fn wait_for_memory(&self, deadline: Instant) -> bool {
+        self.unread.wait_for_capacity(deadline).await && !self.is_abandoned()
     }
 
     /// Acquires a permit for a page of a listing. Returns `None` on timeout, or if the queue was
     /// abandoned.
-    pub(crate) async fn page(&self, until: Instant) -> Option<OwnedSemaphorePermit> {
-        self.unread.piped_page(until).await.filter(|_| !self.is_abandoned())
+    pub(crate) async fn acquire_page(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        self.unread.acquire_pipeline_page(deadline).await.filter(|_| !self.is_abandoned())
     }
 
     /// Closes a slot that is not needed: its operation was answered in another way.
@@ -294,47 +295,51 @@ impl ResponseQueue {
     }
 
     /// Queues the response to an operation that never had a slot.
-    pub(crate) fn answer(&self, tag: u64, result: Result<Response, Failure>) {
-        self.inner.lock().done.push(result_of(tag, result));
+    pub(crate) fn respond(&self, tag: u64, result: Result<Response, Failure>) {
+        self.inner.lock().done.push(operation_result(tag, result));
         self.ready.notify_one();
     }
 
     /// Sends the refusal of an operation that exceeded a limit, after a delay.
-    pub(crate) fn hold_off(&self, tag: u64, LimitRefusal { failure, until }: LimitRefusal) {
-        let later = &mut self.inner.lock().later;
-        let at = later.back().map_or(until, |(last, _)| until.max(*last));
-        later.push_back((at, result_of(tag, Err(failure))));
+    pub(crate) fn refuse_after_delay(
+        &self,
+        tag: u64,
+        LimitRefusal { failure, respond_at }: LimitRefusal,
+    ) {
+        let delayed = &mut self.inner.lock().delayed;
+        let due = delayed.back().map_or(respond_at, |(last, _)| respond_at.max(*last));
+        delayed.push_back((due, operation_result(tag, Err(failure))));
         self.ready.notify_one();
     }
 
     /// Accepts no more operations. The stream ends with `final_status`, if any, after all
     /// responses.
-    pub fn close(&self, end: Option<Status>) {
+    pub fn close(&self, final_status: Option<Status>) {
         let mut inner = self.inner.lock();
         inner.closed = true;
-        inner.end = end;
+        inner.final_status = final_status;
         drop(inner);
         self.ready.notify_one();
     }
 
     /// Takes the status that ends the stream.
-    pub fn take_end(&self) -> Option<Status> {
-        self.inner.lock().end.take()
+    pub fn take_final_status(&self) -> Option<Status> {
+        self.inner.lock().final_status.take()
     }
 
     /// Drops all responses, since the caller no longer reads them.
     pub fn abandon(&self) {
         let mut inner = self.inner.lock();
         inner.abandoned = true;
-        let left = (
+        let discarded = (
             std::mem::take(&mut inner.replies),
             std::mem::take(&mut inner.done),
-            std::mem::take(&mut inner.later),
-            std::mem::take(&mut inner.room),
+            std::mem::take(&mut inner.delayed),
+            std::mem::take(&mut inner.memory),
         );
         drop(inner);
-        drop(left);
-        self.room.notify_waiters();
+        drop(discarded);
+        self.capacity_freed.notify_waiters();
     }
 
     /// Whether the caller no longer reads responses.
@@ -345,13 +350,13 @@ impl ResponseQueue {
     /// Whether no operation is pending and no response waits.
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
-        self.inner.lock().held() == 0
+        self.inner.lock().occupancy() == 0
     }
 
     /// Waits until the queue can accept more operations. Returns `false` if it was abandoned.
-    pub async fn room(&self) -> bool {
+    pub async fn wait_for_capacity(&self) -> bool {
         loop {
-            let mut freed = std::pin::pin!(self.room.notified());
+            let mut freed = std::pin::pin!(self.capacity_freed.notified());
             // Registers before the check, so that no notification is missed between check and wait.
             freed.as_mut().enable();
             {
@@ -359,52 +364,52 @@ impl ResponseQueue {
                 if inner.abandoned {
                     return false;
                 }
-                if inner.held() < self.held_max && !self.unread.is_full() {
+                if inner.occupancy() < self.capacity && !self.unread.is_full() {
                     return true;
                 }
             }
             // Poll, because memory freed by the connection's other streams sends no notification.
-            let _ = timeout(ROOM_PAUSE, freed).await;
+            let _ = timeout(CAPACITY_POLL_INTERVAL, freed).await;
         }
     }
 
     /// Waits for the next batch of results. Returns `None` once the queue is closed and drained.
-    pub async fn next(&self) -> Option<Ready> {
+    pub async fn next(&self) -> Option<ReadyBatch> {
         loop {
-            let look_at = {
+            let next_scan_at = {
                 let mut inner = self.inner.lock();
                 let now = Instant::now();
-                inner.bring(now);
-                let ready = Ready {
-                    overdue: inner.overdue(now),
+                inner.release_due(now);
+                let ready = ReadyBatch {
+                    overdue: inner.take_overdue(now),
                     replies: std::mem::take(&mut inner.replies),
                     done: std::mem::take(&mut inner.done),
-                    room: std::mem::take(&mut inner.room),
+                    memory: std::mem::take(&mut inner.memory),
                 };
                 if !ready.is_empty() {
                     drop(inner);
-                    self.room.notify_waiters();
+                    self.capacity_freed.notify_waiters();
                     return Some(ready);
                 }
-                let later = inner.later.front().map(|(at, _)| *at);
-                let owes_nothing = inner.places.len() == inner.free.len() && later.is_none();
-                if inner.closed && owes_nothing {
+                let delayed = inner.delayed.front().map(|(due, _)| *due);
+                let is_drained = inner.entries.len() == inner.free.len() && delayed.is_none();
+                if inner.closed && is_drained {
                     return None;
                 }
-                let look_at = inner.look_at.unwrap_or(now + LOOK_EVERY);
-                later.map_or(look_at, |later| later.min(look_at))
+                let next_scan_at = inner.next_scan_at.unwrap_or(now + OVERDUE_SCAN_INTERVAL);
+                delayed.map_or(next_scan_at, |delayed| delayed.min(next_scan_at))
             };
             tokio::select! {
                 biased;
                 () = self.ready.notified() => {}
-                () = tokio::time::sleep_until(look_at) => {}
+                () = tokio::time::sleep_until(next_scan_at) => {}
             }
         }
     }
 }
 
 /// Wraps a response or failure in its protobuf message.
-pub(crate) fn result_of(tag: u64, result: Result<Response, Failure>) -> v1::OperationResult {
+pub(crate) fn operation_result(tag: u64, result: Result<Response, Failure>) -> v1::OperationResult {
     let response = result.unwrap_or_else(|failure| Response::Failure(failure.into()));
     v1::OperationResult { tag, response: Some(response) }
 }
@@ -414,14 +419,14 @@ impl ReplySink for ResponseQueue {
         let mut inner = self.inner.lock();
         let Some(pending) = inner.close_slot(Slot(tag)) else { return };
         self.latencies.add(pending.kind, pending.received);
-        pending.permit.note_reply(&result);
+        pending.permit.record_reply(&result);
         if inner.abandoned {
             return;
         }
         if let Ok(reply) = &result
             && let bytes @ 1.. = reply.stored_bytes()
         {
-            inner.room.bytes(&self.unread).add(bytes);
+            inner.memory.bytes(&self.unread).add(bytes);
         }
         inner.replies.push((pending, result));
         drop(inner);
@@ -429,7 +434,7 @@ impl ReplySink for ResponseQueue {
     }
 
     fn caller(&self) -> u64 {
-        self.who.number()
+        self.requester.caller_id()
     }
 }
 
@@ -441,33 +446,37 @@ mod tests {
     use super::*;
     use crate::operations::pending::Followup;
 
-    fn pending(tag: u64) -> Pending {
+    fn pending(tag: u64) -> PendingOperation {
         let received = Instant::now();
         let deadline = received + Duration::from_secs(60);
-        Pending {
+        PendingOperation {
             tenant: "".into(),
             tag,
             kind: Kind::Touch,
             received,
             deadline,
-            needs: Followup::Nothing,
+            followup: Followup::Nothing,
             minted: None,
-            permit: crate::admission::Permit::of_node(),
+            permit: crate::admission::Permit::internal(),
         }
     }
 
-    fn unknown() -> Result<Reply, ProposeError> {
+    fn unknown_outcome() -> Result<Reply, ProposeError> {
         Err(ProposeError::Unknown { why: "test" })
     }
 
     #[tokio::test]
-    async fn answers_that_are_ready_together_leave_together() {
-        let queue =
-            ResponseQueue::new(8, Gauge::default(), Unread::unbounded(), Requester::default());
+    async fn ready_responses_are_batched() {
+        let queue = ResponseQueue::new(
+            8,
+            QueueMetrics::default(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
         let first = queue.open(pending(1));
         let second = queue.open(pending(2));
-        queue.reply(second.0, unknown());
-        queue.reply(first.0, unknown());
+        queue.reply(second.0, unknown_outcome());
+        queue.reply(first.0, unknown_outcome());
         queue.close(None);
         let ready = queue.next().await.expect("two answers");
         assert_eq!(ready.replies.iter().map(|(p, _)| p.tag).collect::<Vec<_>>(), [2, 1]);
@@ -475,52 +484,67 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slot_is_answered_once_even_after_its_place_was_used_again() {
-        let queue =
-            ResponseQueue::new(8, Gauge::default(), Unread::unbounded(), Requester::default());
+    async fn slot_completes_once_even_after_its_entry_is_reused() {
+        let queue = ResponseQueue::new(
+            8,
+            QueueMetrics::default(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
         let first = queue.open(pending(1));
-        queue.reply(first.0, unknown());
+        queue.reply(first.0, unknown_outcome());
         let second = queue.open(pending(2));
         assert_ne!(first, second);
-        queue.reply(first.0, unknown());
+        queue.reply(first.0, unknown_outcome());
         queue.complete(first, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
         let ready = queue.next().await.expect("one answer");
         assert_eq!((ready.replies.len(), ready.done.len()), (1, 0));
-        queue.reply(second.0, unknown());
+        queue.reply(second.0, unknown_outcome());
         let ready = queue.next().await.expect("the other answer");
         assert_eq!(ready.replies[0].0.tag, 2);
     }
 
     #[tokio::test]
-    async fn a_full_queue_has_no_room_until_answers_left() {
-        let queue =
-            ResponseQueue::new(1, Gauge::default(), Unread::unbounded(), Requester::default());
+    async fn full_queue_blocks_until_responses_are_sent() {
+        let queue = ResponseQueue::new(
+            1,
+            QueueMetrics::default(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
         let slot = queue.open(pending(1));
-        queue.reply(slot.0, unknown());
-        let waits = tokio::spawn({
+        queue.reply(slot.0, unknown_outcome());
+        let waiter = tokio::spawn({
             let queue = queue.clone();
-            async move { queue.room().await }
+            async move { queue.wait_for_capacity().await }
         });
         tokio::task::yield_now().await;
-        assert!(!waits.is_finished(), "ready answers that have not left take room");
+        assert!(!waiter.is_finished(), "ready answers that have not left take room");
         assert!(queue.next().await.is_some());
-        assert!(waits.await.expect("no panic"), "room was made");
+        assert!(waiter.await.expect("no panic"), "room was made");
         assert!(queue.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_limit_refuses_leaves_after_a_pause_and_holds_up_nothing_else() {
-        let queue =
-            ResponseQueue::new(2, Gauge::default(), Unread::unbounded(), Requester::default());
-        let begin = Instant::now();
+    async fn limit_refusal_is_delayed_without_blocking_other_responses() {
+        let queue = ResponseQueue::new(
+            2,
+            QueueMetrics::default(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
+        let start = Instant::now();
         let failure = Failure::from(jeton_wire::Violation::new("f", "d"));
-        queue.hold_off(1, LimitRefusal { failure, until: begin + Duration::from_secs(1) });
-        queue.answer(2, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
+        queue.refuse_after_delay(
+            1,
+            LimitRefusal { failure, respond_at: start + Duration::from_secs(1) },
+        );
+        queue.respond(2, Err(Failure::from(jeton_wire::Violation::new("f", "d"))));
         queue.close(None);
         assert_eq!(queue.next().await.expect("the answer").done[0].tag, 2);
-        assert_eq!(Instant::now(), begin);
+        assert_eq!(Instant::now(), start);
         assert_eq!(queue.next().await.expect("the refusal").done[0].tag, 1);
-        assert_eq!(Instant::now(), begin + Duration::from_secs(1));
+        assert_eq!(Instant::now(), start + Duration::from_secs(1));
         assert!(queue.next().await.is_none());
     }
 
@@ -537,71 +561,92 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_answers_to_writes_that_nobody_takes_leave_no_room_for_more() {
-        let unread = Unread::unbounded();
-        let queue =
-            ResponseQueue::new(1_000, Gauge::default(), Arc::clone(&unread), Requester::default());
-        let soon = Duration::from_millis(100);
+    async fn large_unread_write_responses_block_new_operations() {
+        let unread = UnreadResponses::unbounded();
+        let queue = ResponseQueue::new(
+            1_000,
+            QueueMetrics::default(),
+            Arc::clone(&unread),
+            Requester::default(),
+        );
+        let short_timeout = Duration::from_millis(100);
         let slots = [1, 2].map(|tag| queue.open(pending(tag)));
         for slot in &slots {
-            assert!(timeout(soon, queue.room()).await.is_ok());
+            assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok());
             queue.reply(slot.0, consumed(16 << 20));
         }
-        assert!(timeout(soon, queue.room()).await.is_err(), "{} bytes lie there", unread.holds());
+        assert!(
+            timeout(short_timeout, queue.wait_for_capacity()).await.is_err(),
+            "{} bytes lie there",
+            unread.buffered_bytes()
+        );
         drop(queue.next().await);
-        assert!(timeout(soon, queue.room()).await.is_ok(), "they were taken");
+        assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_ok(), "they were taken");
         // A response that may contain a value counts before it arrives.
         for tag in 0..1_000 / VALUE_WEIGHT as u64 + 1 {
-            queue.open(Pending { kind: Kind::LookUpRecord, ..pending(tag) });
+            queue.open(PendingOperation { kind: Kind::LookUpRecord, ..pending(tag) });
         }
-        assert!(timeout(soon, queue.room()).await.is_err());
+        assert!(timeout(short_timeout, queue.wait_for_capacity()).await.is_err());
     }
 
     #[tokio::test]
-    async fn a_wait_for_room_ends_when_nobody_takes_answers() {
-        let gauge = Gauge::default();
-        let queue = ResponseQueue::new(1, gauge.clone(), Unread::unbounded(), Requester::default());
+    async fn abandoning_the_queue_ends_the_wait_for_capacity() {
+        let metrics = QueueMetrics::default();
+        let queue = ResponseQueue::new(
+            1,
+            metrics.clone(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
         queue.open(pending(1));
-        assert_eq!(gauge.node.taken(Resource::Operations), 1);
-        let waits = tokio::spawn({
+        assert_eq!(metrics.node.usage(Resource::Operations), 1);
+        let waiter = tokio::spawn({
             let queue = queue.clone();
-            async move { queue.room().await }
+            async move { queue.wait_for_capacity().await }
         });
         tokio::task::yield_now().await;
         queue.abandon();
-        assert!(!waits.await.expect("no panic"));
+        assert!(!waiter.await.expect("no panic"));
         drop(queue);
         assert_eq!(
-            gauge.node.taken(Resource::Operations),
+            metrics.node.usage(Resource::Operations),
             0,
             "what is abandoned is not outstanding"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_that_has_gone_takes_no_memory() {
-        let unread = Unread::unbounded();
-        let queue =
-            ResponseQueue::new(8, Gauge::default(), Arc::clone(&unread), Requester::default());
+    async fn abandoned_queue_releases_its_memory() {
+        let unread = UnreadResponses::unbounded();
+        let queue = ResponseQueue::new(
+            8,
+            QueueMetrics::default(),
+            Arc::clone(&unread),
+            Requester::default(),
+        );
         let failure = || Err(Failure::from(jeton_wire::Violation::new("f", "d")));
         let slots = [1, 2].map(|tag| queue.open(pending(tag)));
         queue.complete(slots[0], failure());
-        assert!(unread.holds() > 0);
+        assert!(unread.buffered_bytes() > 0);
         queue.abandon();
-        assert_eq!(unread.holds(), 0);
+        assert_eq!(unread.buffered_bytes(), 0);
         queue.complete(slots[1], failure());
-        assert_eq!(unread.holds(), 0);
-        assert!(!queue.has_room(Instant::now() + Duration::from_secs(1)).await);
+        assert_eq!(unread.buffered_bytes(), 0);
+        assert!(!queue.wait_for_memory(Instant::now() + Duration::from_secs(1)).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_nobody_answers_is_overdue_after_its_deadline() {
-        let queue =
-            ResponseQueue::new(1, Gauge::default(), Unread::unbounded(), Requester::default());
+    async fn operation_without_reply_times_out_after_its_deadline() {
+        let queue = ResponseQueue::new(
+            1,
+            QueueMetrics::default(),
+            UnreadResponses::unbounded(),
+            Requester::default(),
+        );
         let deadline = Instant::now() + Duration::from_secs(2);
-        queue.open(Pending { deadline, ..pending(7) });
+        queue.open(PendingOperation { deadline, ..pending(7) });
         let ready = queue.next().await.expect("the overdue one");
         assert_eq!(ready.overdue.len(), 1);
-        assert!(Instant::now() >= deadline + OVERDUE);
+        assert!(Instant::now() >= deadline + DEADLINE_GRACE);
     }
 }

@@ -14,7 +14,7 @@ use jeton_wire::{Failure, reply};
 use crate::audit::security_events;
 use crate::calls::failures;
 use crate::operations::mac_keys::MacKeys;
-use crate::operations::pending::{Followup, IssuedSecret, Parts, Pending};
+use crate::operations::pending::{Followup, IssuedSecret, PendingOperation, TransactionParts};
 
 /// Converts the node's replies into responses, with the MACs of new tokens.
 #[derive(Clone)]
@@ -35,8 +35,12 @@ type IssuedMac = Option<Option<Mac>>;
 
 impl ResponseWriter {
     /// Converts a reply with the keys that this node has now.
-    pub(crate) fn write(&self, pending: &Pending, reply: Reply) -> Result<WriteResult, Failure> {
-        let mac = match &pending.needs {
+    pub(crate) fn write(
+        &self,
+        pending: &PendingOperation,
+        reply: Reply,
+    ) -> Result<WriteResult, Failure> {
+        let mac = match &pending.followup {
             Followup::Macs(parts) => return self.write_transaction(parts, reply),
             Followup::Mac(minted) => match self.mac_for(minted, &reply)? {
                 Some(mac) => mac,
@@ -53,24 +57,28 @@ impl ResponseWriter {
 
     /// Converts a reply after this node has caught up: the token's key was created at a position
     /// that this node has yet to apply.
-    pub(crate) async fn write_later(
+    pub(crate) async fn write_after_catch_up(
         &self,
-        pending: &Pending,
+        pending: &PendingOperation,
         reply: Reply,
     ) -> Result<Response, Failure> {
-        let seen = Consistency::AtLeast(reply.position);
-        if self.keys.node.read_point(seen, pending.deadline).await.is_err() {
-            return Err(failures::overdue());
+        let consistency = Consistency::AtLeast(reply.position);
+        if self.keys.node.read_point(consistency, pending.deadline).await.is_err() {
+            return Err(failures::timed_out());
         }
         match self.write(pending, reply)? {
             WriteResult::Response(response) => Ok(response),
             WriteResult::KeyUnknown(_) => {
-                Err(reply::bug("a token was issued under a key that does not exist"))
+                Err(reply::internal_error("a token was issued under a key that does not exist"))
             }
         }
     }
 
-    fn write_transaction(&self, parts: &Parts, reply: Reply) -> Result<WriteResult, Failure> {
+    fn write_transaction(
+        &self,
+        parts: &TransactionParts,
+        reply: Reply,
+    ) -> Result<WriteResult, Failure> {
         let position = reply.position;
         let at = reply.at;
         let done = match reply.outcome {
@@ -84,9 +92,9 @@ impl ResponseWriter {
             let outcome = Ok(Done::Transacted(Box::new(done)));
             return Ok(WriteResult::KeyUnknown(Reply { position, at, outcome }));
         };
-        let ran = parts.branch(done.unmet.is_none());
-        let kinds: Vec<Kind> = ran.iter().map(|part| part.kind).collect();
-        let response = transact::reply_with(position, done, &kinds, &macs)?;
+        let branch = parts.branch(done.unmet.is_none());
+        let kinds: Vec<Kind> = branch.iter().map(|part| part.kind).collect();
+        let response = transact::encode_response_with_parts(position, done, &kinds, &macs)?;
         Ok(WriteResult::Response(Response::Transact(response)))
     }
 
@@ -94,18 +102,18 @@ impl ResponseWriter {
     /// this node doesn't know one of the keys yet.
     fn macs_for(
         &self,
-        parts: &Parts,
+        parts: &TransactionParts,
         done: &Transacted,
     ) -> Result<Option<Vec<Option<Mac>>>, Failure> {
-        let TransactionRun::Through(answers) = &done.ran else { return Ok(Some(Vec::new())) };
-        let mut macs = Vec::with_capacity(answers.len());
-        for (part, answer) in parts.branch(done.unmet.is_none()).iter().zip(answers) {
+        let TransactionRun::Through(replies) = &done.ran else { return Ok(Some(Vec::new())) };
+        let mut macs = Vec::with_capacity(replies.len());
+        for (part, part_reply) in parts.branch(done.unmet.is_none()).iter().zip(replies) {
             let Some(digest) = part.minted else {
                 macs.push(None);
                 continue;
             };
             let minted = IssuedSecret { tenant: parts.tenant.clone(), digest };
-            let Some(mac) = self.mac_for(&minted, answer)? else { return Ok(None) };
+            let Some(mac) = self.mac_for(&minted, part_reply)? else { return Ok(None) };
             macs.push(mac);
         }
         Ok(Some(macs))
@@ -113,24 +121,28 @@ impl ResponseWriter {
 
     fn mac_for(&self, minted: &IssuedSecret, reply: &Reply) -> Result<IssuedMac, Failure> {
         let (digest, token) = match &reply.outcome {
-            Ok(Done::FamilyCreated(it)) => (minted.digest, &it.first),
-            Ok(Done::Rotated(it)) => (minted.digest, it),
-            Ok(Done::Replayed(it)) => (it.successor, &it.rotated),
+            Ok(Done::FamilyCreated(created)) => (minted.digest, &created.first),
+            Ok(Done::Rotated(rotated)) => (minted.digest, rotated),
+            Ok(Done::Replayed(replayed)) => (replayed.successor, &replayed.rotated),
             _ => return Ok(Some(None)),
         };
         let Some(kid) = token.kid else { return Ok(Some(None)) };
         let mac = self.keys.mac(&minted.tenant, digest, kid, token);
-        Ok(mac.map_err(|why| failures::unshown(&why))?.map(Some))
+        Ok(mac.map_err(|failure| failures::result_unavailable(&failure))?.map(Some))
     }
 }
 
 /// Logs the security events of a reply, including those of a transaction's operations.
-pub(crate) fn audit(pending: &Pending, reply: &Reply) {
-    match (&pending.needs, &reply.outcome) {
-        (Followup::Mac(minted), _) => security_events::answered(&minted.tenant, reply),
+pub(crate) fn log_security_events(pending: &PendingOperation, reply: &Reply) {
+    match (&pending.followup, &reply.outcome) {
+        (Followup::Mac(minted), _) => {
+            security_events::log_replay_from_elsewhere(&minted.tenant, reply)
+        }
         (Followup::Macs(parts), Ok(Done::Transacted(done))) => {
-            if let TransactionRun::Through(answers) = &done.ran {
-                answers.iter().for_each(|answer| security_events::answered(&parts.tenant, answer));
+            if let TransactionRun::Through(replies) = &done.ran {
+                replies.iter().for_each(|part_reply| {
+                    security_events::log_replay_from_elsewhere(&parts.tenant, part_reply)
+                });
             }
         }
         _ => {}

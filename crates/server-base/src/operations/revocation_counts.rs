@@ -16,7 +16,7 @@ use jeton_wire::revocation::revoke_where;
 use tokio::time::Instant;
 
 use crate::admission::Submission;
-use crate::operations::pending::{Followup, MatchingRevocation, Pending};
+use crate::operations::pending::{Followup, MatchingRevocation, PendingOperation};
 use crate::operations::reads::queries::count_matching;
 use crate::operations::reads::rows::RowReader;
 use crate::operations::response_queue::ResponseQueue;
@@ -24,20 +24,20 @@ use crate::resources::read_pacing::PacedReads;
 use crate::services::Services;
 
 /// Timeout for counting the logins that a revocation has ended.
-const COUNT_WITHIN: Duration = Duration::from_secs(2);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Part of a deadline that is reserved for sending the response.
-const WAY_BACK: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Returns the reply if it can be sent now. Otherwise starts a count or a retry, and returns
 /// `None`. A draining node doesn't retry.
-pub(crate) fn settle(
+pub(crate) fn count_or_retry(
     services: &Services,
-    pending: &Pending,
+    pending: &PendingOperation,
     reply: Reply,
-    caller: &Arc<ResponseQueue>,
+    queue: &Arc<ResponseQueue>,
 ) -> Option<Reply> {
     let Services { node, read_pacer: pacer, admission, .. } = services;
-    let Followup::Count(revocation) = &pending.needs else { return Some(reply) };
+    let Followup::Count(revocation) = &pending.followup else { return Some(reply) };
     let Reply { position, at, outcome } = reply;
     let outcome = match outcome {
         Ok(Done::RevokedWhere(revoked)) => {
@@ -45,22 +45,22 @@ pub(crate) fn settle(
             let deadline = pending.deadline;
             let revocation = Arc::clone(revocation);
             let pacer = Arc::clone(pacer);
-            let number = caller.who.number();
+            let caller_id = queue.requester.caller_id();
             let kind = pending.kind;
-            caller.complete_later(pending.clone(), async move {
+            queue.complete_later(pending.clone(), async move {
                 let node = &node;
                 let tenant = &revocation.tenant;
                 let kind = kind.label();
-                let reads = PacedReads { pacer: &pacer, node, tenant, caller: number, kind };
-                let matched = hits(reads, &revocation, position, deadline).await;
-                let response = revoke_where::reply_counted(position.0, &revoked, matched);
+                let reads = PacedReads { pacer: &pacer, node, tenant, caller_id, kind };
+                let matched = count_revoked(reads, &revocation, position, deadline).await;
+                let response = revoke_where::encode_counted_response(position.0, &revoked, matched);
                 Ok(Response::RevokeWhere(response))
             });
             return None;
         }
         Err(Refusal::SweepsPending { retry_after })
             if !admission.is_draining()
-                && try_again(node, pending, revocation, retry_after, caller) =>
+                && schedule_retry(node, pending, revocation, retry_after, queue) =>
         {
             return None;
         }
@@ -70,43 +70,43 @@ pub(crate) fn settle(
 }
 
 /// Schedules a retry after `retry_after`. Returns `false` if that would miss the deadline.
-fn try_again(
+fn schedule_retry(
     node: &Node,
-    pending: &Pending,
+    pending: &PendingOperation,
     revocation: &Arc<MatchingRevocation>,
     retry_after: DurationMs,
-    caller: &Arc<ResponseQueue>,
+    queue: &Arc<ResponseQueue>,
 ) -> bool {
-    let at = Instant::now() + Duration::from_millis(retry_after.0);
+    let retry_at = Instant::now() + Duration::from_millis(retry_after.0);
     let deadline = pending.deadline;
-    if at + WAY_BACK >= deadline {
+    if retry_at + RESPONSE_MARGIN >= deadline {
         return false;
     }
-    let slot = caller.open(pending.clone());
+    let slot = queue.open(pending.clone());
     let node = node.clone();
-    let caller = Arc::clone(caller);
+    let queue = Arc::clone(queue);
     let revocation = Arc::clone(revocation);
     let permit = pending.permit.clone();
     tokio::spawn(async move {
-        tokio::time::sleep_until(at).await;
+        tokio::time::sleep_until(retry_at).await;
         let MatchingRevocation { command, received, .. } = &*revocation;
         let command = command.clone();
-        let received = *received;
+        let received_at = *received;
         let tag = slot.0;
-        permit.submit(&node, Submission { command, received, deadline, tag, sink: caller });
+        permit.submit(&node, Submission { command, received_at, deadline, tag, sink: queue });
     });
     true
 }
 
-async fn hits(
+async fn count_revoked(
     reads: PacedReads<'_>,
     revocation: &MatchingRevocation,
     position: Position,
     deadline: Instant,
 ) -> Option<MatchCount> {
-    let deadline = (Instant::now() + COUNT_WITHIN).min(deadline.checked_sub(WAY_BACK)?);
+    let deadline = (Instant::now() + COUNT_TIMEOUT).min(deadline.checked_sub(RESPONSE_MARGIN)?);
     let point = reads.node.read_point(Consistency::AtLeast(position), deadline).await.ok()?;
     let rows = RowReader::new(reads, &point, deadline);
     let matching = revocation.matching.clone();
-    count_matching(&rows, matching, MatchScope::Has(position)).await.ok()
+    count_matching(&rows, matching, MatchScope::Applied(position)).await.ok()
 }

@@ -8,7 +8,7 @@ use jeton_wire::operation::{self, Kind};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request as Operation;
 use jeton_wire::pb::v1::operation_result::Response as OperationResponse;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 use jeton_wire::{Failure, reply};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -26,31 +26,32 @@ pub async fn call(
     request: Request<Bytes>,
 ) -> Result<Response<Bytes>, Status> {
     let received = Instant::now();
-    let deadline = deadline::of_unary(request.metadata(), received)?;
-    let left_ms = millis(deadline.saturating_duration_since(received)).max(1);
+    let deadline = deadline::from_metadata(request.metadata(), received)?;
+    let remaining_ms = millis(deadline.saturating_duration_since(received)).max(1);
     let queue = dispatcher.queue(1, request.extensions());
     let request =
         operation::request_from_bytes(kind, request.into_inner()).inspect_err(|failure| {
             dispatcher.services().metrics.over_limit.count_failure("", failure)
         })?;
-    Ok(Response::new(execute(&dispatcher, kind, request, left_ms, received, &queue).await?))
+    Ok(Response::new(execute(&dispatcher, kind, request, remaining_ms, received, &queue).await?))
 }
 
 /// Executes an operation for a caller of another protocol.
-pub async fn ask<M: Asks>(
+pub async fn execute_for_caller<M: UnaryRequest>(
     dispatcher: &Arc<Dispatcher>,
     caller: &Arc<Caller>,
-    until: Instant,
+    deadline: Instant,
     message: M,
 ) -> Result<M::Response, Failure> {
-    let kind = Kind::at(M::PATH).ok_or_else(|| reply::bug("this is not an operation"))?;
+    let kind = Kind::from_path(M::PATH)
+        .ok_or_else(|| reply::internal_error("this is not an operation"))?;
     let mut request = Request::new(message.encode_to_vec().into());
-    request.set_timeout(until.saturating_duration_since(Instant::now()));
+    request.set_timeout(deadline.saturating_duration_since(Instant::now()));
     request.extensions_mut().insert(Arc::clone(caller));
-    let answered = async {
+    let response = async {
         Ok(decode_message(call(Arc::clone(dispatcher), kind, request).await?.into_inner())?)
     };
-    answered.await.map_err(|status: Status| Failure::from(&status))
+    response.await.map_err(|status: Status| Failure::from(&status))
 }
 
 /// Executes one operation, and returns the encoded response.
@@ -67,10 +68,12 @@ pub async fn execute(
     let mut results = execute_all(dispatcher, vec![operation], received, queue).await?;
     match results.pop().and_then(|result| result.response) {
         Some(OperationResponse::Failure(failure)) => Err(failure.into()),
-        Some(response) if operation::outcome(&response).is_some_and(|(it, _)| it == kind) => {
+        Some(response)
+            if operation::outcome(&response).is_some_and(|(actual, _)| actual == kind) =>
+        {
             operation::response_bytes(response)
         }
-        _ => Err(reply::bug("a call was answered with another one's response")),
+        _ => Err(reply::internal_error("a call was answered with another one's response")),
     }
 }
 
@@ -82,12 +85,13 @@ pub async fn execute_all(
     queue: &Arc<ResponseQueue>,
 ) -> Result<Vec<v1::OperationResult>, Failure> {
     let count = operations.len();
-    queue.traced.begin(&operations, received, queue.who().trace);
-    dispatcher.take(operations, received, queue);
+    queue.traced.begin(&operations, received, queue.requesting_caller().trace);
+    dispatcher.dispatch(operations, received, queue);
     let mut results = Vec::with_capacity(count);
     while results.len() < count {
         let ready = queue.next().await;
-        let ready = ready.ok_or_else(|| reply::bug("operations ended without an answer"))?;
+        let ready =
+            ready.ok_or_else(|| reply::internal_error("operations ended without an answer"))?;
         results.extend(dispatcher.results(ready, queue));
     }
     Ok(results)

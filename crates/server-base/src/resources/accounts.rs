@@ -28,7 +28,7 @@ pub(crate) enum Resource {
     /// Operations that wait for their response.
     Operations,
     /// Bytes of responses that are ready, but not read by their caller.
-    AnswerBytes,
+    ResponseBytes,
     /// Streams of revocations.
     Watches,
 }
@@ -36,125 +36,135 @@ pub(crate) enum Resource {
 /// The current resource usage of a caller, or of the whole node.
 #[derive(Debug, Default)]
 pub struct Account {
-    taken: [AtomicUsize; 4],
+    usage: [AtomicUsize; 4],
     /// The node's account, which also receives every change.
     node: Option<Arc<Account>>,
 }
 
 impl Account {
     /// Creates a caller's account under the node's account.
-    pub(crate) fn of_caller(node: &Arc<Self>) -> Arc<Self> {
+    pub(crate) fn for_caller(node: &Arc<Self>) -> Arc<Self> {
         Arc::new(Self { node: Some(Arc::clone(node)), ..Self::default() })
     }
 
     /// Returns the amount in use.
-    pub(crate) fn taken(&self, what: Resource) -> usize {
-        self.taken[what as usize].load(Ordering::Relaxed)
+    pub(crate) fn usage(&self, resource: Resource) -> usize {
+        self.usage[resource as usize].load(Ordering::Relaxed)
     }
 
     /// Returns the amount that all callers of the node use together.
-    pub(crate) fn taken_by_all(&self, what: Resource) -> usize {
-        self.node.as_deref().unwrap_or(self).taken(what)
+    pub(crate) fn node_usage(&self, resource: Resource) -> usize {
+        self.node.as_deref().unwrap_or(self).usage(resource)
     }
 
     /// Counts `amount` as used until the guard is dropped.
-    pub(crate) fn take(self: &Arc<Self>, what: Resource, amount: usize) -> Holding {
-        let mut holding = Holding { account: Arc::clone(self), what, amount: 0 };
-        holding.add(amount);
-        holding
+    pub(crate) fn acquire(self: &Arc<Self>, resource: Resource, amount: usize) -> UsageGuard {
+        let mut guard = UsageGuard { account: Arc::clone(self), resource, amount: 0 };
+        guard.add(amount);
+        guard
     }
 
     /// Counts one as used, unless `max` are in use.
-    pub(crate) fn take_one(self: &Arc<Self>, what: Resource, max: usize) -> Option<Holding> {
-        let before = self.add(what, 1);
-        let one = Holding { account: Arc::clone(self), what, amount: 1 };
+    pub(crate) fn try_acquire_one(
+        self: &Arc<Self>,
+        resource: Resource,
+        max: usize,
+    ) -> Option<UsageGuard> {
+        let before = self.add(resource, 1);
+        let guard = UsageGuard { account: Arc::clone(self), resource, amount: 1 };
         // Beyond the limit, dropping the guard undoes the increment.
-        (before < max).then_some(one)
+        (before < max).then_some(guard)
     }
 
-    fn add(&self, what: Resource, amount: usize) -> usize {
+    fn add(&self, resource: Resource, amount: usize) -> usize {
         if let Some(node) = &self.node {
-            node.add(what, amount);
+            node.add(resource, amount);
         }
-        self.taken[what as usize].fetch_add(amount, Ordering::Relaxed)
+        self.usage[resource as usize].fetch_add(amount, Ordering::Relaxed)
     }
 
-    fn give_back(&self, what: Resource, amount: usize) {
+    fn release(&self, resource: Resource, amount: usize) {
         if let Some(node) = &self.node {
-            node.give_back(what, amount);
+            node.release(resource, amount);
         }
-        self.taken[what as usize].fetch_sub(amount, Ordering::Relaxed);
+        self.usage[resource as usize].fetch_sub(amount, Ordering::Relaxed);
     }
 }
 
 /// An amount that counts as used until this is dropped.
 #[derive(Debug)]
-pub struct Holding {
+pub struct UsageGuard {
     account: Arc<Account>,
-    what: Resource,
+    resource: Resource,
     amount: usize,
 }
 
-impl Holding {
+impl UsageGuard {
     /// Creates a guard with an amount of zero.
-    pub(crate) fn none(account: Arc<Account>, what: Resource) -> Self {
-        Self { account, what, amount: 0 }
+    pub(crate) fn empty(account: Arc<Account>, resource: Resource) -> Self {
+        Self { account, resource, amount: 0 }
     }
 
     /// Adds to the amount.
-    pub(crate) fn add(&mut self, more: usize) {
-        self.account.add(self.what, more);
-        self.amount += more;
+    pub(crate) fn add(&mut self, amount: usize) {
+        self.account.add(self.resource, amount);
+        self.amount += amount;
     }
 
     /// Releases a part of the amount.
-    pub(crate) fn give_back(&mut self, part: usize) {
-        self.account.give_back(self.what, part);
-        self.amount -= part;
+    pub(crate) fn release(&mut self, amount: usize) {
+        self.account.release(self.resource, amount);
+        self.amount -= amount;
     }
 
     /// Moves `amount` into a new guard, acquiring the difference if this guard holds less.
-    pub fn part(&mut self, amount: usize) -> Self {
+    pub fn split_off(&mut self, amount: usize) -> Self {
         let moved = amount.min(self.amount);
         self.amount -= moved;
-        let mut part = Self { account: Arc::clone(&self.account), what: self.what, amount: moved };
+        let mut part =
+            Self { account: Arc::clone(&self.account), resource: self.resource, amount: moved };
         part.add(amount - moved);
         part
     }
 
     /// Whether the guard counts against this account.
-    pub(crate) fn is_of(&self, account: &Arc<Account>) -> bool {
+    pub(crate) fn belongs_to(&self, account: &Arc<Account>) -> bool {
         Arc::ptr_eq(&self.account, account)
     }
 }
 
-impl Drop for Holding {
+impl Drop for UsageGuard {
     fn drop(&mut self) {
         if self.amount > 0 {
-            self.account.give_back(self.what, self.amount);
+            self.account.release(self.resource, self.amount);
         }
     }
 }
 
 /// Maximum number of entries in a per-caller map.
-pub(crate) const CALLERS_MAX: usize = 10_000;
+pub(crate) const TRACKED_CALLERS_MAX: usize = 10_000;
 /// The longest delay of a refusal.
-pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Evicts unneeded entries from a full map. If at least half remain, clears the map, so that a
 /// caller that keeps inventing names can't force a scan on every insertion.
-pub(crate) fn make_room<K, V>(callers: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
-    if callers.len() < CALLERS_MAX {
+pub(crate) fn evict_if_full<K, V>(callers: &mut HashMap<K, V>, is_needed: impl Fn(&V) -> bool) {
+    if callers.len() < TRACKED_CALLERS_MAX {
         return;
     }
     callers.retain(|_, caller| is_needed(caller));
-    if callers.len() >= CALLERS_MAX / 2 {
+    if callers.len() >= TRACKED_CALLERS_MAX / 2 {
         callers.clear();
     }
 }
 
 /// Returns when to send the next refusal: `interval` after the last one, but between `delay_min`
 /// and [`REFUSAL_DELAY_MAX`] from now.
-pub(crate) fn refuse_at(last: Instant, behind: Duration, pause: Duration, now: Instant) -> Instant {
-    (last + behind).clamp(now + pause, now + PAUSE_MAX)
+pub(crate) fn next_refusal_time(
+    last: Instant,
+    interval: Duration,
+    delay_min: Duration,
+    now: Instant,
+) -> Instant {
+    (last + interval).clamp(now + delay_min, now + REFUSAL_DELAY_MAX)
 }

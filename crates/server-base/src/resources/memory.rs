@@ -5,22 +5,24 @@ use std::path::Path;
 use rustix::process::{Resource, getrlimit};
 
 /// Assumed if the system doesn't report a limit.
-const UNKNOWN: u64 = 2 << 30;
+const FALLBACK_MEMORY_BYTES: u64 = 2 << 30;
 
 /// Below this much memory, half of it is too little for requests and responses.
-const SMALL: u64 = 3 << 29;
+const LOW_MEMORY_BYTES: u64 = 3 << 29;
 
 /// Returns the state's memory budget: half of what this process may use, or a third if memory is
 /// low. The rest is for the log's cache, requests and responses, and the page cache.
-pub fn for_state() -> usize {
+pub fn state_budget() -> usize {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = [machine(), cgroup(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
-    let least = limits.into_iter().flatten().min().unwrap_or(UNKNOWN);
-    usize::try_from(least / if least < SMALL { 3 } else { 2 }).unwrap_or(usize::MAX)
+    let limits =
+        [physical_memory(), cgroup_limit(&groups, Path::new("/sys/fs/cgroup")), resource_limit()];
+    let available = limits.into_iter().flatten().min().unwrap_or(FALLBACK_MEMORY_BYTES);
+    usize::try_from(available / if available < LOW_MEMORY_BYTES { 3 } else { 2 })
+        .unwrap_or(usize::MAX)
 }
 
 /// Returns the resident set size of this process.
-pub fn resident() -> Option<usize> {
+pub fn resident_bytes() -> Option<usize> {
     let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
     Some(pages.split(' ').nth(1)?.parse::<usize>().ok()? * rustix::param::page_size())
 }
@@ -32,7 +34,7 @@ fn resource_limit() -> Option<u64> {
     limits.into_iter().flatten().min().map(|bytes| bytes / 5 * 2)
 }
 
-fn machine() -> Option<u64> {
+fn physical_memory() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     total.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
@@ -40,23 +42,26 @@ fn machine() -> Option<u64> {
 
 /// The lowest limit of these control groups and their ancestors. Version 2 has one tree for
 /// everything, version 1 has one for memory.
-fn cgroup(groups: &str, root: &Path) -> Option<u64> {
+fn cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (_, group) = line.split_once(':')?;
-        let (of, own) = group.split_once(":/")?;
-        let (tree, file) = match of {
+        let (controllers, group_path) = group.split_once(":/")?;
+        let (tree, file) = match controllers {
             "" => (root.to_owned(), "memory.max"),
-            _ if of.split(',').any(|it| it == "memory") => {
+            _ if controllers.split(',').any(|controller| controller == "memory") => {
                 (root.join("memory"), "memory.limit_in_bytes")
             }
             _ => return None,
         };
-        Path::new(own).ancestors().filter_map(|group| limit(&tree.join(group).join(file))).min()
+        Path::new(group_path)
+            .ancestors()
+            .filter_map(|group| read_limit(&tree.join(group).join(file)))
+            .min()
     });
     limits.min()
 }
 
-fn limit(file: &Path) -> Option<u64> {
+fn read_limit(file: &Path) -> Option<u64> {
     // The file contains `max` if there is no limit.
     std::fs::read_to_string(file).ok()?.trim().parse().ok()
 }
@@ -67,7 +72,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::disallowed_methods)] // the files are the test's own
-    fn the_least_limit_above_counts_in_both_versions_of_groups() {
+    fn lowest_ancestor_limit_applies_in_cgroup_v1_and_v2() {
         let root = tempfile::tempdir().expect("a directory");
         let set = |file: &str, limit: &str| {
             let file = root.path().join(file);
@@ -77,17 +82,17 @@ mod tests {
         set("memory.max", "max\n");
         set("a/memory.max", "1000\n");
         set("a/b/memory.max", "2000\n");
-        assert_eq!(cgroup("0::/a/b\n", root.path()), Some(1_000));
+        assert_eq!(cgroup_limit("0::/a/b\n", root.path()), Some(1_000));
         set("memory/c/memory.limit_in_bytes", "900\n");
         let both = "9:cpu,cpuacct:/a\n4:memory:/c/d\n0::/\n";
-        assert_eq!(cgroup(both, root.path()), Some(900));
-        assert_eq!(cgroup("", root.path()), None);
+        assert_eq!(cgroup_limit(both, root.path()), Some(900));
+        assert_eq!(cgroup_limit("", root.path()), None);
     }
 
     #[test]
-    fn some_memory_is_known_and_no_more_than_the_machines() {
-        let whole = machine().unwrap_or(UNKNOWN);
-        let state = for_state() as u64;
-        assert!(state > 16 << 20 && state <= whole / 2, "{state} of {whole}");
+    fn state_budget_is_at_most_half_of_physical_memory() {
+        let total = physical_memory().unwrap_or(FALLBACK_MEMORY_BYTES);
+        let state = state_budget() as u64;
+        assert!(state > 16 << 20 && state <= total / 2, "{state} of {total}");
     }
 }

@@ -28,7 +28,7 @@ use crate::calls::failures;
 pub type MeteredRows<'a, 's> = Metered<'a, &'a View<'s>>;
 
 /// The only active tenant is charged this multiple of its read time, so it gets half a thread.
-const TIME_PARTS_ALONE: u32 = 2;
+const SOLE_TENANT_TIME_FACTOR: u32 = 2;
 
 /// Tracks each tenant's recent read cost, and queues its costly readers.
 #[derive(Default)]
@@ -44,9 +44,9 @@ struct Readers {
 /// The cost of a read step that exceeded the ordinary budget.
 struct CostlyRead {
     work: Work,
-    took: Duration,
+    duration: Duration,
     /// Whether other tenants send commands to this node.
-    others_write: bool,
+    has_other_writers: bool,
 }
 
 #[derive(Default)]
@@ -54,12 +54,12 @@ struct CostlyTenant {
     debt: WorkDebt,
     /// The caller ids and operation kinds of the tenant's costly reads.
     readers: BTreeSet<(u64, &'static str)>,
-    line: Arc<tokio::sync::Mutex<()>>,
+    queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl CostlyTenant {
     fn is_busy(&self, now: Instant) -> bool {
-        self.debt.paid_at(now).is_some() || Arc::strong_count(&self.line) > 1
+        self.debt.paid_at(now).is_some() || Arc::strong_count(&self.queue) > 1
     }
 }
 
@@ -70,82 +70,83 @@ pub struct PacedReads<'a> {
     pub node: &'a Node,
     pub tenant: &'a TenantId,
     /// The caller's id for fair scheduling.
-    pub caller: u64,
+    pub caller_id: u64,
     pub kind: &'static str,
 }
 
 /// Permission to run one step. The next queued reader waits until it is dropped.
-pub(crate) type ReadTurn = Option<OwnedMutexGuard<()>>;
+pub(crate) type ReadPermit = Option<OwnedMutexGuard<()>>;
 
 impl ReadPacer {
-    fn add(&self, tenant: &TenantId, reader: (u64, &'static str), look: &CostlyRead) {
+    fn add(&self, tenant: &TenantId, reader: (u64, &'static str), step: &CostlyRead) {
         let Readers { recent, costly: tenants } = &mut *self.0.lock();
         let now = Instant::now();
-        tenants.retain(|id, known| id == tenant || known.is_busy(now));
-        let known = tenants.entry(tenant.clone()).or_default();
-        if !known.is_busy(now) {
-            known.readers.clear();
+        tenants.retain(|id, state| id == tenant || state.is_busy(now));
+        let state = tenants.entry(tenant.clone()).or_default();
+        if !state.is_busy(now) {
+            state.readers.clear();
         }
-        if look.others_write || recent.has_other_than(tenant, now) {
-            known.debt.add(timed_work(look.work, look.took), now)
+        if step.has_other_writers || recent.has_other_than(tenant, now) {
+            state.debt.add(timed_work(step.work, step.duration), now)
         } else {
-            known.debt.add_time(look.took * TIME_PARTS_ALONE, now)
+            state.debt.add_time(step.duration * SOLE_TENANT_TIME_FACTOR, now)
         }
-        known.readers.insert(reader);
+        state.readers.insert(reader);
     }
 
     /// Waits until a reader may run a step. Returns `None` if the deadline passes first.
-    async fn turn(
+    async fn acquire(
         &self,
         tenant: &TenantId,
         reader: (u64, &'static str),
-        until: Instant,
-    ) -> Option<ReadTurn> {
-        let line = {
+        deadline: Instant,
+    ) -> Option<ReadPermit> {
+        let queue = {
             let mut readers = self.0.lock();
             let now = Instant::now();
-            readers.recent.note(tenant, now);
-            let waits = |it: &&CostlyTenant| it.readers.contains(&reader) && it.is_busy(now);
-            readers.costly.get(tenant).filter(waits).map(|known| Arc::clone(&known.line))
+            readers.recent.record(tenant, now);
+            let must_wait =
+                |state: &&CostlyTenant| state.readers.contains(&reader) && state.is_busy(now);
+            readers.costly.get(tenant).filter(must_wait).map(|state| Arc::clone(&state.queue))
         };
-        let Some(line) = line else { return Some(None) };
+        let Some(queue) = queue else { return Some(None) };
         let wait = async {
-            let turn = line.lock_owned().await;
-            let debt = self.0.lock().costly.get(tenant).map(|it| it.debt);
+            let permit = queue.lock_owned().await;
+            let debt = self.0.lock().costly.get(tenant).map(|state| state.debt);
             let paid_at = debt.and_then(|debt| debt.paid_at(Instant::now()));
             if let Some(paid_at) = paid_at {
                 sleep_until(paid_at).await;
             }
-            Some(turn)
+            Some(permit)
         };
         // Box the slow path, so that the future stays small for all other reads.
-        Box::pin(timeout_at(until, wait)).await.ok()
+        Box::pin(timeout_at(deadline, wait)).await.ok()
     }
 }
 
 impl PacedReads<'_> {
     /// Waits until the next step may run. Hold the permit until the step has finished.
-    pub async fn turn(&self, until: Instant) -> Result<ReadTurn, Failure> {
-        let turn = self.pacer.turn(self.tenant, (self.caller, self.kind), until).await;
-        turn.ok_or_else(failures::reads_too_costly)
+    pub async fn acquire(&self, deadline: Instant) -> Result<ReadPermit, Failure> {
+        let permit = self.pacer.acquire(self.tenant, (self.caller_id, self.kind), deadline).await;
+        permit.ok_or_else(failures::reads_too_costly)
     }
 
     /// Runs one step with a budget of `max`.
     pub fn read_rows<T>(
         &self,
         max: Work,
-        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<Result<T, Refusal>, TablesError> {
         let budget = Budget::new(max);
-        let began = Instant::now();
-        let answer = self.node.ask(|rows, meta| question(&Metered::new(rows, &budget), meta));
+        let start = Instant::now();
+        let result = self.node.query(|rows, meta| query(&Metered::new(rows, &budget), meta));
         if budget.spent() > Work::ORDINARY {
-            let took = began.elapsed();
-            let others_write = self.node.has_other_tenant(self.tenant);
-            let look = CostlyRead { work: budget.spent(), took, others_write };
-            self.pacer.add(self.tenant, (self.caller, self.kind), &look);
+            let duration = start.elapsed();
+            let has_other_writers = self.node.has_other_tenant(self.tenant);
+            let step = CostlyRead { work: budget.spent(), duration, has_other_writers };
+            self.pacer.add(self.tenant, (self.caller_id, self.kind), &step);
         }
-        answer
+        result
     }
 }
 
@@ -154,35 +155,38 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_tenant_pays_only_for_its_time_until_another_one_reads() {
+    async fn tenant_is_charged_only_for_time_until_another_tenant_reads() {
         let pacer = ReadPacer::default();
-        let begun = Instant::now();
-        let [loud, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
-        let look = CostlyRead { work: Work::COMMAND, took: Duration::ZERO, others_write: false };
-        pacer.add(&loud, (1, "list"), &look);
-        assert!(pacer.turn(&loud, (1, "list"), begun).await.is_some());
-        assert!(pacer.turn(&quiet, (2, "get"), begun).await.is_some());
-        pacer.add(&loud, (1, "list"), &look);
-        assert!(pacer.turn(&loud, (1, "list"), begun).await.is_none());
+        let start = Instant::now();
+        let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
+        let step =
+            CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: false };
+        pacer.add(&noisy, (1, "list"), &step);
+        assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_some());
+        assert!(pacer.acquire(&quiet, (2, "get"), start).await.is_some());
+        pacer.add(&noisy, (1, "list"), &step);
+        assert!(pacer.acquire(&noisy, (1, "list"), start).await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_the_costly_reads_of_a_tenant_in_debt_wait() {
         let pacer = ReadPacer::default();
-        let begun = Instant::now();
-        let [loud, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
-        let soon = begun + Duration::from_millis(1);
-        let late = begun + Duration::from_secs(5);
-        let look = CostlyRead { work: Work::COMMAND, took: Duration::ZERO, others_write: true };
-        pacer.add(&loud, (1, "list"), &look);
-        for (tenant, reader) in [(&quiet, (1, "list")), (&loud, (2, "list")), (&loud, (1, "get"))] {
-            assert!(pacer.turn(tenant, reader, late).await.is_some());
+        let start = Instant::now();
+        let [noisy, quiet] = ["loud", "quiet"].map(|name| TenantId::new(name).unwrap());
+        let soon = start + Duration::from_millis(1);
+        let late = start + Duration::from_secs(5);
+        let step =
+            CostlyRead { work: Work::COMMAND, duration: Duration::ZERO, has_other_writers: true };
+        pacer.add(&noisy, (1, "list"), &step);
+        for (tenant, reader) in [(&quiet, (1, "list")), (&noisy, (2, "list")), (&noisy, (1, "get"))]
+        {
+            assert!(pacer.acquire(tenant, reader, late).await.is_some());
         }
-        assert_eq!(Instant::now(), begun);
-        assert!(pacer.turn(&loud, (1, "list"), soon).await.is_none());
+        assert_eq!(Instant::now(), start);
+        assert!(pacer.acquire(&noisy, (1, "list"), soon).await.is_none());
 
-        let turn = pacer.turn(&loud, (1, "list"), late).await;
-        assert!(turn.is_some() && Instant::now() >= begun + Duration::from_millis(100));
-        assert!(pacer.turn(&loud, (1, "list"), late).await.is_none(), "one at a time");
+        let permit = pacer.acquire(&noisy, (1, "list"), late).await;
+        assert!(permit.is_some() && Instant::now() >= start + Duration::from_millis(100));
+        assert!(pacer.acquire(&noisy, (1, "list"), late).await.is_none(), "one at a time");
     }
 }

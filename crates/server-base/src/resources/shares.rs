@@ -9,28 +9,28 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// One semaphore per active owner, all of the same size.
 pub struct Shares<Owner> {
-    each: u32,
-    used: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
+    share_size: u32,
+    by_owner: Mutex<BTreeMap<Owner, Weak<Semaphore>>>,
 }
 
 impl<Owner: Ord + Clone> Shares<Owner> {
     /// Creates shares of `share_size` units each.
-    pub fn new(each: u32) -> Self {
-        Self { each, used: Mutex::default() }
+    pub fn new(share_size: u32) -> Self {
+        Self { share_size, by_owner: Mutex::default() }
     }
 
     /// Acquires `units` from the owner's share, or the whole share if it is smaller.
-    pub async fn take(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
-        let permit = self.of(owner).acquire_many_owned(units.min(self.each)).await;
+    pub async fn acquire(&self, owner: &Owner, units: u32) -> OwnedSemaphorePermit {
+        let permit = self.semaphore(owner).acquire_many_owned(units.min(self.share_size)).await;
         permit.expect("nobody closes a share")
     }
 
-    fn of(&self, owner: &Owner) -> Arc<Semaphore> {
-        let mut used = self.used.lock();
-        used.get(owner).and_then(Weak::upgrade).unwrap_or_else(|| {
-            used.retain(|_, share| share.strong_count() > 0);
-            let share = Arc::new(Semaphore::new(self.each as usize));
-            used.insert(owner.clone(), Arc::downgrade(&share));
+    fn semaphore(&self, owner: &Owner) -> Arc<Semaphore> {
+        let mut by_owner = self.by_owner.lock();
+        by_owner.get(owner).and_then(Weak::upgrade).unwrap_or_else(|| {
+            by_owner.retain(|_, share| share.strong_count() > 0);
+            let share = Arc::new(Semaphore::new(self.share_size as usize));
+            by_owner.insert(owner.clone(), Arc::downgrade(&share));
             share
         })
     }
@@ -43,13 +43,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_owner_waits_only_for_itself_and_is_forgotten_afterwards() {
+    async fn owners_do_not_block_each_other_and_idle_shares_are_removed() {
         let shares = Shares::new(3);
-        let held = shares.take(&"loud", 100).await;
-        assert!(shares.take(&"loud", 1).now_or_never().is_none());
-        assert!(shares.take(&"quiet", 3).now_or_never().is_some());
-        drop(held);
-        let _held = shares.take(&"third", 1).await;
-        assert_eq!(shares.used.lock().keys().collect::<Vec<_>>(), [&"third"]);
+        let permit = shares.acquire(&"loud", 100).await;
+        assert!(shares.acquire(&"loud", 1).now_or_never().is_none());
+        assert!(shares.acquire(&"quiet", 3).now_or_never().is_some());
+        drop(permit);
+        let _permit = shares.acquire(&"third", 1).await;
+        assert_eq!(shares.by_owner.lock().keys().collect::<Vec<_>>(), [&"third"]);
     }
 }

@@ -27,11 +27,11 @@ impl Threads {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
         // The work holds its permit even if the caller is cancelled.
-        let thread = self.0.take(tenant, 1).await;
-        let done = tokio::task::spawn_blocking(move || (work(), drop(thread)).0);
-        done.await.map_err(|error| {
+        let permit = self.0.acquire(tenant, 1).await;
+        let task = tokio::task::spawn_blocking(move || (work(), drop(permit)).0);
+        task.await.map_err(|error| {
             tracing::error!(%error, "a thread for signatures has failed");
-            reply::bug("the response could not be created: see the log of this node")
+            reply::internal_error("the response could not be created: see the log of this node")
         })
     }
 }

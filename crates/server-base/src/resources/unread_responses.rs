@@ -25,29 +25,29 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::resources::accounts::Resource::AnswerBytes;
-use crate::resources::accounts::{Account, Holding};
+use crate::resources::accounts::Resource::ResponseBytes;
+use crate::resources::accounts::{Account, UsageGuard};
 
 /// Pages that one caller may have in memory: enough to keep a connection busy.
 pub(crate) const PAGES_MAX: usize = 16;
 /// Limit for one connection's unread bytes, twice the size of all its pages. Beyond it, nothing
 /// more is read for the connection.
-const OWN_BYTES: usize = 32 << 20;
+const CONNECTION_BYTES_MAX: usize = 32 << 20;
 /// A connection is closed if its caller reads no byte of a pending response for this long.
-pub(crate) const TAKE_TIME: Duration = Duration::from_secs(30);
+pub(crate) const READ_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The shorter stall timeout for connections above their share under memory pressure.
-const CROWDED_TAKE_TIME: Duration = Duration::from_secs(1);
+const PRESSURE_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection's share under memory pressure.
-const SHARE_BYTES: usize = 1 << 20;
+const PRESSURE_SHARE_BYTES: usize = 1 << 20;
 /// How often a connection checks whether its caller reads.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Polling interval while a read waits for capacity.
-pub(crate) const ROOM_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Bytes that the transport gets at once. It keeps them in memory until the caller has read them.
-const PIECE_BYTES: usize = 16 * 1024;
+const CHUNK_BYTES: usize = 16 * 1024;
 
 /// Path fragments of services whose responses are streams with their own limits.
-const STREAMS: [&str; 5] = [
+const STREAMING_SERVICES: [&str; 5] = [
     "AuditService/ReadAuditLog",
     "WatchService/",
     "BackupService/",
@@ -56,50 +56,50 @@ const STREAMS: [&str; 5] = [
 ];
 
 /// The unread responses of one connection.
-pub struct Unread {
+pub struct UnreadResponses {
     account: Arc<Account>,
     /// The limit for the responses on all connections together, in bytes.
     bytes_max: usize,
     /// Permits for pages: of single calls, and of pipelines. They are separate, since a pipeline
     /// may need a page while a call has one.
     pages: [Arc<Semaphore>; 2],
-    answers: Mutex<HeldResponses>,
+    responses: Mutex<BufferedResponses>,
 }
 
-struct HeldResponses {
+struct BufferedResponses {
     count: usize,
     /// When the caller last read something, or when the first response became ready.
-    taken: Instant,
+    last_read_at: Instant,
 }
 
 /// Counts a response as unread until it is dropped.
-struct HeldResponse {
-    unread: Arc<Unread>,
-    _bytes: Holding,
+struct ResponseGuard {
+    unread: Arc<UnreadResponses>,
+    _bytes: UsageGuard,
 }
 
-impl Drop for HeldResponse {
+impl Drop for ResponseGuard {
     fn drop(&mut self) {
-        let mut answers = self.unread.answers.lock();
-        answers.count -= 1;
-        answers.taken = Instant::now();
+        let mut responses = self.unread.responses.lock();
+        responses.count -= 1;
+        responses.last_read_at = Instant::now();
     }
 }
 
 /// Whether a caller is reading its responses.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ReadingSpeed {
+pub(crate) enum ReaderState {
     /// No responses are pending.
-    Nothing,
+    Idle,
     /// Responses are pending, and the caller has read recently.
-    Slowly,
+    Reading,
     /// Responses are pending, and the caller has read nothing within the timeout.
-    Ignored,
+    Stalled,
 }
 
 /// Whether the method returns a stream with its own limits.
 pub fn is_stream(path: &str) -> bool {
-    STREAMS.iter().any(|service| path.contains(service))
+    STREAMING_SERVICES.iter().any(|service| path.contains(service))
 }
 
 /// Whether the method's response may be as large as a page: a listing, or the JSON responses to
@@ -112,11 +112,11 @@ pub fn is_page(path: &str) -> bool {
     method.starts_with("List") || method.starts_with("Find")
 }
 
-impl Unread {
+impl UnreadResponses {
     pub(crate) fn new(account: Arc<Account>, bytes_max: usize) -> Arc<Self> {
         let pages = || Arc::new(Semaphore::new(PAGES_MAX));
-        let answers = Mutex::new(HeldResponses { count: 0, taken: Instant::now() });
-        Arc::new(Self { account, bytes_max, pages: [pages(), pages()], answers })
+        let responses = Mutex::new(BufferedResponses { count: 0, last_read_at: Instant::now() });
+        Arc::new(Self { account, bytes_max, pages: [pages(), pages()], responses })
     }
 
     /// Creates a tracker without a node-wide limit, for the node's own calls.
@@ -125,73 +125,77 @@ impl Unread {
     }
 
     /// Acquires a page permit for a unary call. Returns `None` on timeout.
-    pub async fn page(&self, until: Instant) -> Option<OwnedSemaphorePermit> {
-        room_in(&self.pages[0], until).await
+    pub async fn acquire_page(&self, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+        acquire_permit(&self.pages[0], deadline).await
     }
 
     /// Acquires a page permit for a pipeline. Returns `None` on timeout.
-    pub(crate) async fn piped_page(&self, until: Instant) -> Option<OwnedSemaphorePermit> {
-        room_in(&self.pages[1], until).await
+    pub(crate) async fn acquire_pipeline_page(
+        &self,
+        deadline: Instant,
+    ) -> Option<OwnedSemaphorePermit> {
+        acquire_permit(&self.pages[1], deadline).await
     }
 
     /// Waits until more may be read from storage for this caller. Returns `false` if the caller
     /// reads too little in time.
-    pub(crate) async fn room(&self, until: Instant) -> bool {
+    pub(crate) async fn wait_for_capacity(&self, deadline: Instant) -> bool {
         while self.is_full() {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 return false;
             }
-            sleep(ROOM_PAUSE).await;
+            sleep(CAPACITY_POLL_INTERVAL).await;
         }
         true
     }
 
     /// Whether a response of this size may be buffered now.
-    pub fn takes(&self, bytes: usize) -> bool {
-        bytes < SHARE_BYTES || !self.is_crowded()
+    pub fn can_buffer(&self, bytes: usize) -> bool {
+        bytes < PRESSURE_SHARE_BYTES || !self.is_under_pressure()
     }
 
     /// Resolves when a blocked write must be aborted, because the connection exceeds its share
     /// under memory pressure.
-    pub async fn in_the_way(&self) {
+    pub async fn wait_for_eviction(&self) {
         loop {
-            sleep(CROWDED_TAKE_TIME).await;
-            if self.is_crowded() && self.is_full() {
+            sleep(PRESSURE_STALL_TIMEOUT).await;
+            if self.is_under_pressure() && self.is_full() {
                 return;
             }
         }
     }
 
     /// Whether the responses on all connections take too much memory together.
-    fn is_crowded(&self) -> bool {
-        self.account.taken_by_all(AnswerBytes) >= self.bytes_max
+    fn is_under_pressure(&self) -> bool {
+        self.account.node_usage(ResponseBytes) >= self.bytes_max
     }
 
     /// Whether nothing more may be read for this caller now.
     pub(crate) fn is_full(&self) -> bool {
-        let share = if self.is_crowded() { SHARE_BYTES } else { OWN_BYTES };
-        self.account.taken(AnswerBytes) >= share
+        let share =
+            if self.is_under_pressure() { PRESSURE_SHARE_BYTES } else { CONNECTION_BYTES_MAX };
+        self.account.usage(ResponseBytes) >= share
     }
 
     #[cfg(test)]
-    pub(crate) fn holds(&self) -> usize {
-        self.account.taken(AnswerBytes)
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.account.usage(ResponseBytes)
     }
 
     /// Counts bytes that are in memory for this caller.
-    pub fn hold(&self, bytes: usize) -> Holding {
-        self.account.take(AnswerBytes, bytes)
+    pub fn hold(&self, bytes: usize) -> UsageGuard {
+        self.account.acquire(ResponseBytes, bytes)
     }
 
     /// Counts a response as unread until the returned guard is dropped.
-    fn lie(self: &Arc<Self>, bytes: usize) -> HeldResponse {
-        let mut answers = self.answers.lock();
-        if answers.count == 0 {
-            answers.taken = Instant::now();
+    fn track_response(self: &Arc<Self>, bytes: usize) -> ResponseGuard {
+        let mut responses = self.responses.lock();
+        if responses.count == 0 {
+            responses.last_read_at = Instant::now();
         }
-        answers.count += 1;
-        drop(answers);
-        HeldResponse { unread: Arc::clone(self), _bytes: self.hold(bytes) }
+        responses.count += 1;
+        drop(responses);
+        ResponseGuard { unread: Arc::clone(self), _bytes: self.hold(bytes) }
     }
 
     /// Wraps the body of a response, which counts as unread until the caller has read all of it.
@@ -206,54 +210,54 @@ impl Unread {
         if let Poll::Ready(frame) = Pin::new(&mut body).poll_frame(&mut cx) {
             first = Some(frame);
         }
-        let lying = first.as_ref().map(|first| self.lie(bytes_of(first.as_ref())));
+        let guard = first.as_ref().map(|first| self.track_response(frame_len(first.as_ref())));
         let unread = Arc::clone(self);
-        Body::new(CountedBody { body, first, rest: Bytes::new(), unread, lying, _page: page })
+        Body::new(CountedBody { body, first, rest: Bytes::new(), unread, guard, _page: page })
     }
 
     /// Returns whether the caller is idle, reading or stalled.
-    pub(crate) fn taking(&self) -> ReadingSpeed {
-        let answers = self.answers.lock();
-        let is_in_the_way = self.is_crowded() && self.is_full();
-        let patience = if is_in_the_way { CROWDED_TAKE_TIME } else { TAKE_TIME };
-        match answers.count {
-            0 => ReadingSpeed::Nothing,
-            _ if answers.taken.elapsed() < patience => ReadingSpeed::Slowly,
-            _ => ReadingSpeed::Ignored,
+    pub(crate) fn reader_state(&self) -> ReaderState {
+        let responses = self.responses.lock();
+        let is_over_share = self.is_under_pressure() && self.is_full();
+        let stall_timeout = if is_over_share { PRESSURE_STALL_TIMEOUT } else { READ_STALL_TIMEOUT };
+        match responses.count {
+            0 => ReaderState::Idle,
+            _ if responses.last_read_at.elapsed() < stall_timeout => ReaderState::Reading,
+            _ => ReaderState::Stalled,
         }
     }
 }
 
-type Framed = Result<Frame<Bytes>, Status>;
+type FrameResult = Result<Frame<Bytes>, Status>;
 
-fn bytes_of(frame: Option<&Framed>) -> usize {
+fn frame_len(frame: Option<&FrameResult>) -> usize {
     frame.and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len)
 }
 
-async fn room_in(pages: &Arc<Semaphore>, until: Instant) -> Option<OwnedSemaphorePermit> {
-    timeout_at(until, Arc::clone(pages).acquire_owned()).await.ok()?.ok()
+async fn acquire_permit(pages: &Arc<Semaphore>, deadline: Instant) -> Option<OwnedSemaphorePermit> {
+    timeout_at(deadline, Arc::clone(pages).acquire_owned()).await.ok()?.ok()
 }
 
 struct CountedBody {
     body: Body,
     /// The first frame, if it was polled before the caller asked for it.
-    first: Option<Option<Framed>>,
+    first: Option<Option<FrameResult>>,
     /// The rest of the frame that is being sent.
     rest: Bytes,
-    unread: Arc<Unread>,
+    unread: Arc<UnreadResponses>,
     /// Counts the current frame as unread. `None` while the next frame is pending.
-    lying: Option<HeldResponse>,
+    guard: Option<ResponseGuard>,
     _page: Option<OwnedSemaphorePermit>,
 }
 
 impl CountedBody {
-    fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Framed>> {
+    fn next_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
         if let Some(first) = self.first.take() {
             return Poll::Ready(first);
         }
-        self.lying = None;
+        self.guard = None;
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        self.lying = Some(self.unread.lie(bytes_of(frame.as_ref())));
+        self.guard = Some(self.unread.track_response(frame_len(frame.as_ref())));
         Poll::Ready(frame)
     }
 }
@@ -263,8 +267,8 @@ impl http_body::Body for CountedBody {
     type Error = Status;
 
     /// The transport polls when the caller can receive something.
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Framed>> {
-        self.unread.answers.lock().taken = Instant::now();
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<FrameResult>> {
+        self.unread.responses.lock().last_read_at = Instant::now();
         while self.rest.is_empty() {
             match ready!(self.next_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
@@ -274,8 +278,8 @@ impl http_body::Body for CountedBody {
                 end => return Poll::Ready(end),
             }
         }
-        let piece = self.rest.len().min(PIECE_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(piece)))))
+        let chunk_len = self.rest.len().min(CHUNK_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(chunk_len)))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -286,15 +290,15 @@ impl http_body::Body for CountedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let first = self.first.as_ref().map_or(0, |first| bytes_of(first.as_ref()));
+        let first = self.first.as_ref().map_or(0, |first| frame_len(first.as_ref()));
         let hint = self.body.size_hint();
         let rest = (self.rest.len() + first) as u64;
-        let mut whole = SizeHint::new();
-        whole.set_lower(hint.lower() + rest);
+        let mut total = SizeHint::new();
+        total.set_lower(hint.lower() + rest);
         if let Some(upper) = hint.upper() {
-            whole.set_upper(upper + rest);
+            total.set_upper(upper + rest);
         }
-        whole
+        total
     }
 }
 
@@ -309,8 +313,8 @@ mod tests {
     }
 
     #[test]
-    fn every_stream_of_the_api_is_known() {
-        let methods = API.services().flat_map(|it| it.methods().collect::<Vec<_>>());
+    fn all_streaming_methods_are_recognized() {
+        let methods = API.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         let mut streams = 0;
         for method in methods.filter(|method| method.is_server_streaming()) {
             let service = method.parent_service().full_name().to_owned();
@@ -325,80 +329,91 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_answer_is_in_the_way_when_all_together_take_too_much_memory() {
-        let unread = Unread::new(Arc::default(), 4 * SHARE_BYTES);
-        let _held = unread.hold(2 * SHARE_BYTES);
-        assert!(unread.takes(8 * SHARE_BYTES));
-        assert!(timeout_at(Instant::now() + TAKE_TIME, unread.in_the_way()).await.is_err());
-        let _more = unread.hold(2 * SHARE_BYTES);
-        assert!(unread.takes(SHARE_BYTES - 1) && !unread.takes(SHARE_BYTES));
-        assert!(timeout_at(Instant::now() + TAKE_TIME, unread.in_the_way()).await.is_ok());
+    async fn large_response_is_evicted_under_memory_pressure() {
+        let unread = UnreadResponses::new(Arc::default(), 4 * PRESSURE_SHARE_BYTES);
+        let _held = unread.hold(2 * PRESSURE_SHARE_BYTES);
+        assert!(unread.can_buffer(8 * PRESSURE_SHARE_BYTES));
+        assert!(
+            timeout_at(Instant::now() + READ_STALL_TIMEOUT, unread.wait_for_eviction())
+                .await
+                .is_err()
+        );
+        let _more = unread.hold(2 * PRESSURE_SHARE_BYTES);
+        assert!(
+            unread.can_buffer(PRESSURE_SHARE_BYTES - 1) && !unread.can_buffer(PRESSURE_SHARE_BYTES)
+        );
+        assert!(
+            timeout_at(Instant::now() + READ_STALL_TIMEOUT, unread.wait_for_eviction())
+                .await
+                .is_ok()
+        );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_is_taken_slowly_is_not_ignored_and_one_that_is_left_is() {
-        let unread = Unread::unbounded();
-        assert_eq!(unread.taking(), ReadingSpeed::Nothing);
-        let bytes = Bytes::from(vec![7; 2 * PIECE_BYTES + 1]);
+    async fn reader_is_stalled_only_after_timeout_without_progress() {
+        let unread = UnreadResponses::unbounded();
+        assert_eq!(unread.reader_state(), ReaderState::Idle);
+        let bytes = Bytes::from(vec![7; 2 * CHUNK_BYTES + 1]);
         let mut body = unread.count_until_read(Body::new(axum::body::Body::from(bytes)), None);
-        assert_eq!(body.size_hint().exact(), Some(2 * PIECE_BYTES as u64 + 1));
-        for piece in [PIECE_BYTES, PIECE_BYTES, 1] {
-            tokio::time::advance(TAKE_TIME - Duration::from_secs(1)).await;
-            assert_eq!(unread.taking(), ReadingSpeed::Slowly);
-            assert_eq!(next(&mut body).await.expect("a piece").len(), piece);
+        assert_eq!(body.size_hint().exact(), Some(2 * CHUNK_BYTES as u64 + 1));
+        for chunk_len in [CHUNK_BYTES, CHUNK_BYTES, 1] {
+            tokio::time::advance(READ_STALL_TIMEOUT - Duration::from_secs(1)).await;
+            assert_eq!(unread.reader_state(), ReaderState::Reading);
+            assert_eq!(next(&mut body).await.expect("a piece").len(), chunk_len);
         }
-        tokio::time::advance(TAKE_TIME).await;
-        assert_eq!(unread.taking(), ReadingSpeed::Ignored, "the end was not taken");
+        tokio::time::advance(READ_STALL_TIMEOUT).await;
+        assert_eq!(unread.reader_state(), ReaderState::Stalled, "the end was not taken");
         let mut other = unread.count_until_read(Body::new(axum::body::Body::from("another")), None);
         assert!(next(&mut other).await.is_some());
-        assert_eq!(unread.taking(), ReadingSpeed::Slowly, "others are taken meanwhile");
-        tokio::time::advance(TAKE_TIME).await;
+        assert_eq!(unread.reader_state(), ReaderState::Reading, "others are taken meanwhile");
+        tokio::time::advance(READ_STALL_TIMEOUT).await;
         drop((body, other));
-        assert_eq!(unread.taking(), ReadingSpeed::Nothing);
-        assert_eq!(unread.holds(), 0);
+        assert_eq!(unread.reader_state(), ReaderState::Idle);
+        assert_eq!(unread.buffered_bytes(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn when_all_hold_too_much_who_holds_most_is_cut_off_soon_and_others_are_served() {
+    async fn memory_pressure_disconnects_only_connections_above_their_share() {
         let soon = || Instant::now() + Duration::from_millis(100);
-        let all = Arc::default();
-        let unread = || Unread::new(Account::of_caller(&all), 3 * SHARE_BYTES);
+        let node_account = Arc::default();
+        let unread =
+            || UnreadResponses::new(Account::for_caller(&node_account), 3 * PRESSURE_SHARE_BYTES);
         let greedy = unread();
         let modest = unread();
-        let lay = |shares: usize| {
-            let bytes = Bytes::from(vec![7; shares * SHARE_BYTES]);
+        let buffer_response = |shares: usize| {
+            let bytes = Bytes::from(vec![7; shares * PRESSURE_SHARE_BYTES]);
             greedy.count_until_read(Body::new(axum::body::Body::from(bytes)), None)
         };
-        let first = lay(2);
-        assert!(greedy.room(soon()).await, "there is room for more");
-        let second = lay(1);
-        assert!(!greedy.room(soon()).await, "it takes nothing");
+        let first = buffer_response(2);
+        assert!(greedy.wait_for_capacity(soon()).await, "there is room for more");
+        let second = buffer_response(1);
+        assert!(!greedy.wait_for_capacity(soon()).await, "it takes nothing");
         let small = modest.count_until_read(Body::new(axum::body::Body::from("small")), None);
-        assert!(modest.room(soon()).await, "another one is served");
-        tokio::time::advance(CROWDED_TAKE_TIME).await;
-        assert_eq!(greedy.taking(), ReadingSpeed::Ignored);
-        assert_eq!(modest.taking(), ReadingSpeed::Slowly, "it is in nobody's way");
+        assert!(modest.wait_for_capacity(soon()).await, "another one is served");
+        tokio::time::advance(PRESSURE_STALL_TIMEOUT).await;
+        assert_eq!(greedy.reader_state(), ReaderState::Stalled);
+        assert_eq!(modest.reader_state(), ReaderState::Reading, "it is in nobody's way");
         drop((first, second, small));
-        assert!(greedy.room(soon()).await);
-        let held = modest.hold(OWN_BYTES);
-        assert!(!modest.room(soon()).await, "however much room others leave");
-        drop(held);
-        assert_eq!(all.taken(AnswerBytes), 0);
+        assert!(greedy.wait_for_capacity(soon()).await);
+        let guard = modest.hold(CONNECTION_BYTES_MAX);
+        assert!(!modest.wait_for_capacity(soon()).await, "however much room others leave");
+        drop(guard);
+        assert_eq!(node_account.usage(ResponseBytes), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_page_more_is_read_when_one_was_taken() {
-        let unread = Unread::unbounded();
+    async fn dropping_a_page_frees_its_permit() {
+        let unread = UnreadResponses::unbounded();
         let soon = || Instant::now() + Duration::from_secs(1);
         let mut pages = Vec::new();
         for _ in 0..PAGES_MAX {
-            let page = unread.page(soon()).await;
+            let page = unread.acquire_page(soon()).await;
             assert!(page.is_some());
             let body = Body::new(axum::body::Body::from("a page"));
             pages.push(unread.count_until_read(body, page));
         }
-        assert!(unread.page(soon()).await.is_none());
+        assert!(unread.acquire_page(soon()).await.is_none());
         pages.pop();
-        assert!(unread.page(soon()).await.is_some());
+        assert!(unread.acquire_page(soon()).await.is_some());
     }
 }

@@ -18,12 +18,12 @@ use jeton_raft::Node;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::metrics::Watching;
+use crate::metrics::WatchMetrics;
 
 /// Entries that the watchers of a tenant share. Older ones are read from the rows.
-const TAIL_MAX: usize = 4_096;
+const TAIL_ENTRIES_MAX: usize = 4_096;
 /// Rows that one step reads. Applying commands waits meanwhile.
-const ROWS_A_LOOK: usize = 64;
+const ROWS_PER_STEP: usize = 64;
 
 /// All feeds that are watched on this node.
 #[derive(Default)]
@@ -39,7 +39,7 @@ pub struct Feed {
     /// Counts the notifications of new entries.
     wakes: watch::Sender<u64>,
     tail: Mutex<Tail>,
-    counts: Arc<Watching>,
+    metrics: Arc<WatchMetrics>,
 }
 
 struct Tail {
@@ -50,28 +50,28 @@ struct Tail {
     /// The cluster's clock at the last read.
     clock: FeedClock,
     /// The last notification after which the tail was refreshed.
-    woken: u64,
+    last_wake: u64,
 }
 
 type FeedRead = (Vec<FeedEntry>, Position, FeedClock);
 
 /// The next step of a watcher.
-pub enum Next {
+pub enum FeedStep {
     /// The next entries, in order.
     Entries(Vec<Arc<FeedEntry>>),
     /// There are no more entries up to this applied position. Includes the clock at that position.
-    Nothing(Position, FeedClock),
+    CaughtUp(Position, FeedClock),
     /// The feed no longer reaches back to the watcher's position.
     Compacted,
 }
 
 impl Feeds {
     /// Returns the tenant's feed, creating it for the first watcher.
-    pub(crate) fn of(
+    pub(crate) fn get_or_create(
         &self,
         node: &Node,
         tenant: &TenantId,
-        counts: &Arc<Watching>,
+        metrics: &Arc<WatchMetrics>,
     ) -> Result<Arc<Feed>, TablesError> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(tenant).and_then(Weak::upgrade) {
@@ -79,12 +79,12 @@ impl Feeds {
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
         let (from, clock) =
-            node.view(|tables, meta| Ok((meta.position, FeedClock::of(tables, meta)?)))?;
-        let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, woken: 0 };
+            node.view(|tables, meta| Ok((meta.position, FeedClock::load(tables, meta)?)))?;
+        let tail = Tail { entries: VecDeque::new(), from, read_to: from, clock, last_wake: 0 };
         let tenant = tenant.clone();
         let wakes = watch::Sender::new(0);
-        let counts = Arc::clone(counts);
-        let feed = Arc::new(Feed { tenant, wakes, tail: Mutex::new(tail), counts });
+        let metrics = Arc::clone(metrics);
+        let feed = Arc::new(Feed { tenant, wakes, tail: Mutex::new(tail), metrics });
         feeds.insert(feed.tenant.clone(), Arc::downgrade(&feed));
         Ok(feed)
     }
@@ -107,8 +107,8 @@ impl Feeds {
 
     /// Notifies all watchers: the state was replaced, so anything may have changed.
     pub(crate) fn wake_all(&self) {
-        let all: Vec<TenantId> = self.feeds.lock().keys().cloned().collect();
-        all.iter().for_each(|tenant| self.wake(tenant));
+        let tenants: Vec<TenantId> = self.feeds.lock().keys().cloned().collect();
+        tenants.iter().for_each(|tenant| self.wake(tenant));
     }
 
     fn wake(&self, tenant: &TenantId) {
@@ -120,7 +120,7 @@ impl Feeds {
 
 impl Feed {
     /// Returns a receiver of notifications about new entries.
-    pub fn wakes(&self) -> watch::Receiver<u64> {
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.wakes.subscribe()
     }
 
@@ -131,68 +131,74 @@ impl Feed {
         node: &Node,
         after: Position,
         at: UnixMs,
-        seen: Position,
-    ) -> Result<Next, TablesError> {
+        min_position: Position,
+    ) -> Result<FeedStep, TablesError> {
         let mut tail = self.tail.lock();
         let wake = *self.wakes.borrow();
-        if tail.woken < wake || tail.read_to < seen {
+        if tail.last_wake < wake || tail.read_to < min_position {
             self.refresh(node, &mut tail)?;
-            tail.woken = wake;
+            tail.last_wake = wake;
         }
         if tail.clock.was_set_back_after(after, at) {
-            return Ok(Next::Compacted);
+            return Ok(FeedStep::Compacted);
         }
         if after >= tail.from {
-            let behind = tail.entries.partition_point(|entry| entry.position <= after);
-            let found: Vec<_> = tail.entries.range(behind..).take(ROWS_A_LOOK).cloned().collect();
-            if !found.is_empty() {
-                return Ok(Next::Entries(found));
+            let start = tail.entries.partition_point(|entry| entry.position <= after);
+            let entries: Vec<_> =
+                tail.entries.range(start..).take(ROWS_PER_STEP).cloned().collect();
+            if !entries.is_empty() {
+                return Ok(FeedStep::Entries(entries));
             }
-            return Ok(Next::Nothing(tail.read_to.max(after), tail.clock));
+            return Ok(FeedStep::CaughtUp(tail.read_to.max(after), tail.clock));
         }
         drop(tail);
-        self.read(node, after, at)
+        self.read_behind_tail(node, after, at)
     }
 
     /// Reads entries after a position, and how far this node has applied.
     fn read_rows(&self, node: &Node, after: Position) -> Result<FeedRead, TablesError> {
-        self.counts.read();
+        self.metrics.count_read();
         node.view(|tables, meta| {
-            let found = feed::entries(tables, &self.tenant, after, ROWS_A_LOOK)?;
-            Ok((found, meta.position, FeedClock::of(tables, meta)?))
+            let entries = feed::entries(tables, &self.tenant, after, ROWS_PER_STEP)?;
+            Ok((entries, meta.position, FeedClock::load(tables, meta)?))
         })
     }
 
     /// Reads rows for a watcher that is behind the shared tail.
-    fn read(&self, node: &Node, after: Position, at: UnixMs) -> Result<Next, TablesError> {
-        let (found, position, clock) = self.read_rows(node, after)?;
+    fn read_behind_tail(
+        &self,
+        node: &Node,
+        after: Position,
+        at: UnixMs,
+    ) -> Result<FeedStep, TablesError> {
+        let (entries, position, clock) = self.read_rows(node, after)?;
         // Checked after the read, since entries may have been removed meanwhile.
         if !clock.reaches_back_to(after, at) {
-            return Ok(Next::Compacted);
+            return Ok(FeedStep::Compacted);
         }
-        if found.is_empty() {
-            return Ok(Next::Nothing(position.max(after), clock));
+        if entries.is_empty() {
+            return Ok(FeedStep::CaughtUp(position.max(after), clock));
         }
-        Ok(Next::Entries(found.into_iter().map(Arc::new).collect()))
+        Ok(FeedStep::Entries(entries.into_iter().map(Arc::new).collect()))
     }
 
     fn refresh(&self, node: &Node, tail: &mut Tail) -> Result<(), TablesError> {
         loop {
             let after = tail.read_to;
-            let (found, position, clock) = self.read_rows(node, after)?;
-            let more = found.len() == ROWS_A_LOOK;
-            tail.read_to = match found.last() {
-                Some(last) if more => last.position,
+            let (entries, position, clock) = self.read_rows(node, after)?;
+            let has_more = entries.len() == ROWS_PER_STEP;
+            tail.read_to = match entries.last() {
+                Some(last) if has_more => last.position,
                 _ => position.max(after),
             };
             tail.clock = clock;
-            tail.entries.extend(found.into_iter().map(Arc::new));
-            while tail.entries.len() > TAIL_MAX {
+            tail.entries.extend(entries.into_iter().map(Arc::new));
+            while tail.entries.len() > TAIL_ENTRIES_MAX {
                 if let Some(oldest) = tail.entries.pop_front() {
                     tail.from = oldest.position;
                 }
             }
-            if !more {
+            if !has_more {
                 return Ok(());
             }
         }

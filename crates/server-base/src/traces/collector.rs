@@ -9,9 +9,10 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 
-const NO_ADDRESS: &str = "is not the address of a collector: write http://collector:4318/v1/traces";
+const INVALID_URL_MESSAGE: &str =
+    "is not the address of a collector: write http://collector:4318/v1/traces";
 /// Environment variables and values that disable tracing.
-const OFF: [(&str, &str); 3] = [
+const DISABLING_VARIABLES: [(&str, &str); 3] = [
     ("OTEL_SDK_DISABLED", "true"),
     ("OTEL_TRACES_EXPORTER", "none"),
     ("OTEL_TRACES_SAMPLER", "always_off"),
@@ -27,14 +28,14 @@ pub struct Collector {
     pub(super) authorities: PathBuf,
     pub(super) timeout: Duration,
     /// How often spans are sent.
-    pub(super) every: Duration,
+    pub(super) export_interval: Duration,
     /// Resource attributes, which override the node's defaults.
     pub(super) resource: BTreeMap<String, String>,
 }
 
 /// Returns an error message if the collector's URL is invalid.
-pub fn problem(url: &str) -> Option<String> {
-    (!url.is_empty() && parse(url).is_none()).then(|| NO_ADDRESS.to_owned())
+pub fn url_error(url: &str) -> Option<String> {
+    (!url.is_empty() && parse(url).is_none()).then(|| INVALID_URL_MESSAGE.to_owned())
 }
 
 fn parse(url: &str) -> Option<Uri> {
@@ -47,7 +48,7 @@ impl Collector {
     ///
     /// # Errors
     /// Fails with the name of an invalid variable.
-    pub fn find(
+    pub fn from_settings(
         url: &str,
         authorities: &Path,
         environment: &dyn Fn(&str) -> Option<String>,
@@ -61,71 +62,76 @@ impl Collector {
                 .or_else(|| variable(&format!("OTEL_EXPORTER_OTLP_{name}")))
         };
         let is_set =
-            |(name, off)| variable(name).is_some_and(|(_, it)| it.eq_ignore_ascii_case(off));
-        if OFF.into_iter().any(is_set) {
+            |(name, off)| variable(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(off));
+        if DISABLING_VARIABLES.into_iter().any(is_set) {
             return Ok(None);
         }
         let uri = match (parse(url), option("ENDPOINT")) {
             (Some(uri), _) => uri,
-            (None, Some(endpoint)) => endpoint_of(endpoint, option("PROTOCOL"))?,
+            (None, Some(endpoint)) => parse_endpoint(endpoint, option("PROTOCOL"))?,
             (None, None) => return Ok(None),
         };
         let certificate = option("CERTIFICATE");
-        if let Some((name, _)) = certificate.as_ref().filter(|it| !Path::new(&it.1).is_file()) {
+        if let Some((name, _)) =
+            certificate.as_ref().filter(|variable| !Path::new(&variable.1).is_file())
+        {
             return Err(format!("{name} names no file"));
         }
-        let mut resource = pairs(variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
-        resource.extend(variable("OTEL_SERVICE_NAME").map(|(_, it)| ("service.name".into(), it)));
+        let mut resource = parse_pairs(variable("OTEL_RESOURCE_ATTRIBUTES").as_ref())?;
+        resource
+            .extend(variable("OTEL_SERVICE_NAME").map(|(_, value)| ("service.name".into(), value)));
         Ok(Some(Self {
             uri,
-            headers: headers(option("HEADERS"))?,
+            headers: parse_headers(option("HEADERS"))?,
             authorities: certificate.map_or(authorities.into(), |(_, file)| file.into()),
-            timeout: duration(option("TIMEOUT"), 10_000)?,
-            every: duration(variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
+            timeout: parse_duration(option("TIMEOUT"), 10_000)?,
+            export_interval: parse_duration(variable("OTEL_BSP_SCHEDULE_DELAY"), 1_000)?,
             resource,
         }))
     }
 }
 
-fn endpoint_of((name, url): Variable, protocol: Option<Variable>) -> Result<Uri, String> {
+fn parse_endpoint((name, url): Variable, protocol: Option<Variable>) -> Result<Uri, String> {
     // Collectors take JSON and protobuf at the same address.
-    if let Some((name, _)) = protocol.filter(|(_, it)| !it.starts_with("http/")) {
+    if let Some((name, _)) = protocol.filter(|(_, value)| !value.starts_with("http/")) {
         return Err(format!("{name} must be http/json, with the collector's port for HTTP (4318)"));
     }
     let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
-    let whole = if name.contains("TRACES") {
+    let full_url = if name.contains("TRACES") {
         url.clone()
     } else {
         format!("{}/v1/traces{query}", base.trim_end_matches('/'))
     };
-    parse(&whole).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
+    parse(&full_url).ok_or_else(|| format!("{name} must begin with http:// or https:// and a host"))
 }
 
 /// Reads `name=value,name=value`, whose values are percent-encoded.
-fn pairs(variable: Option<&Variable>) -> Result<BTreeMap<String, String>, String> {
+fn parse_pairs(variable: Option<&Variable>) -> Result<BTreeMap<String, String>, String> {
     let Some((name, list)) = variable else { return Ok(BTreeMap::new()) };
     let pair = |pair: &str| {
         let (key, value) = pair.split_once('=')?;
         Some((key.trim().into(), percent_decode_str(value.trim()).decode_utf8().ok()?.into()))
     };
-    let pairs: Option<_> = list.split(',').filter(|it| !it.trim().is_empty()).map(pair).collect();
+    let pairs: Option<_> =
+        list.split(',').filter(|value| !value.trim().is_empty()).map(pair).collect();
     pairs.ok_or_else(|| format!("{name} can't be read: write name=value,name=value"))
 }
 
-fn headers(variable: Option<Variable>) -> Result<HeaderMap, String> {
+fn parse_headers(variable: Option<Variable>) -> Result<HeaderMap, String> {
     let header = |(name, value): (String, String)| {
         let mut value = HeaderValue::try_from(value).ok()?;
         value.set_sensitive(true);
         Some((HeaderName::try_from(name).ok()?, value))
     };
-    let headers: Option<HeaderMap> = pairs(variable.as_ref())?.into_iter().map(header).collect();
+    let headers: Option<HeaderMap> =
+        parse_pairs(variable.as_ref())?.into_iter().map(header).collect();
     let (name, _) = variable.unwrap_or_default();
     let mut headers = headers.ok_or(format!("{name} has a character that no header may have"))?;
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     Ok(headers)
 }
 
-fn duration(variable: Option<Variable>, default_ms: u64) -> Result<Duration, String> {
+fn parse_duration(variable: Option<Variable>, default_ms: u64) -> Result<Duration, String> {
     let Some((name, value)) = variable else { return Ok(Duration::from_millis(default_ms)) };
     let ms = value.parse().ok().filter(|ms| (1..=600_000).contains(ms));
     ms.map(Duration::from_millis).ok_or(format!("{name} must be 1 to 600000 milliseconds"))
@@ -136,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_setting_comes_before_the_variables_and_wrong_variables_are_named() {
+    fn setting_overrides_environment_and_errors_name_the_variable() {
         for (setting, variables, expected) in [
             ("", "", "off"),
             ("", "*ENDPOINT=http://a/otlp/", "http://a/otlp/v1/traces"),
@@ -150,11 +156,11 @@ mod tests {
             ("http://c/", "*TIMEOUT=5s", "OTEL_EXPORTER_OTLP_TIMEOUT"),
         ] {
             let variables = variables.replace('*', "OTEL_EXPORTER_OTLP_");
-            let all: BTreeMap<_, _> =
-                variables.split(' ').filter_map(|it| it.split_once('=')).collect();
-            let variable = |name: &str| all.get(name).map(ToString::to_string);
-            let found = Collector::find(setting, Path::new(""), &variable)
-                .map(|found| found.map_or("off".to_owned(), |it| it.uri.to_string()));
+            let environment: BTreeMap<_, _> =
+                variables.split(' ').filter_map(|value| value.split_once('=')).collect();
+            let variable = |name: &str| environment.get(name).map(ToString::to_string);
+            let found = Collector::from_settings(setting, Path::new(""), &variable)
+                .map(|found| found.map_or("off".to_owned(), |collector| collector.uri.to_string()));
             let (Ok(found) | Err(found)) = found;
             assert_eq!(found.split(' ').next(), Some(expected), "{variables}");
         }

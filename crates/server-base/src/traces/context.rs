@@ -14,9 +14,9 @@ use tonic::Code;
 use tonic::codegen::http::HeaderMap;
 
 /// A call that takes longer is logged.
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_CALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Maximum log lines per second. A cluster without a leader fails thousands of calls.
-const LINES_MAX: u32 = 10;
+const LOG_LINES_PER_SECOND_MAX: u32 = 10;
 
 /// The trace context of a call. It displays as the trace id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ pub struct Trace {
 impl Trace {
     /// Reads the trace context from request headers. Ignores an invalid one, as the standard
     /// requires.
-    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         Self::parse(headers.get("traceparent")?.to_str().ok()?)
     }
 
@@ -45,11 +45,15 @@ impl Trace {
         let is_hex = |part: &str, len| {
             part.len() == len && part.bytes().all(|c| matches!(c, b'0'..=b'9' | b'a'..=b'f'))
         };
-        let known = is_hex(version, 2) && version != "ff";
+        let is_valid_version = is_hex(version, 2) && version != "ff";
         // Later versions may have more parts.
-        let ends = version != "00" || parts.next().is_none();
-        let whole = is_hex(id, 32) && is_hex(parent, 16) && is_hex(flags, 2) && known && ends;
-        let id = hex::decode_array(id).filter(|id| whole && *id != [0; 16])?;
+        let has_valid_end = version != "00" || parts.next().is_none();
+        let is_valid = is_hex(id, 32)
+            && is_hex(parent, 16)
+            && is_hex(flags, 2)
+            && is_valid_version
+            && has_valid_end;
+        let id = hex::decode_array(id).filter(|id| is_valid && *id != [0; 16])?;
         let parent = hex::decode_array(parent)?;
         let is_sampled = hex::decode_array(flags).is_some_and(|[flags]: [u8; 1]| flags & 1 == 1);
         Some(Self { id, parent, is_sampled })
@@ -63,15 +67,20 @@ impl fmt::Display for Trace {
 }
 
 /// Logs a traced call that was slow or failed with a server error.
-pub(crate) fn note(trace_id: Trace, kind: Kind, took: Duration, failure: Option<&Failure>) {
-    let ours = [Code::Unavailable, Code::DeadlineExceeded, Code::Internal, Code::Unknown];
-    let failure = failure.filter(|failure| ours.contains(&failure.code));
-    let waits = matches!(kind, Kind::Acquire | Kind::Await);
-    if failure.is_none() && (took < SLOW || waits) || !may_log() {
+pub(crate) fn log_if_slow_or_failed(
+    trace_id: Trace,
+    kind: Kind,
+    elapsed: Duration,
+    failure: Option<&Failure>,
+) {
+    let server_errors = [Code::Unavailable, Code::DeadlineExceeded, Code::Internal, Code::Unknown];
+    let failure = failure.filter(|failure| server_errors.contains(&failure.code));
+    let is_blocking = matches!(kind, Kind::Acquire | Kind::Await);
+    if failure.is_none() && (elapsed < SLOW_CALL_THRESHOLD || is_blocking) || !may_log() {
         return;
     }
     let operation = kind.label();
-    let took_ms = took.as_millis() as u64;
+    let took_ms = elapsed.as_millis() as u64;
     match failure {
         Some(Failure { reason, .. }) => {
             tracing::warn!(%trace_id, operation, took_ms, %reason, "a call failed");
@@ -85,11 +94,12 @@ fn may_log() -> bool {
     static LINES: Mutex<(Option<Instant>, u32)> = Mutex::new((None, 0));
     let mut lines = LINES.lock();
     let now = Instant::now();
-    if lines.0.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
+    if lines.0.is_none_or(|window_start| now.duration_since(window_start) >= Duration::from_secs(1))
+    {
         *lines = (Some(now), 0);
     }
     lines.1 += 1;
-    lines.1 <= LINES_MAX
+    lines.1 <= LOG_LINES_PER_SECOND_MAX
 }
 
 #[cfg(test)]
@@ -97,11 +107,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_is_taken_only_from_a_valid_header() {
-        let of = |text: &str| Trace::parse(text).map(|id| id.to_string());
+    fn invalid_traceparent_is_ignored() {
+        let trace_id = |text: &str| Trace::parse(text).map(|id| id.to_string());
         let id = "4bf92f3577b34da6a3ce929d0e0e4736";
-        assert_eq!(of(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
-        assert_eq!(of(&format!("01-{id}-00f067aa0ba902b7-01-more")).as_deref(), Some(id));
+        assert_eq!(trace_id(&format!("00-{id}-00f067aa0ba902b7-01")).as_deref(), Some(id));
+        assert_eq!(trace_id(&format!("01-{id}-00f067aa0ba902b7-01-more")).as_deref(), Some(id));
         for invalid in [
             String::new(),
             id.to_owned(),
@@ -112,7 +122,7 @@ mod tests {
             format!("00-{}-00f067aa0ba902b7-01", "0".repeat(32)),
             format!("00-{}-00f067aa0ba902b7-01", &id[1..]),
         ] {
-            assert_eq!(of(&invalid), None, "{invalid}");
+            assert_eq!(trace_id(&invalid), None, "{invalid}");
         }
     }
 }

@@ -28,11 +28,11 @@ use crate::traces::collector::Collector;
 use crate::traces::context::Trace;
 
 /// Maximum attempts to send a message to a busy or unreachable collector.
-const ATTEMPTS: u32 = 4;
+const EXPORT_ATTEMPTS_MAX: u32 = 4;
 /// Upper limit for a collector's `Retry-After`.
-const PAUSE_MAX: Duration = Duration::from_secs(300);
+const EXPORT_BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// Calls in one message; more are dropped.
-const CALLS_MAX: usize = 2_000;
+const BATCH_CALLS_MAX: usize = 2_000;
 
 /// A call that has ended.
 pub(crate) struct TracedCall {
@@ -66,7 +66,7 @@ impl SpanExporter {
             return;
         }
         let mut ended = self.ended.lock();
-        if ended.len() < CALLS_MAX {
+        if ended.len() < BATCH_CALLS_MAX {
             ended.push(call);
         } else {
             self.lost.fetch_add(1, Ordering::Relaxed);
@@ -77,18 +77,18 @@ impl SpanExporter {
     pub async fn run(self: Arc<Self>, node: Node) {
         let mut is_failing = false;
         loop {
-            sleep(self.collector.every).await;
+            sleep(self.collector.export_interval).await;
             let calls = std::mem::take(&mut *self.ended.lock());
             if calls.is_empty() {
                 continue;
             }
             let spans = self.spans(&node, &calls);
             let count = spans.len() as u64;
-            let (lost, why) = match self.send(self.message(&node, &spans).to_string().into()).await
-            {
-                Ok(response) => (rejected_spans(&response).min(count), response),
-                Err(why) => (count, why),
-            };
+            let (lost, why) =
+                match self.send(self.export_request(&node, &spans).to_string().into()).await {
+                    Ok(response) => (rejected_spans(&response).min(count), response),
+                    Err(error) => (count, error),
+                };
             if lost > 0 && !is_failing {
                 let url = origin(&self.collector.uri);
                 warn!(url, lost, %why, "the collector did not accept spans: they are lost");
@@ -103,24 +103,26 @@ impl SpanExporter {
     async fn send(&self, message: Bytes) -> Result<String, String> {
         let Collector { uri, headers, timeout, .. } = &self.collector;
         let mut failure = String::new();
-        for attempt in 0..ATTEMPTS {
+        for attempt in 0..EXPORT_ATTEMPTS_MAX {
             let mut request = Request::new(message.clone().into());
             *request.method_mut() = Method::POST;
             *request.uri_mut() = uri.clone();
             request.headers_mut().clone_from(headers);
-            let mut pause = Duration::from_secs(1 << attempt);
+            let mut backoff = Duration::from_secs(1 << attempt);
             match HttpResponse::fetch(&self.transport, request, *timeout, true).await {
-                Ok(HttpResponse { status, why, .. }) if status.is_success() => return Ok(why),
-                Ok(HttpResponse { status, why, after }) => {
-                    failure = format!("it answered {status}: {why}");
+                Ok(HttpResponse { status, body_excerpt, .. }) if status.is_success() => {
+                    return Ok(body_excerpt);
+                }
+                Ok(HttpResponse { status, body_excerpt, retry_delay }) => {
+                    failure = format!("it answered {status}: {body_excerpt}");
                     if !matches!(status.as_u16(), 429 | 502..=504) {
                         break;
                     }
-                    pause = after.unwrap_or(pause).min(PAUSE_MAX);
+                    backoff = retry_delay.unwrap_or(backoff).min(EXPORT_BACKOFF_MAX);
                 }
-                Err(why) => failure = why,
+                Err(error) => failure = error,
             }
-            sleep(pause).await;
+            sleep(backoff).await;
         }
         Err(failure)
     }
@@ -146,17 +148,17 @@ impl SpanExporter {
             let path = call.kind.path().trim_start_matches('/');
             let parent = hex::encode(&call.trace.parent);
             // Span kind 2 is `SERVER`, and 1 is `INTERNAL`.
-            let mut whole = span(&id, &parent, path, 2, (call.received, call.ended));
+            let mut server_span = span(&id, &parent, path, 2, (call.received, call.ended));
             if let Some(failure) = &call.failure {
-                whole["status"] = json!({ "code": 2, "message": failure.reason });
+                server_span["status"] = json!({ "code": 2, "message": failure.reason });
             }
             let (service, method) = path.split_once('/').unwrap_or_default();
             let rpc = [("rpc.system", "grpc"), ("rpc.service", service), ("rpc.method", method)];
             let position = call.position.map(|position| position.to_string());
             let position = position.as_deref().map(|position| ("jeton.position", position));
-            whole["attributes"] = position.into_iter().chain(rpc).map(attribute).collect();
-            spans.push(whole);
-            let steps = call.position.and_then(|at| node.times(at)).unwrap_or_default();
+            server_span["attributes"] = position.into_iter().chain(rpc).map(attribute).collect();
+            spans.push(server_span);
+            let steps = call.position.and_then(|position| node.times(position)).unwrap_or_default();
             for (name, times) in [("write the log", steps.written), ("apply", steps.applied)] {
                 spans.extend(times.map(|times| span(&span_id(), &id, name, 1, times)));
             }
@@ -165,21 +167,22 @@ impl SpanExporter {
     }
 
     /// Builds an `ExportTraceServiceRequest`.
-    fn message(&self, node: &Node, spans: &[Value]) -> Value {
+    fn export_request(&self, node: &Node, spans: &[Value]) -> Value {
         let id = node.id().to_string();
         let cluster = node.cluster().to_string();
-        let own = [
+        let defaults = [
             ("service.name", "jeton"),
             ("service.version", release::name()),
             ("service.instance.id", &id),
             ("jeton.cluster", &cluster),
         ];
-        let given = &self.collector.resource;
-        let own = own.into_iter().filter(|(key, _)| !given.contains_key(*key));
-        let given = given.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-        let of: Value = own.chain(given).map(attribute).collect();
+        let configured = &self.collector.resource;
+        let defaults = defaults.into_iter().filter(|(key, _)| !configured.contains_key(*key));
+        let configured = configured.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let attributes: Value = defaults.chain(configured).map(attribute).collect();
         let scope = json!({ "scope": { "name": "jeton" }, "spans": spans });
-        json!({ "resourceSpans": [{ "resource": { "attributes": of }, "scopeSpans": [scope] }] })
+        let resource = json!({ "attributes": attributes });
+        json!({ "resourceSpans": [{ "resource": resource, "scopeSpans": [scope] }] })
     }
 }
 

@@ -20,14 +20,14 @@ impl TracedCalls {
     /// Starts tracking the traced operations of a message. `trace` applies to operations without
     /// their own `traceparent`.
     pub fn begin(&self, operations: &[v1::Operation], received: Instant, trace: Option<Trace>) {
-        if trace.is_none() && operations.iter().all(|it| it.traceparent.is_empty()) {
+        if trace.is_none() && operations.iter().all(|operation| operation.traceparent.is_empty()) {
             return;
         }
         let mut calls = self.0.lock();
         for operation in operations {
             let Some(trace) = Trace::parse(&operation.traceparent).or(trace) else { continue };
             let Some(request) = &operation.request else { continue };
-            let kind = Kind::of(request);
+            let kind = Kind::from_request(request);
             let ended = received;
             let position = None;
             let failure = None;
@@ -37,7 +37,7 @@ impl TracedCalls {
     }
 
     /// Records where the commands of operations are in the log.
-    pub(crate) fn applied(&self, positions: impl Iterator<Item = (u64, Position)>) {
+    pub(crate) fn record_positions(&self, positions: impl Iterator<Item = (u64, Position)>) {
         let mut calls = self.0.lock();
         if calls.is_empty() {
             return;
@@ -56,7 +56,7 @@ impl TracedCalls {
             return Vec::new();
         }
         let ended = Instant::now();
-        let answered = results.iter().filter_map(|result| {
+        let completed = results.iter().filter_map(|result| {
             let call = calls.remove(&result.tag)?;
             let failure = match &result.response {
                 Some(Response::Failure(failure)) => Some(failure.clone().into()),
@@ -64,6 +64,6 @@ impl TracedCalls {
             };
             Some(TracedCall { ended, failure, ..call })
         });
-        answered.collect()
+        completed.collect()
     }
 }

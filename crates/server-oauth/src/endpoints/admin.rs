@@ -2,11 +2,11 @@
 
 use jeton_core::command::{Operation, SetOauthClient};
 use jeton_core::ids::ClientId;
-use jeton_core::oauth_client::{self, Client, KeptOauthClient, OauthClient, PAGE};
+use jeton_core::oauth_client::{self, Client, KeptOauthClient, OauthClient, PAGE_SIZE};
 use jeton_core::reply::Refusal;
 use jeton_raft::Node;
-use jeton_server_api::grpc::admin::access::merged;
-use jeton_server_api::grpc::admin::owned_streams::release_of_client;
+use jeton_server_api::grpc::admin::access::merge_api_keys;
+use jeton_server_api::grpc::admin::owned_streams::release_client_streams;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::oauth_client::RequestedClient;
@@ -21,19 +21,19 @@ async fn set_oauth_client(
     call: Call<pb::SetOauthClientRequest>,
 ) -> MethodResult<pb::SetOauthClientResponse> {
     let RequestedClient { tenant, id, client, secrets, version } =
-        wire::asked(call.asked.client.as_ref())?;
-    let before = call.read_rows(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
-    let found = before.as_ref().map_or(0, |kept| kept.version);
-    if found != version {
-        return Err(refusal::failure(Refusal::VersionMismatch { version: found }));
+        wire::from_pb(call.request.client.as_ref())?;
+    let before = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
+    let current_version = before.as_ref().map_or(0, |stored| stored.version);
+    if current_version != version {
+        return Err(refusal::failure(Refusal::VersionMismatch { version: current_version }));
     }
-    let before = before.map(|kept| kept.client.secrets).unwrap_or_default();
-    let secrets = merged(&call.services.node, "client.secrets", &before, &secrets)?;
+    let before = before.map(|stored| stored.client.secrets).unwrap_or_default();
+    let secrets = merge_api_keys(&call.services.node, "client.secrets", &before, &secrets)?;
     let client = OauthClient { secrets, ..client };
-    let of = tenant.clone();
-    let named = id.clone();
+    let tenant_id = tenant.clone();
+    let client_id = id.clone();
     let set = Some(client.clone());
-    let set = SetOauthClient { tenant: of, id: named, client: set, version };
+    let set = SetOauthClient { tenant: tenant_id, id: client_id, client: set, version };
     let set = Operation::SetOauthClient(Box::new(set));
     let version = call.change(set).await?;
     let client = wire::to_pb(&tenant, &id, &KeptOauthClient { client, version });
@@ -43,13 +43,13 @@ async fn set_oauth_client(
 async fn remove_oauth_client(
     call: Call<pb::RemoveOauthClientRequest>,
 ) -> MethodResult<pb::RemoveOauthClientResponse> {
-    let (tenant, id) = wire::named(&call.asked.tenant, &call.asked.id, "")?;
-    let version = call.asked.version;
-    let kept = call.read_rows(|rows, _| oauth_client::of(rows, &tenant, &id)).await?;
+    let (tenant, id) = wire::decode_ids(&call.request.tenant, &call.request.id, "")?;
+    let version = call.request.version;
+    let stored = call.read_rows(|rows, _| oauth_client::get(rows, &tenant, &id)).await?;
     // The streams go first. Receivers need not be registered as clients, so after a crash nothing
     // would show that this one was removed.
-    let streams = if kept.is_some_and(|kept| kept.version == version) {
-        release_of_client(&call, &tenant, &id).await?
+    let streams = if stored.is_some_and(|stored| stored.version == version) {
+        release_client_streams(&call, &tenant, &id).await?
     } else {
         Vec::new()
     };
@@ -61,22 +61,22 @@ async fn remove_oauth_client(
 async fn list_oauth_clients(
     call: Call<pb::ListOauthClientsRequest>,
 ) -> MethodResult<pb::ListOauthClientsResponse> {
-    catch_up(&call.services.node, call.until).await?;
-    let all = kept(&call.services.node, None)?;
-    let clients = all.iter().map(|(tenant, id, kept)| wire::to_pb(tenant, id, kept)).collect();
+    catch_up(&call.services.node, call.deadline).await?;
+    let all = stored_clients(&call.services.node, None)?;
+    let clients = all.iter().map(|(tenant, id, stored)| wire::to_pb(tenant, id, stored)).collect();
     Ok(pb::ListOauthClientsResponse { clients })
 }
 
 /// Returns the clients in the cluster's state, optionally filtered by `id`. Reads page by page, so
 /// that applying commands never waits for long.
-pub(crate) fn kept(node: &Node, id: Option<&ClientId>) -> Result<Vec<Client>, Failure> {
-    let mut found: Vec<Client> = Vec::new();
+pub(crate) fn stored_clients(node: &Node, id: Option<&ClientId>) -> Result<Vec<Client>, Failure> {
+    let mut clients: Vec<Client> = Vec::new();
     loop {
-        let page = read_state(node, |rows, _| oauth_client::page(rows, id, found.last()))?;
-        let more = page.len() == PAGE;
-        found.extend(page);
-        if !more {
-            return Ok(found);
+        let page = read_state(node, |rows, _| oauth_client::page(rows, id, clients.last()))?;
+        let has_more = page.len() == PAGE_SIZE;
+        clients.extend(page);
+        if !has_more {
+            return Ok(clients);
         }
     }
 }

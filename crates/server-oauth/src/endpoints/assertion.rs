@@ -16,22 +16,22 @@ use jeton_wire::pb::v1;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
-use super::revoke::fresh_name;
-use super::{Endpoints, OAuthError, Unproved, client_caller};
+use super::revoke::random_request_name;
+use super::{Endpoints, OAuthError, UnauthenticatedRequest, client_caller};
 use crate::endpoints::settings::GatewayClient;
 use crate::jwt::claims::Claims;
-use crate::jwt::verify::Verified;
+use crate::jwt::verify::Verification;
 
 /// The required value of `client_assertion_type`.
 pub(super) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 /// How far the clocks of clients may differ from this node's, in seconds.
-const SKEW_S: f64 = 60.0;
+const CLOCK_SKEW_S: f64 = 60.0;
 /// How long an assertion may be valid, in seconds.
-const LIFE_S_MAX: f64 = 3_600.0;
+const ASSERTION_LIFETIME_S_MAX: f64 = 3_600.0;
 
 /// Where an assertion was presented.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum AssertionSource {
     /// As `client_assertion`: its `iss` is the client (OpenID Connect Core §9).
     InForm,
     /// As the bearer token of Global Token Revocation: its `iss` may be the URL of a provider.
@@ -48,49 +48,56 @@ pub(super) struct Assertion {
 /// Verifies an assertion for the request's path. Each assertion is accepted only once across all
 /// endpoints.
 pub(super) async fn verify(
-    sent: Unproved<'_>,
+    incoming: UnauthenticatedRequest<'_>,
     assertion: &str,
-    used: Use,
+    source: AssertionSource,
 ) -> Result<Assertion, OAuthError> {
-    let Unproved { endpoints, tenant, request, .. } = sent;
+    let UnauthenticatedRequest { endpoints, tenant, request, .. } = incoming;
     // The unverified `sub` only selects the keys.
-    let named = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
-    let named = named.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
-    let named = named.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
-    let verified = endpoints.clients.with_keys(tenant, named).find_map(|client| {
-        match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
-            Verified::Signed { kind, claims } => Some((Arc::clone(client), kind, Claims(claims))),
-            _ => None,
-        }
-    });
+    let unverified = assertion.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+    let unverified =
+        unverified.and_then(|part| serde_json::from_slice::<Map<String, Value>>(&part).ok());
+    let unverified =
+        unverified.as_ref().and_then(|claims| claims.get("sub")?.as_str()).unwrap_or_default();
+    let verified =
+        endpoints.clients.with_keys(tenant, unverified).find_map(|client| {
+            match endpoints.clients.keys.verify(&client.keys_name(), assertion) {
+                Verification::Signed { kind, claims } => {
+                    Some((Arc::clone(client), kind, Claims(claims)))
+                }
+                _ => None,
+            }
+        });
     let Some((client, kind, claims)) = verified else { return Err(OAuthError::invalid_client()) };
-    if !is_of_assertion(kind.as_deref(), used) {
+    if !is_assertion_type(kind.as_deref(), source) {
         return Err(OAuthError::assertion("has the typ of another kind of token: send JWT"));
     }
     let provider = match claims.text("iss") {
         Some(issuer) if issuer == client.id => None,
-        Some(issuer) if used == Use::AsBearer && issuer.contains("://") => Some(issuer.to_owned()),
+        Some(issuer) if source == AssertionSource::AsBearer && issuer.contains("://") => {
+            Some(issuer.to_owned())
+        }
         _ => return Err(OAuthError::assertion("must have the client's id as iss")),
     };
     let now = endpoints.clients.now().0 as f64 / 1_000.0;
     let Some(validity) = validity_if_current(&claims, now) else {
         return Err(OAuthError::assertion("has expired, is not valid yet, or is for over an hour"));
     };
-    if !is_for_here(endpoints, &client, &claims, request.uri.path())? {
-        let words = "names another server in aud: it must be the tenant's issuer, or this URL";
-        return Err(OAuthError::assertion(words));
+    if !has_valid_audience(endpoints, &client, &claims, request.uri.path())? {
+        let message = "names another server in aud: it must be the tenant's issuer, or this URL";
+        return Err(OAuthError::assertion(message));
     }
     let jti = claims.text("jti").ok_or_else(|| OAuthError::assertion("has no jti"))?;
-    use_up(sent, &client, jti, validity).await?;
+    consume_jti(incoming, &client, jti, validity).await?;
     Ok(Assertion { client, provider })
 }
 
 /// Whether a header's `typ` is that of an assertion. The same key may sign other tokens (RFC 8725
 /// §3.11).
-fn is_of_assertion(kind: Option<&str>, used: Use) -> bool {
+fn is_assertion_type(kind: Option<&str>, source: AssertionSource) -> bool {
     match kind.unwrap_or_default().to_ascii_lowercase().trim_start_matches("application/") {
         "" | "jwt" | "client-authentication+jwt" => true,
-        "global-token-revocation+jwt" => used == Use::AsBearer,
+        "global-token-revocation+jwt" => source == AssertionSource::AsBearer,
         _ => false,
     }
 }
@@ -98,31 +105,34 @@ fn is_of_assertion(kind: Option<&str>, used: Use) -> bool {
 /// Returns the assertion's validity period in Unix seconds if it includes `now`, with a tolerance
 /// of [`CLOCK_SKEW_S`].
 fn validity_if_current(claims: &Claims, now: f64) -> Option<Range<f64>> {
-    let ends = claims.seconds("exp").ok()??;
+    let expires_at = claims.seconds("exp").ok()??;
     let claimed = claims.seconds("nbf").ok()?.or(claims.seconds("iat").ok()?);
-    let begins = claimed.unwrap_or(0.0).max(ends - LIFE_S_MAX);
-    (begins <= now + SKEW_S && now - SKEW_S <= ends).then_some(begins..ends)
+    let valid_from = claimed.unwrap_or(0.0).max(expires_at - ASSERTION_LIFETIME_S_MAX);
+    (valid_from <= now + CLOCK_SKEW_S && now - CLOCK_SKEW_S <= expires_at)
+        .then_some(valid_from..expires_at)
 }
 
 /// Fails if the client has used this `jti` before, at any node.
-async fn use_up(
-    Unproved { endpoints, request, revokes, deadline, .. }: Unproved<'_>,
+async fn consume_jti(
+    unauthenticated: UnauthenticatedRequest<'_>,
     client: &GatewayClient,
     jti: &str,
     validity: Range<f64>,
 ) -> Result<(), OAuthError> {
+    let UnauthenticatedRequest { endpoints, request, is_revocation, deadline, .. } =
+        unauthenticated;
     let seen = v1::SeenOnceRequest {
         tenant: client.tenant.clone(),
-        request: Some(fresh_name()?),
+        request: Some(random_request_name()?),
         kind: "client_assertion".to_owned(),
         issuer: client.id.clone(),
         key: Bytes::copy_from_slice(&Sha256::digest(jti)[..16]),
-        expires_at_unix_ms: ((validity.end + SKEW_S) * 1_000.0) as u64,
+        expires_at_unix_ms: ((validity.end + CLOCK_SKEW_S) * 1_000.0) as u64,
         // An `iat` beside an `nbf` is not verified, so it doesn't limit the first use.
         issued_at_unix_ms: Some((validity.start * 1_000.0) as u64),
     };
-    let caller = client_caller(client, request, revokes);
-    match unary::ask(&endpoints.dispatcher, &caller, deadline, seen).await?.refusal {
+    let caller = client_caller(client, request, is_revocation);
+    match unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, seen).await?.refusal {
         Some(_) => Err(OAuthError::assertion(
             "was used before, or may be older than a restore of the cluster: sign a new one with \
              iat for each request",
@@ -133,17 +143,20 @@ async fn use_up(
 
 /// Returns whether `aud` names this server. Ignores the `Host` header, which a caller could forge
 /// to use another server's assertion.
-fn is_for_here(
+fn has_valid_audience(
     endpoints: &Endpoints,
     client: &GatewayClient,
     claims: &Claims,
     path: &str,
 ) -> Result<bool, OAuthError> {
     let tenant = check::tenant(&client.tenant).map_err(|_| OAuthError::server())?;
-    let kept =
-        read_state(&endpoints.dispatcher.services().node, |rows, _| issuer::of(rows, &tenant))?;
-    let Some(kept) = kept else { return Ok(false) };
-    let here = [kept.issuer.url.to_string(), format!("{}{path}", kept.issuer.endpoints)];
-    let here = here.map(|url| url.trim_end_matches('/').to_owned());
-    Ok(claims.audiences().any(|aud| here.iter().any(|url| url == aud.trim_end_matches('/'))))
+    let stored =
+        read_state(&endpoints.dispatcher.services().node, |rows, _| issuer::load(rows, &tenant))?;
+    let Some(stored) = stored else { return Ok(false) };
+    let accepted_urls =
+        [stored.issuer.url.to_string(), format!("{}{path}", stored.issuer.endpoints)];
+    let accepted_urls = accepted_urls.map(|url| url.trim_end_matches('/').to_owned());
+    Ok(claims
+        .audiences()
+        .any(|aud| accepted_urls.iter().any(|url| url == aud.trim_end_matches('/'))))
 }

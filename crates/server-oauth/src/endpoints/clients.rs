@@ -36,12 +36,12 @@ pub struct Clients {
 }
 
 /// Credentials that a caller has sent.
-struct Claim {
+struct Credentials {
     id: Zeroizing<String>,
     secret: Option<SecretHash>,
 }
 
-impl Claim {
+impl Credentials {
     fn new(id: &str, secret: &str) -> Self {
         let secret = Some(secret).filter(|secret| !secret.is_empty());
         let secret = secret.map(|secret| SecretHash(Sha256::digest(secret.as_bytes()).into()));
@@ -49,28 +49,28 @@ impl Claim {
     }
 
     /// Returns whether the credentials match `client`. `names` come from the caller's certificate.
-    fn is_of(&self, client: &GatewayClient, names: Option<&Names>) -> bool {
-        let proved = match (&self.secret, &client.secret_sha256, &client.certificate) {
-            (Some(shown), Some(known), _) => shown == known,
+    fn matches_configured(&self, client: &GatewayClient, names: Option<&Names>) -> bool {
+        let is_valid = match (&self.secret, &client.secret_sha256, &client.certificate) {
+            (Some(presented), Some(expected), _) => presented == expected,
             (None, _, Some(name)) => names.is_some_and(|names| names.has(name)),
             (None, None, None) => client.kind == OauthKind::Public,
             _ => false,
         };
-        (client.id == *self.id) & proved
+        (client.id == *self.id) & is_valid
     }
 
     /// Returns whether the credentials match a stored client. The caller has already compared the
     /// id.
-    fn proves(&self, client: &OauthClient, now: UnixMs) -> bool {
-        let Some(shown) = &self.secret else { return client.kind == OauthKind::Public };
-        let lives = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
-        let live = client.secrets.iter().filter(lives);
-        live.fold(false, |found, secret| found | (SecretHash(secret.hash.0) == *shown))
+    fn matches_stored(&self, client: &OauthClient, now: UnixMs) -> bool {
+        let Some(presented) = &self.secret else { return client.kind == OauthKind::Public };
+        let is_active = |secret: &&ApiKey| secret.ends_at.is_none_or(|at| at > now);
+        let active = client.secrets.iter().filter(is_active);
+        active.fold(false, |found, secret| found | (SecretHash(secret.hash.0) == *presented))
     }
 }
 
 /// Converts a stored client into the type of configured clients.
-fn of_kept(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
+fn from_stored(tenant: &TenantId, id: &str, client: OauthClient) -> GatewayClient {
     let OauthClient { kind, revoke, introspect, access_token_kind, secrets: _ } = client;
     let access_token_kind = access_token_kind.map(|kind| kind.to_string());
     let id = id.to_owned();
@@ -102,7 +102,7 @@ impl Clients {
     }
 
     /// Returns a tenant's clients in this node's settings.
-    pub(super) fn of_tenant<'c>(
+    pub(super) fn in_tenant<'c>(
         &'c self,
         tenant: &'c TenantId,
     ) -> impl Iterator<Item = &'c Arc<GatewayClient>> {
@@ -115,10 +115,10 @@ impl Clients {
         tenant: Option<&'c str>,
         id: &'c str,
     ) -> impl Iterator<Item = &'c Arc<GatewayClient>> {
-        let is_meant = move |client: &&Arc<GatewayClient>| {
+        let is_match = move |client: &&Arc<GatewayClient>| {
             client.id == id && tenant.is_none_or(|tenant| client.tenant == tenant)
         };
-        self.configured.iter().filter(|client| client.keys.is_some()).filter(is_meant)
+        self.configured.iter().filter(|client| client.keys.is_some()).filter(is_match)
     }
 
     /// Authenticates the client of a request. `tenant` comes from the path, and `names` from the
@@ -129,25 +129,28 @@ impl Clients {
         headers: &HeaderMap,
         form: &Form,
         names: Option<&Names>,
-        kept: impl Fn(&ClientId) -> Result<Vec<Client>, OAuthError>,
+        find_stored: impl Fn(&ClientId) -> Result<Vec<Client>, OAuthError>,
     ) -> Result<Arc<GatewayClient>, OAuthError> {
-        let claims = claims(headers, form)?;
+        let candidates = parse_credentials(headers, form)?;
         // All clients are compared, so that the duration doesn't reveal which ids exist.
-        let is_meant = |client: &&Arc<GatewayClient>| {
-            let is_one = |claim: &Claim| claim.is_of(client, names);
-            let proved = claims.iter().fold(false, |proved, claim| proved | is_one(claim));
-            proved & tenant.is_none_or(|tenant| client.tenant == tenant)
+        let is_match = |client: &&Arc<GatewayClient>| {
+            let matches_client =
+                |credentials: &Credentials| credentials.matches_configured(client, names);
+            let is_valid = candidates
+                .iter()
+                .fold(false, |is_valid, credentials| is_valid | matches_client(credentials));
+            is_valid & tenant.is_none_or(|tenant| client.tenant == tenant)
         };
-        let mut found: Vec<_> = self.configured.iter().filter(is_meant).cloned().collect();
+        let mut found: Vec<_> = self.configured.iter().filter(is_match).cloned().collect();
         let now = self.now();
-        for claim in &claims {
-            let Some(id) = ClientId::new(&claim.id).ok().filter(|_| found.is_empty()) else {
+        for credentials in &candidates {
+            let Some(id) = ClientId::new(&credentials.id).ok().filter(|_| found.is_empty()) else {
                 break;
             };
-            for (of, _, client) in kept(&id)? {
-                let is_meant = tenant.is_none_or(|tenant| of.as_str() == tenant);
-                if is_meant && claim.proves(&client.client, now) {
-                    found.push(Arc::new(of_kept(&of, id.as_str(), client.client)));
+            for (client_tenant, _, client) in find_stored(&id)? {
+                let is_match = tenant.is_none_or(|tenant| client_tenant.as_str() == tenant);
+                if is_match && credentials.matches_stored(&client.client, now) {
+                    found.push(Arc::new(from_stored(&client_tenant, id.as_str(), client.client)));
                 }
             }
         }
@@ -161,7 +164,7 @@ impl Clients {
 }
 
 /// Returns every possible decoding of a request's credentials.
-fn claims(headers: &HeaderMap, form: &Form) -> Result<Vec<Claim>, OAuthError> {
+fn parse_credentials(headers: &HeaderMap, form: &Form) -> Result<Vec<Credentials>, OAuthError> {
     let mut values = headers.get_all(AUTHORIZATION).iter();
     let header = values.next();
     let another = values.next();
@@ -172,24 +175,25 @@ fn claims(headers: &HeaderMap, form: &Form) -> Result<Vec<Claim>, OAuthError> {
     let secret = form.get("client_secret");
     let Some(header) = header else {
         let id = id.ok_or_else(OAuthError::invalid_client)?;
-        return Ok(vec![Claim::new(id, secret.unwrap_or_default())]);
+        return Ok(vec![Credentials::new(id, secret.unwrap_or_default())]);
     };
     if secret.is_some() {
         return Err(OAuthError::two_methods());
     }
-    let mut claims = basic(header.as_bytes()).ok_or_else(OAuthError::invalid_client)?;
+    let mut candidates =
+        parse_basic_auth(header.as_bytes()).ok_or_else(OAuthError::invalid_client)?;
     // Some clients also send their id in the form.
-    claims.retain(|claim| id.is_none_or(|id| id == claim.id.as_str()));
-    if claims.is_empty() {
+    candidates.retain(|credentials| id.is_none_or(|id| id == credentials.id.as_str()));
+    if candidates.is_empty() {
         return Err(OAuthError::two_methods());
     }
-    Ok(claims)
+    Ok(candidates)
 }
 
 /// Decodes id and secret, which are joined by a colon and encoded in base64.
-fn basic(header: &[u8]) -> Option<Vec<Claim>> {
-    let at = header.iter().position(|b| *b == b' ')?;
-    let (scheme, text) = header.split_at(at);
+fn parse_basic_auth(header: &[u8]) -> Option<Vec<Credentials>> {
+    let space = header.iter().position(|b| *b == b' ')?;
+    let (scheme, text) = header.split_at(space);
     if !scheme.eq_ignore_ascii_case(b"basic") {
         return None;
     }
@@ -204,11 +208,11 @@ fn basic(header: &[u8]) -> Option<Vec<Claim>> {
     let id = &decoded[..colon];
     let secret = &decoded[colon + 1..];
     let encoded = form::decode(id).zip(form::decode(secret));
-    let encoded = encoded.map(|(id, secret)| Claim::new(&id, &secret));
+    let encoded = encoded.map(|(id, secret)| Credentials::new(&id, &secret));
     let plain = std::str::from_utf8(id).ok().zip(std::str::from_utf8(secret).ok());
-    let plain = plain.map(|(id, secret)| Claim::new(id, secret));
-    let claims: Vec<_> = encoded.into_iter().chain(plain).collect();
-    (!id.is_empty() && !claims.is_empty()).then_some(claims)
+    let plain = plain.map(|(id, secret)| Credentials::new(id, secret));
+    let candidates: Vec<_> = encoded.into_iter().chain(plain).collect();
+    (!id.is_empty() && !candidates.is_empty()).then_some(candidates)
 }
 
 #[cfg(test)]
@@ -248,48 +252,52 @@ mod tests {
         Clients::new(configured, TokenVerifier::default(), Arc::new(SystemClock))
     }
 
-    type Kept = Result<Vec<Client>, OAuthError>;
+    type LookupResult = Result<Vec<Client>, OAuthError>;
 
-    fn nobody(_: &ClientId) -> Kept {
+    fn no_stored_clients(_: &ClientId) -> LookupResult {
         Ok(Vec::new())
     }
 
     /// Returns the tenant of the authenticated client, or the error code.
-    fn who(tenant: Option<&str>, basic: Option<&str>, form: &str) -> String {
+    fn authenticate(tenant: Option<&str>, basic: Option<&str>, form: &str) -> String {
         let mut headers = HeaderMap::new();
         if let Some(text) = basic {
             let value = format!("Basic {}", STANDARD.encode(text));
             headers.insert(AUTHORIZATION, value.parse().expect("a header value"));
         }
         let form = Form::parse(form.as_bytes()).expect("a good form");
-        match clients().authenticate(tenant, &headers, &form, None, nobody) {
+        match clients().authenticate(tenant, &headers, &form, None, no_stored_clients) {
             Ok(client) => client.tenant.clone(),
             Err(error) => format!("{error:?}").split('"').nth(1).unwrap_or_default().to_owned(),
         }
     }
 
     #[test]
-    fn both_ways_prove_who_asks() {
-        assert_eq!(who(None, Some("web:s1"), ""), "acme");
-        assert_eq!(who(None, Some("web:s2"), "client_id=web"), "other");
-        assert_eq!(who(None, None, "client_id=web&client_secret=s1"), "acme");
-        assert_eq!(who(Some("acme"), Some("web:s1"), ""), "acme");
-        assert_eq!(who(None, Some("a%3Ab%2Bc+%C3%A9:p%25q+s"), ""), "acme");
-        assert_eq!(who(None, Some("plain:p%25q%2Bs%2F%3D%3D"), ""), "acme");
-        assert_eq!(who(None, Some("plain:p%q+s/=="), ""), "acme", "as many clients send it");
+    fn client_authenticates_by_header_or_form() {
+        assert_eq!(authenticate(None, Some("web:s1"), ""), "acme");
+        assert_eq!(authenticate(None, Some("web:s2"), "client_id=web"), "other");
+        assert_eq!(authenticate(None, None, "client_id=web&client_secret=s1"), "acme");
+        assert_eq!(authenticate(Some("acme"), Some("web:s1"), ""), "acme");
+        assert_eq!(authenticate(None, Some("a%3Ab%2Bc+%C3%A9:p%25q+s"), ""), "acme");
+        assert_eq!(authenticate(None, Some("plain:p%25q%2Bs%2F%3D%3D"), ""), "acme");
+        assert_eq!(
+            authenticate(None, Some("plain:p%q+s/=="), ""),
+            "acme",
+            "as many clients send it"
+        );
     }
 
     #[test]
-    fn a_public_client_has_a_name_and_no_secret() {
-        assert_eq!(who(None, None, "client_id=app"), "acme");
-        assert_eq!(who(None, Some("app:"), ""), "acme");
-        assert_eq!(who(None, None, "client_id=app&client_secret=s1"), "invalid_client");
-        assert_eq!(who(None, None, "client_id=both"), "invalid_request");
-        assert_eq!(who(Some("other"), None, "client_id=both"), "other");
+    fn public_client_authenticates_by_id_alone() {
+        assert_eq!(authenticate(None, None, "client_id=app"), "acme");
+        assert_eq!(authenticate(None, Some("app:"), ""), "acme");
+        assert_eq!(authenticate(None, None, "client_id=app&client_secret=s1"), "invalid_client");
+        assert_eq!(authenticate(None, None, "client_id=both"), "invalid_request");
+        assert_eq!(authenticate(Some("other"), None, "client_id=both"), "other");
     }
 
     #[test]
-    fn a_wrong_or_missing_proof_is_no_client() {
+    fn wrong_or_missing_credentials_are_refused() {
         for (tenant, basic, form) in [
             (None, None, ""),
             (None, None, "client_id=web"),
@@ -305,12 +313,16 @@ mod tests {
             (Some("other"), Some("web:s1"), ""),
             (Some("acme"), Some("web:s2"), ""),
         ] {
-            assert_eq!(who(tenant, basic, form), "invalid_client", "{tenant:?} {basic:?} {form}");
+            assert_eq!(
+                authenticate(tenant, basic, form),
+                "invalid_client",
+                "{tenant:?} {basic:?} {form}"
+            );
         }
     }
 
     #[test]
-    fn a_client_that_the_cluster_keeps_has_several_secrets_until_they_end() {
+    fn stored_client_accepts_every_unexpired_secret() {
         let now = SystemClock.wall();
         let secret = |number, text: &str, ends_at| ApiKey {
             number,
@@ -321,55 +333,66 @@ mod tests {
         let soon = Some(UnixMs(now.0 + 3_600_000));
         let secrets =
             vec![secret(1, "past", Some(now)), secret(2, "old", soon), secret(3, "new", None)];
-        let kept = |id: &ClientId| -> Kept {
+        let find_stored = |id: &ClientId| -> LookupResult {
             let client = OauthClient { secrets: secrets.clone(), ..OauthClient::default() };
-            let kept = KeptOauthClient { client, version: 1 };
-            let known = ["kept", "web"].contains(&id.as_str());
+            let stored = KeptOauthClient { client, version: 1 };
+            let expected = ["kept", "web"].contains(&id.as_str());
             let tenant = TenantId::new("acme").expect("a name");
-            Ok(Vec::from_iter(known.then(|| (tenant, id.clone(), kept))))
+            Ok(Vec::from_iter(expected.then(|| (tenant, id.clone(), stored))))
         };
-        let who = |tenant, form: &str| {
+        let authenticate = |tenant, form: &str| {
             let form = Form::parse(form.as_bytes()).expect("a good form");
-            let found = clients().authenticate(tenant, &HeaderMap::new(), &form, None, kept);
+            let found = clients().authenticate(tenant, &HeaderMap::new(), &form, None, find_stored);
             found.ok().map(|client| (client.id.clone(), client.secret_sha256.is_some()))
         };
         for secret in ["old", "new"] {
             let form = format!("client_id=kept&client_secret={secret}");
-            assert_eq!(who(None, &form), Some(("kept".to_owned(), false)));
-            assert_eq!(who(Some("acme"), &form), Some(("kept".to_owned(), false)));
-            assert_eq!(who(Some("other"), &form), None);
+            assert_eq!(authenticate(None, &form), Some(("kept".to_owned(), false)));
+            assert_eq!(authenticate(Some("acme"), &form), Some(("kept".to_owned(), false)));
+            assert_eq!(authenticate(Some("other"), &form), None);
         }
         for form in ["client_id=kept&client_secret=past", "client_id=kept", "client_id=no"] {
-            assert_eq!(who(None, form), None, "{form}");
+            assert_eq!(authenticate(None, form), None, "{form}");
         }
         // A client in the settings stays valid beside one with the same name in the cluster.
-        let theirs = Some(("web".to_owned(), true));
-        assert_eq!(who(None, "client_id=web&client_secret=s1"), theirs);
-        assert_eq!(who(None, "client_id=web&client_secret=new"), Some(("web".to_owned(), false)));
+        let configured = Some(("web".to_owned(), true));
+        assert_eq!(authenticate(None, "client_id=web&client_secret=s1"), configured);
+        assert_eq!(
+            authenticate(None, "client_id=web&client_secret=new"),
+            Some(("web".to_owned(), false))
+        );
     }
 
     #[test]
-    fn two_ways_at_once_are_refused() {
-        assert_eq!(who(None, Some("web:s1"), "client_id=web&client_secret=s1"), "invalid_request");
-        assert_eq!(who(None, Some("web:s1"), "client_id=other"), "invalid_request");
+    fn two_authentication_methods_are_refused() {
+        assert_eq!(
+            authenticate(None, Some("web:s1"), "client_id=web&client_secret=s1"),
+            "invalid_request"
+        );
+        assert_eq!(authenticate(None, Some("web:s1"), "client_id=other"), "invalid_request");
         let mut headers = HeaderMap::new();
         for _ in 0..2 {
             headers.append(AUTHORIZATION, "Basic d2ViOnMx".parse().expect("a header value"));
         }
-        assert!(clients().authenticate(None, &headers, &Form::default(), None, nobody).is_err());
+        assert!(
+            clients()
+                .authenticate(None, &headers, &Form::default(), None, no_stored_clients)
+                .is_err()
+        );
     }
 
     #[test]
-    fn a_header_that_is_no_basic_is_no_client() {
+    fn malformed_basic_header_is_refused() {
         for header in ["Bearer jrt_x", "Basic", "Basic ", "Basic !!!", "", "basic d2ViOnMx\u{ff}"] {
             let mut headers = HeaderMap::new();
             let value = axum::http::HeaderValue::from_bytes(header.as_bytes()).expect("a value");
             headers.insert(AUTHORIZATION, value);
-            let found = clients().authenticate(None, &headers, &Form::default(), None, nobody);
+            let found =
+                clients().authenticate(None, &headers, &Form::default(), None, no_stored_clients);
             assert!(found.is_err(), "{header}");
         }
-        assert!(basic(b"basic d2ViOnMx").is_some(), "the scheme's case doesn't matter");
+        assert!(parse_basic_auth(b"basic d2ViOnMx").is_some(), "the scheme's case doesn't matter");
         let long = format!("Basic {}", "A".repeat(100_000));
-        assert!(basic(long.as_bytes()).is_none());
+        assert!(parse_basic_auth(long.as_bytes()).is_none());
     }
 }

@@ -31,14 +31,14 @@ impl OAuthError {
         Self::new(StatusCode::BAD_REQUEST, "invalid_request", description)
     }
 
-    pub(super) fn unsupported_media_type(want: &str) -> Self {
-        let words = format!("the body must be a form: send it with Content-Type {want}");
-        Self { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, ..Self::invalid_request(words) }
+    pub(super) fn unsupported_media_type(expected: &str) -> Self {
+        let message = format!("the body must be a form: send it with Content-Type {expected}");
+        Self { status: StatusCode::UNSUPPORTED_MEDIA_TYPE, ..Self::invalid_request(message) }
     }
 
     pub(super) fn too_large(max: usize) -> Self {
-        let words = format!("the body is larger than {max} bytes, which is the limit");
-        Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..Self::invalid_request(words) }
+        let message = format!("the body is larger than {max} bytes, which is the limit");
+        Self { status: StatusCode::PAYLOAD_TOO_LARGE, ..Self::invalid_request(message) }
     }
 
     pub(super) fn form(error: FormError) -> Self {
@@ -57,8 +57,8 @@ impl OAuthError {
 
     /// Creates the error for an invalid client assertion.
     pub(super) fn assertion(problem: &str) -> Self {
-        let words = format!("the client assertion {problem}");
-        Self::new(StatusCode::UNAUTHORIZED, "invalid_client", words)
+        let message = format!("the client assertion {problem}");
+        Self::new(StatusCode::UNAUTHORIZED, "invalid_client", message)
     }
 
     /// Converts the error for an endpoint that doesn't use OAuth's error format.
@@ -74,7 +74,7 @@ impl OAuthError {
     }
 
     /// Returns whether the error code is `invalid_client`.
-    pub(super) fn is_wrong_client(&self) -> bool {
+    pub(super) fn is_invalid_client(&self) -> bool {
         self.error == "invalid_client"
     }
 }
@@ -122,26 +122,26 @@ errors! {
 impl From<Failure> for OAuthError {
     /// RFC 7009 §2.2.1: after 503 the client must assume that the token still exists.
     fn from(failure: Failure) -> Self {
-        let (status, words) = match failure.code {
+        let (status, message) = match failure.code {
             Code::PermissionDenied => {
-                let words = description(&failure);
-                return Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", words);
+                let message = description(&failure);
+                return Self::new(StatusCode::BAD_REQUEST, "unauthorized_client", message);
             }
             Code::Unavailable if failure.reason == reason::SHUTTING_DOWN => {
                 (StatusCode::SERVICE_UNAVAILABLE, description(&failure))
             }
             _ if [reason::NOT_POSSIBLE_NOW, reason::OTHER_CLUSTER].contains(&&*failure.reason) => {
-                let words = "this cluster needs its operator: `jeton cluster check` says why";
-                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+                let message = "this cluster needs its operator: `jeton cluster check` says why";
+                (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
             Code::Unavailable if failure.reason == reason::STORAGE_FAILED => {
-                let words = "this node has left its cluster, or can't use its disk or its audit \
+                let message = "this node has left its cluster, or can't use its disk or its audit \
                              log: try another node";
-                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+                (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
             Code::Unavailable if failure.reason == reason::NOT_PROPOSED => {
-                let words = "this node is not ready, or stood still: try again";
-                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+                let message = "this node is not ready, or stood still: try again";
+                (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
             // The message names the limit.
             Code::ResourceExhausted if failure.reason == reason::OVERLOADED => {
@@ -151,17 +151,17 @@ impl From<Failure> for OAuthError {
             | Code::DeadlineExceeded
             | Code::ResourceExhausted
             | Code::Cancelled => {
-                let words = "too few nodes answered in time: try again, here or at another node";
-                (StatusCode::SERVICE_UNAVAILABLE, words.to_owned())
+                let message = "too few nodes answered in time: try again, here or at another node";
+                (StatusCode::SERVICE_UNAVAILABLE, message.to_owned())
             }
             _ => {
                 error!(reason = &*failure.reason, "an OAuth request could not be answered");
                 return Self::server();
             }
         };
-        let after = failure.retry_after.map_or(RETRY_AFTER_S, |after| after.as_secs() + 1);
-        let error = Self::new(status, "temporarily_unavailable", words);
-        Self { retry_after_s: Some(after), ..error }
+        let delay = failure.retry_after.map_or(RETRY_AFTER_S, |delay| delay.as_secs() + 1);
+        let error = Self::new(status, "temporarily_unavailable", message);
+        Self { retry_after_s: Some(delay), ..error }
     }
 }
 
@@ -176,7 +176,7 @@ fn is_allowed(byte: u8) -> bool {
 }
 
 /// Headers that forbid caching the responses of RFC 7009 and RFC 7662 (RFC 6749 §5.1).
-pub(super) const NEVER_KEPT: [(&str, &str); 2] =
+pub(super) const NO_CACHE_HEADERS: [(&str, &str); 2] =
     [("cache-control", "no-store"), ("pragma", "no-cache")];
 
 impl IntoResponse for OAuthError {
@@ -184,7 +184,7 @@ impl IntoResponse for OAuthError {
         debug_assert!(self.description.bytes().all(is_allowed), "{}", self.description);
         let body = json!({ "error": self.error, "error_description": self.description });
         let json = [(CONTENT_TYPE, "application/json")];
-        let mut response = (self.status, json, NEVER_KEPT, body.to_string()).into_response();
+        let mut response = (self.status, json, NO_CACHE_HEADERS, body.to_string()).into_response();
         let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             let basic = HeaderValue::from_static("Basic realm=\"jeton\", charset=\"UTF-8\"");

@@ -26,21 +26,24 @@ use jeton_server_api::http::json;
 use jeton_server_api::http::problem::Problem;
 use jeton_server_base::access::{self, AuthenticatedClient, Caller, ClientRight};
 use jeton_server_base::admission::Action;
-use jeton_server_base::calls::deadline::of_write;
-use jeton_server_base::calls::failures::{nothing, unexecuted};
+use jeton_server_base::calls::deadline::for_write;
+use jeton_server_base::calls::failures::{not_found_failure, unexecuted};
 use jeton_server_base::operations::unary;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::v1;
-use jeton_wire::rpc::client::Asks as _;
+use jeton_wire::rpc::client::UnaryRequest as _;
 use jeton_wire::{Violation, check};
 use serde::Deserialize;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::assertion::{self, Use};
+use super::assertion::{self, AssertionSource};
 use super::providers::Provider;
-use super::revoke::fresh_name;
-use super::{Endpoints, OAuthError, Unproved, authenticate, check_authentication, client_caller};
+use super::revoke::random_request_name;
+use super::{
+    Endpoints, OAuthError, UnauthenticatedRequest, authenticate, check_authentication,
+    client_caller,
+};
 
 /// Largest body, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
@@ -61,37 +64,43 @@ enum Subject {
 }
 
 /// Handles `POST /t/{tenant}/oauth2/global-token-revocation`.
-pub(super) async fn answer(
+pub(super) async fn handle_request(
     State(endpoints): State<Arc<Endpoints>>,
     Path(tenant): Path<String>,
     request: Request,
 ) -> Result<StatusCode, Problem> {
     let received = Instant::now();
     let (parts, body) = request.into_parts();
-    let deadline = received + json::deadline(&parts.headers)?;
+    let deadline = received + json::request_timeout(&parts.headers)?;
     let tenant = check::tenant(&tenant)?;
-    if !body::is_of_type(&parts.headers, "application/json") {
+    if !body::has_content_type(&parts.headers, "application/json") {
         return Err(Problem::unsupported_media_type("application/json"));
     }
     let endpoints = &*endpoints;
-    let named = Some(tenant.as_str());
-    let sent = Unproved { endpoints, tenant: named, request: &parts, revokes: true, deadline };
-    let (caller, provider) = identify(sent, &tenant).await?;
+    let path_tenant = Some(tenant.as_str());
+    let incoming = UnauthenticatedRequest {
+        endpoints,
+        tenant: path_tenant,
+        request: &parts,
+        is_revocation: true,
+        deadline,
+    };
+    let (caller, provider) = identify(incoming, &tenant).await?;
     // The request's operations are admitted and counted individually later.
     let action =
-        Action::method(v1::RevokeWhereRequest::PATH).for_clients_with(ClientRight::RevokeAny);
+        Action::method(v1::RevokeWhereRequest::PATH).with_client_right(ClientRight::RevokeAny);
     let admission = &endpoints.dispatcher.services().admission;
     admission.admit_after_catch_up(&caller, Some(&tenant), action, deadline).await?;
     let body = body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
         BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
         BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
     })?;
-    let asked: GlobalRevocation = serde_json::from_slice(&body).map_err(|_| {
+    let parsed: GlobalRevocation = serde_json::from_slice(&body).map_err(|_| {
         let problem = "must name a user: write {\"format\":\"opaque\",\"id\":…}, or the formats \
                        email and iss_sub (RFC 9493)";
         Violation::new("sub_id", problem)
     })?;
-    let subject = match asked.sub_id {
+    let subject = match parsed.sub_id {
         Subject::Opaque { id: subject } | Subject::Email { email: subject } => subject,
         Subject::IssSub { iss, sub } => {
             provider.check_issuer(endpoints, &tenant, &iss)?;
@@ -103,61 +112,64 @@ pub(super) async fn answer(
     }
     let revocation = v1::RevokeWhereRequest {
         tenant: tenant.to_string(),
-        request: Some(fresh_name().map_err(OAuthError::into_failure)?),
+        request: Some(random_request_name().map_err(OAuthError::into_failure)?),
         subject,
         reason: "global token revocation".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let deadline = of_write(&endpoints.dispatcher.services().node, received, deadline)?;
-    let answered = unary::ask(&endpoints.dispatcher, &caller, deadline, revocation).await?;
-    match answered.refusal {
+    let deadline = for_write(&endpoints.dispatcher.services().node, received, deadline)?;
+    let response =
+        unary::execute_for_caller(&endpoints.dispatcher, &caller, deadline, revocation).await?;
+    match response.refusal {
         None => Ok(StatusCode::NO_CONTENT),
-        Some(it) if it.code() == v1::refusal::Code::TenantUnknown => {
-            Err(nothing("nobody was logged out: there is no such tenant").into())
+        Some(refusal) if refusal.code() == v1::refusal::Code::TenantUnknown => {
+            Err(not_found_failure("nobody was logged out: there is no such tenant").into())
         }
-        Some(it) => Err(unexecuted(Code::Unavailable, reason::NOT_PROPOSED, it.message).into()),
+        Some(refusal) => {
+            Err(unexecuted(Code::Unavailable, reason::NOT_PROPOSED, refusal.message).into())
+        }
     }
 }
 
 /// Authenticates the caller as an identity with an API key, or as an OAuth client.
 async fn identify(
-    sent: Unproved<'_>,
+    incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
 ) -> Result<(Arc<Caller>, Provider), Problem> {
-    let header = sent.request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let (scheme, proof) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
-    let proof = proof.trim();
+    let header = incoming.request.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+    let (scheme, credential) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
+    let credential = credential.trim();
     let is_bearer = scheme.eq_ignore_ascii_case("bearer");
-    if is_bearer && !proof.contains('.') {
-        return Ok((holder_of_key(sent, tenant, proof).await?, Provider::default()));
+    if is_bearer && !credential.contains('.') {
+        return Ok((api_key_caller(incoming, tenant, credential).await?, Provider::default()));
     }
     let mut issuer = None;
     let client = if is_bearer {
-        assertion::verify(sent, proof, Use::AsBearer).await.map(|assertion| {
+        assertion::verify(incoming, credential, AssertionSource::AsBearer).await.map(|assertion| {
             issuer = assertion.provider;
             assertion.client
         })
     } else {
-        authenticate(sent, &Form::default()).await
+        authenticate(incoming, &Form::default()).await
     };
-    let client = check_authentication(sent, client).await;
+    let client = check_authentication(incoming, client).await;
     let client = client.map_err(OAuthError::into_failure)?;
-    Ok((client_caller(&client, sent.request, true), Provider { client: Some(client), issuer }))
+    Ok((client_caller(&client, incoming.request, true), Provider { client: Some(client), issuer }))
 }
 
 /// Returns the caller for an API key. Checks the key here if access control is off, because
 /// admission then skips it.
-async fn holder_of_key(
-    sent: Unproved<'_>,
+async fn api_key_caller(
+    incoming: UnauthenticatedRequest<'_>,
     tenant: &TenantId,
     key: &str,
 ) -> Result<Arc<Caller>, Problem> {
-    let access = &sent.endpoints.dispatcher.services().access;
-    let caller = access::caller(&sent.request.extensions);
-    if access.is_on() {
-        return Ok(caller.at_endpoint(None, true));
+    let access = &incoming.endpoints.dispatcher.services().access;
+    let caller = access::caller(&incoming.request.extensions);
+    if access.is_enabled() {
+        return Ok(caller.for_oauth_endpoint(None, true));
     }
     let name = access.require_key(v1::RevokeWhereRequest::PATH, &caller, key, tenant).await?;
     let holder = AuthenticatedClient { name, rights: vec![ClientRight::RevokeAny] };
-    Ok(caller.at_endpoint(Some(holder), true))
+    Ok(caller.for_oauth_endpoint(Some(holder), true))
 }

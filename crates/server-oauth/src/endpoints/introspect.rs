@@ -20,91 +20,91 @@ use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::pb::v1;
 use serde_json::{Value, json};
 
-use super::error::{NEVER_KEPT, OAuthError};
+use super::error::{NO_CACHE_HEADERS, OAuthError};
 use super::{ClientRequest, reference_tokens, signed_tokens};
 use crate::jwt::sign;
 
 /// The content type of signed responses.
 pub(super) const SIGNED_TYPE: &str = "application/token-introspection+jwt";
 
-pub(super) async fn introspect(asked: &ClientRequest) -> Result<Response, OAuthError> {
-    let members = members(asked).await?.unwrap_or_else(|| json!({ "active": false }));
-    let signed = if asked.wants_signed { sign(asked, &members).await? } else { None };
+pub(super) async fn introspect(request: &ClientRequest) -> Result<Response, OAuthError> {
+    let members = introspect_token(request).await?.unwrap_or_else(|| json!({ "active": false }));
+    let signed = if request.wants_signed { sign(request, &members).await? } else { None };
     let (kind, body) = match signed {
         Some(signed) => (SIGNED_TYPE, signed),
         None => ("application/json", members.to_string()),
     };
-    Ok(([(CONTENT_TYPE, kind)], NEVER_KEPT, body).into_response())
+    Ok(([(CONTENT_TYPE, kind)], NO_CACHE_HEADERS, body).into_response())
 }
 
 /// Returns the response members that the caller may see, or `None` if the token is inactive.
-async fn members(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
-    let token = asked.token()?;
+async fn introspect_token(request: &ClientRequest) -> Result<Option<Value>, OAuthError> {
+    let token = request.token()?;
     // Proving that no record exists takes a quorum round trip, which an active signed token can
     // skip.
     let is_signed_first =
-        token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(asked, token));
-    if is_signed_first && let Some(members) = signed_tokens::introspected(asked).await? {
+        token.as_ref().is_some_and(|token| reference_tokens::is_absent_locally(request, token));
+    if is_signed_first && let Some(members) = signed_tokens::introspect(request).await? {
         return Ok(Some(members));
     }
     if let Some(token) = &token
-        && let Some(reference) = reference_tokens::find(asked, token).await?
+        && let Some(reference) = reference_tokens::find(request, token).await?
     {
-        return reference.introspected(asked).await;
+        return reference.introspect(request).await;
     }
-    if !is_signed_first && let Some(members) = signed_tokens::introspected(asked).await? {
+    if !is_signed_first && let Some(members) = signed_tokens::introspect(request).await? {
         return Ok(Some(members));
     }
     match token {
-        Some(token) if !matches!(asked.client.kind, ClientKind::ResourceServer { .. }) => {
-            refresh_token(asked, token).await
+        Some(token) if !matches!(request.client.kind, ClientKind::ResourceServer { .. }) => {
+            introspect_refresh_token(request, token).await
         }
         _ => Ok(None),
     }
 }
 
 /// Signs the response (RFC 9701 §5). Returns `None` if the tenant has no issuer.
-async fn sign(asked: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
-    let node = &asked.endpoints.dispatcher.services().node;
+async fn sign(request: &ClientRequest, members: &Value) -> Result<Option<String>, OAuthError> {
+    let node = &request.endpoints.dispatcher.services().node;
     let now = match node.local_checks().point(None) {
         Some(point) => point.now,
-        None => catch_up(node, asked.deadline).await?,
+        None => catch_up(node, request.deadline).await?,
     };
-    let kept = read_state(node, |rows, _| issuer::of(rows, &asked.tenant))?;
-    let Some(kept) = kept else { return Ok(None) };
+    let stored = read_state(node, |rows, _| issuer::load(rows, &request.tenant))?;
+    let Some(stored) = stored else { return Ok(None) };
     let claims = json!({
-        "iss": &*kept.issuer.url,
-        "aud": asked.client.id,
+        "iss": &*stored.issuer.url,
+        "aud": request.client.id,
         "iat": now.0 / 1_000,
         "token_introspection": members,
     });
-    let sign = move || sign::sign(&kept.issuer, now, "token-introspection+jwt", &claims);
-    let signed = asked.endpoints.dispatcher.services().threads.run(&asked.tenant, sign).await?;
+    let sign = move || sign::sign(&stored.issuer, now, "token-introspection+jwt", &claims);
+    let signed = request.endpoints.dispatcher.services().threads.run(&request.tenant, sign).await?;
     Ok(Some(signed.map_err(|error| not_created(&error))?))
 }
 
 /// Returns the response for a refresh token, or `None` if it could not be rotated now.
-async fn refresh_token(
-    asked: &ClientRequest,
+async fn introspect_refresh_token(
+    request: &ClientRequest,
     token: v1::PresentedToken,
 ) -> Result<Option<Value>, OAuthError> {
-    let client = match asked.client.introspect {
+    let client = match request.client.introspect {
         Reach::Any => String::new(),
-        Reach::Own | Reach::None => asked.client.id.clone(),
+        Reach::Own | Reach::None => request.client.id.clone(),
     };
-    let question = v1::ValidateRequest {
-        tenant: asked.tenant.as_str().to_owned(),
+    let query = v1::ValidateRequest {
+        tenant: request.tenant.as_str().to_owned(),
         token: Some(token),
         client,
         binding: None,
         consistency: None,
     };
-    let answered = asked.ask(question).await?;
+    let response = request.execute(query).await?;
     use v1::validate_response::Outcome;
-    match answered.outcome {
+    match response.outcome {
         Some(Outcome::Active(family)) => {
-            let position = answered.read.map_or(0, |read| read.position);
-            Ok(Some(active(asked, &family, position)))
+            let position = response.read.map_or(0, |read| read.position);
+            Ok(Some(active_response(request, &family, position)))
         }
         Some(Outcome::Refusal(_)) => Ok(None),
         None => Err(OAuthError::server()),
@@ -113,16 +113,16 @@ async fn refresh_token(
 
 /// Builds the response for an active family. Times are whole seconds (RFC 7662 §2.2); the expiry is
 /// rounded down, so that no caller trusts a token for too long.
-fn active(asked: &ClientRequest, family: &v1::Family, position: u64) -> Value {
-    let ends_ms = family.expires_at_unix_ms.min(family.idle_expires_at_unix_ms);
+fn active_response(request: &ClientRequest, family: &v1::Family, position: u64) -> Value {
+    let expires_at_ms = family.expires_at_unix_ms.min(family.idle_expires_at_unix_ms);
     let mut members = json!({
         "active": true,
         "client_id": family.client,
         "sub": family.subject,
-        "exp": ends_ms / 1_000,
+        "exp": expires_at_ms / 1_000,
         "iat": family.rotated_at_unix_ms / 1_000,
         "token_type": "refresh_token",
-        "jeton_tenant": asked.tenant.as_str(),
+        "jeton_tenant": request.tenant.as_str(),
         "jeton_family": hex::encode(&family.family_id),
         "jeton_generation": family.generation.to_string(),
         "jeton_family_exp": family.expires_at_unix_ms / 1_000,

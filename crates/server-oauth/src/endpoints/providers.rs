@@ -13,7 +13,7 @@ use std::sync::Arc;
 use jeton_core::ids::TenantId;
 use jeton_core::issuer;
 use jeton_core::oauth_client::Reach;
-use jeton_server_base::calls::failures::{nothing, unexecuted};
+use jeton_server_base::calls::failures::{not_found_failure, unexecuted};
 use jeton_server_base::calls::local_state::read_state;
 use jeton_wire::Failure;
 use jeton_wire::failure::reason;
@@ -39,43 +39,51 @@ impl Provider {
         tenant: &TenantId,
         issuer: &str,
     ) -> Result<(), Failure> {
-        let is_named = |url: &str| url.trim_end_matches('/') == issuer.trim_end_matches('/');
+        let matches_issuer = |url: &str| url.trim_end_matches('/') == issuer.trim_end_matches('/');
         let node = &endpoints.dispatcher.services().node;
-        let own = read_state(node, |rows, _| issuer::of(rows, tenant))?;
-        let listed = endpoints.subject_issuers.iter().filter(|it| it.tenant == tenant.as_str());
-        if own.is_some_and(|own| is_named(&own.issuer.url))
-            || listed.clone().any(|it| is_named(&it.issuer))
+        let tenant_issuer = read_state(node, |rows, _| issuer::load(rows, tenant))?;
+        let listed =
+            endpoints.subject_issuers.iter().filter(|entry| entry.tenant == tenant.as_str());
+        if tenant_issuer.is_some_and(|tenant_issuer| matches_issuer(&tenant_issuer.issuer.url))
+            || listed.clone().any(|entry| matches_issuer(&entry.issuer))
         {
             return Ok(());
         }
-        if listed.count() > 0 || self.issuer.as_deref().is_some_and(|own| !is_named(own)) {
-            return Err(nothing(
+        if listed.count() > 0
+            || self.issuer.as_deref().is_some_and(|caller_issuer| !matches_issuer(caller_issuer))
+        {
+            return Err(not_found_failure(
                 "nobody was logged out: sub_id names a user of an issuer whose users are not this \
                  tenant's subjects; an operator can add it to subject_issuers",
             ));
         }
-        if self.has_rival(endpoints, tenant)? {
-            let words = "nobody was logged out: this tenant has another client that may be \
+        if self.has_other_provider(endpoints, tenant)? {
+            let message = "nobody was logged out: this tenant has another client that may be \
                          an identity provider, so an operator must set subject_issuers to the \
                          issuer whose users are its subjects";
-            return Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words));
+            return Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message));
         }
         Ok(())
     }
 
     /// Whether another client of the tenant may be another provider. For a caller that has signed
     /// as a provider, only clients with other keys count: two apps of one provider share theirs.
-    fn has_rival(&self, endpoints: &Endpoints, tenant: &TenantId) -> Result<bool, Failure> {
-        let mut all = endpoints.clients.of_tenant(tenant).filter(|it| it.revoke == Reach::Any);
-        if let Some(own) = self.client.as_ref().filter(|_| self.issuer.is_some()) {
-            return Ok(all.any(|it| it.keys.is_some() && it.keys != own.keys));
+    fn has_other_provider(
+        &self,
+        endpoints: &Endpoints,
+        tenant: &TenantId,
+    ) -> Result<bool, Failure> {
+        let mut candidates =
+            endpoints.clients.in_tenant(tenant).filter(|other| other.revoke == Reach::Any);
+        if let Some(caller) = self.client.as_ref().filter(|_| self.issuer.is_some()) {
+            return Ok(candidates.any(|other| other.keys.is_some() && other.keys != caller.keys));
         }
-        let is_other = |id: &str| self.client.as_ref().is_none_or(|own| own.id != id);
-        if all.any(|it| is_other(&it.id)) {
+        let is_other = |id: &str| self.client.as_ref().is_none_or(|caller| caller.id != id);
+        if candidates.any(|other| is_other(&other.id)) {
             return Ok(true);
         }
-        let kept = admin::kept(&endpoints.dispatcher.services().node, None)?;
-        let mut kept = kept.iter().filter(|(of, _, _)| of == tenant);
-        Ok(kept.any(|(_, id, it)| it.client.revoke == Reach::Any && is_other(id.as_str())))
+        let stored = admin::stored_clients(&endpoints.dispatcher.services().node, None)?;
+        let mut stored = stored.iter().filter(|(client_tenant, _, _)| client_tenant == tenant);
+        Ok(stored.any(|(_, id, other)| other.client.revoke == Reach::Any && is_other(id.as_str())))
     }
 }

@@ -16,19 +16,19 @@ use jeton_core::ids::{KeyDigest, RecordKind};
 use jeton_core::read;
 use jeton_core::reply::Refusal;
 use jeton_server_base::admission::Permit;
-use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::failures::state_unreadable;
 use jeton_server_base::calls::local_state::cluster_time;
 use jeton_wire::pb::v1;
 use jeton_wire::record::get_record;
 use serde_json::{Value, json};
 
-use super::revoke::fresh_name;
+use super::revoke::random_request_name;
 use super::visibility::TokenForm;
 use super::{ClientRequest, OAuthError};
 use crate::jwt::claims::Claims;
 
 /// An active reference access token.
-pub(super) struct Reference {
+pub(super) struct ReferenceToken {
     claims: Claims,
     /// The client to which it was issued.
     pub(super) client: String,
@@ -38,73 +38,74 @@ pub(super) struct Reference {
 
 /// Looks up the presented token as a reference token, if the client has an `access_token_kind`.
 pub(super) async fn find(
-    asked: &ClientRequest,
+    request: &ClientRequest,
     token: &v1::PresentedToken,
-) -> Result<Option<Reference>, OAuthError> {
-    let Some(kind) = &asked.client.access_token_kind else { return Ok(None) };
+) -> Result<Option<ReferenceToken>, OAuthError> {
+    let Some(kind) = &request.client.access_token_kind else { return Ok(None) };
     if token.opaque_digest.is_empty() {
         return Ok(None);
     }
-    let question = v1::GetRecordRequest {
-        tenant: asked.tenant.as_str().to_owned(),
+    let query = v1::GetRecordRequest {
+        tenant: request.tenant.as_str().to_owned(),
         kind: kind.clone(),
         key: token.opaque_digest.clone(),
         ..v1::GetRecordRequest::default()
     };
-    Reference::of(asked.ask(question).await?)
+    ReferenceToken::from_response(request.execute(query).await?)
 }
 
 /// Looks up a reference token that a suspension hides. It must stay revocable, or it would be
 /// active again after the suspension.
 pub(super) async fn find_suspended(
-    asked: &ClientRequest,
+    request: &ClientRequest,
     token: &v1::PresentedToken,
-) -> Result<Option<Reference>, OAuthError> {
-    let Some((kind, key)) = record_name(asked, token) else { return Ok(None) };
-    let node = &asked.endpoints.dispatcher.services().node;
+) -> Result<Option<ReferenceToken>, OAuthError> {
+    let Some((kind, key)) = record_name(request, token) else { return Ok(None) };
+    let node = &request.endpoints.dispatcher.services().node;
     // If this node lags, the leader may have served the first read, and the row may not be here
     // yet.
-    let now = cluster_time(node, asked.deadline).await?;
-    let found = node.ask(|rows, _| read::record_to_delete(rows, now, &asked.tenant, &kind, &key));
-    let Ok(found) = found.map_err(|error| unreadable(&error))? else { return Ok(None) };
-    Reference::of(get_record::reply(v1::ReadMark::default(), found))
+    let now = cluster_time(node, request.deadline).await?;
+    let found =
+        node.query(|rows, _| read::record_to_delete(rows, now, &request.tenant, &kind, &key));
+    let Ok(found) = found.map_err(|error| state_unreadable(&error))? else { return Ok(None) };
+    ReferenceToken::from_response(get_record::encode_response(v1::ReadMark::default(), found))
 }
 
 /// Whether this node checks locally, and has no record for the token.
-pub(super) fn is_absent_locally(asked: &ClientRequest, token: &v1::PresentedToken) -> bool {
-    let node = &asked.endpoints.dispatcher.services().node;
+pub(super) fn is_absent_locally(request: &ClientRequest, token: &v1::PresentedToken) -> bool {
+    let node = &request.endpoints.dispatcher.services().node;
     let Some(point) = node.local_checks().point(None) else { return false };
-    let Some((kind, key)) = record_name(asked, token) else { return false };
-    let found = node.ask(|rows, _| read::record(rows, point.now, &asked.tenant, &kind, &key));
+    let Some((kind, key)) = record_name(request, token) else { return false };
+    let found = node.query(|rows, _| read::record(rows, point.now, &request.tenant, &kind, &key));
     matches!(found, Ok(Err(Refusal::NotFound)))
 }
 
 fn record_name(
-    asked: &ClientRequest,
+    request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Option<(RecordKind, KeyDigest)> {
-    let kind = RecordKind::new(asked.client.access_token_kind.as_ref()?).ok()?;
+    let kind = RecordKind::new(request.client.access_token_kind.as_ref()?).ok()?;
     Some((kind, KeyDigest(token.opaque_digest[..].try_into().ok()?)))
 }
 
 /// Extends local checks to a kind that holds reference tokens. The cluster can't know all such
 /// kinds beforehand, because clients may be in a node's own settings.
-fn check_locally_from_now_on(asked: &ClientRequest, kind: &str) {
-    let node = &asked.endpoints.dispatcher.services().node;
+fn enable_local_checks(request: &ClientRequest, kind: &str) {
+    let node = &request.endpoints.dispatcher.services().node;
     if let Ok(kind) = RecordKind::new(kind)
         && node.local_checks().setting(|setting| setting.would_add(&kind))
     {
         let operation = Operation::SetLocalChecks(SetLocalChecks::AddKind(kind));
         let command = Command { tenant: None, request: None, operation };
-        Permit::of_node().submit_and_forget(node, command, asked.deadline);
+        Permit::internal().submit_and_forget(node, command, request.deadline);
     }
 }
 
-impl Reference {
+impl ReferenceToken {
     /// Parses the record. Returns `None` if it is missing or is not an active token.
-    fn of(answered: v1::GetRecordResponse) -> Result<Option<Self>, OAuthError> {
+    fn from_response(response: v1::GetRecordResponse) -> Result<Option<Self>, OAuthError> {
         use v1::get_record_response::Outcome;
-        let record = match answered.outcome {
+        let record = match response.outcome {
             Some(Outcome::Record(record)) => record,
             Some(Outcome::Refusal(_)) => return Ok(None),
             None => return Err(OAuthError::server()),
@@ -119,39 +120,39 @@ impl Reference {
         // Revocations reach the token by its record, so any text will do.
         let text = claims.text("client_id").map(str::to_owned);
         let Some(client) = text.or_else(|| claims.id("client_id").ok()?) else { return Ok(None) };
-        let position = answered.read.map_or(0, |read| read.position);
+        let position = response.read.map_or(0, |read| read.position);
         Ok(Some(Self { claims, client, record, position }))
     }
 
     /// Returns the introspection response, or `None` if the token is inactive or hidden from this
     /// caller.
-    pub(super) async fn introspected(
+    pub(super) async fn introspect(
         self,
-        asked: &ClientRequest,
+        request: &ClientRequest,
     ) -> Result<Option<Value>, OAuthError> {
         let Self { mut claims, client, record, position } = self;
-        if !claims.are_shown(TokenForm::Reference, &client, asked).await? {
+        if !claims.is_active_for(TokenForm::Reference, &client, request).await? {
             return Ok(None);
         }
-        check_locally_from_now_on(asked, &record.kind);
+        enable_local_checks(request, &record.kind);
         let created_s = record.created_at_unix_ms / 1_000;
         claims.0.entry("iat").or_insert_with(|| json!(created_s));
-        let ends_s = record.expires_at_unix_ms.map(|ends_ms| ends_ms / 1_000);
-        Ok(Some(claims.shown(asked, position, ends_s)))
+        let expires_at_s = record.expires_at_unix_ms.map(|expires_at_ms| expires_at_ms / 1_000);
+        Ok(Some(claims.into_introspection(request, position, expires_at_s)))
     }
 
     /// Deletes the token's record, which invalidates the token on all nodes.
-    pub(super) async fn revoke(self, asked: &ClientRequest) -> Result<(), OAuthError> {
+    pub(super) async fn revoke(self, request: &ClientRequest) -> Result<(), OAuthError> {
         let deletion = v1::DeleteRecordRequest {
-            tenant: asked.tenant.as_str().to_owned(),
-            request: Some(fresh_name()?),
+            tenant: request.tenant.as_str().to_owned(),
+            request: Some(random_request_name()?),
             kind: self.record.kind,
             key: Bytes::clone(&self.record.key),
             version: None,
             created_position: None,
         };
         // If the record is already gone, the token is revoked as well.
-        asked.ask(deletion).await?;
+        request.execute(deletion).await?;
         Ok(())
     }
 }

@@ -17,65 +17,68 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use jeton_core::oauth_client::Reach;
 use jeton_core::read;
-use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::failures::state_unreadable;
 use jeton_server_base::resources::random::random;
 use jeton_wire::decode;
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::refusal::Code;
 
-use super::error::{NEVER_KEPT, OAuthError};
-use super::signed_tokens::{self, Denied};
+use super::error::{NO_CACHE_HEADERS, OAuthError};
+use super::signed_tokens::{self, RevocationOutcome};
 use super::{ClientRequest, reference_tokens};
 
-pub(super) async fn revoke(asked: &ClientRequest) -> Result<Response, OAuthError> {
-    let token = asked.token()?;
-    let kept = async {
+pub(super) async fn revoke(request: &ClientRequest) -> Result<Response, OAuthError> {
+    let token = request.token()?;
+    let stored = async {
         let Some(token) = token else { return Ok(false) };
-        revoke_kept(asked, token).await
+        revoke_stored(request, token).await
     };
     // A stored opaque token may also be a signed JWT. With local checks each revocation waits, so
     // run both concurrently.
-    let (was_kept, denied) = tokio::join!(kept, signed_tokens::revoke(asked));
-    let was_kept = was_kept?;
-    if !was_kept && asked.is_pasted() {
+    let (was_stored, denied) = tokio::join!(stored, signed_tokens::revoke(request));
+    let was_stored = was_stored?;
+    if !was_stored && request.is_pasted() {
         return Err(OAuthError::pasted());
     }
     match denied? {
-        Denied::MayLive if !was_kept => Err(OAuthError::signed_token()),
-        Denied::Foreign if !was_kept => Err(asked.refuse_foreign_token()),
-        _ => Ok(NEVER_KEPT.into_response()),
+        RevocationOutcome::MaybeValid if !was_stored => Err(OAuthError::signed_token()),
+        RevocationOutcome::OtherClient if !was_stored => Err(request.refuse_foreign_token()),
+        _ => Ok(NO_CACHE_HEADERS.into_response()),
     }
 }
 
 /// Revokes a token that is stored here. Returns `false` if it is unknown: if it was sent with
 /// surrounding characters, the intended token may still be valid.
-async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result<bool, OAuthError> {
-    let found = match reference_tokens::find(asked, &token).await? {
-        None => reference_tokens::find_suspended(asked, &token).await?,
+async fn revoke_stored(
+    request: &ClientRequest,
+    token: v1::PresentedToken,
+) -> Result<bool, OAuthError> {
+    let found = match reference_tokens::find(request, &token).await? {
+        None => reference_tokens::find_suspended(request, &token).await?,
         found => found,
     };
     if let Some(reference) = found {
-        if asked.client.revoke == Reach::Own && asked.client.id != reference.client {
-            return Err(asked.refuse_foreign_token());
+        if request.client.revoke == Reach::Own && request.client.id != reference.client {
+            return Err(request.refuse_foreign_token());
         }
-        reference.revoke(asked).await?;
+        reference.revoke(request).await?;
         return Ok(true);
     }
-    let owner = match asked.client.revoke {
-        Reach::Any => owner(asked, &token).await?,
+    let owner = match request.client.revoke {
+        Reach::Any => family_owner(request, &token).await?,
         Reach::Own | Reach::None => None,
     };
     // The store also records an unknown token, so that a later import can't restore it.
-    let client = owner.unwrap_or_else(|| asked.client.id.clone());
+    let client = owner.unwrap_or_else(|| request.client.id.clone());
     let revocation = v1::RevokeTokenRequest {
-        tenant: asked.tenant.as_str().to_owned(),
-        request: Some(fresh_name()?),
+        tenant: request.tenant.as_str().to_owned(),
+        request: Some(random_request_name()?),
         token: Some(token),
         client,
     };
-    let answered = asked.ask(revocation).await?;
+    let response = request.execute(revocation).await?;
     use v1::revoke_token_response::Outcome;
-    match answered.outcome {
+    match response.outcome {
         Some(Outcome::Result(result)) => Ok(result != i32::from(v1::RevocationResult::Unknown)),
         Some(Outcome::Refusal(refusal)) => match refusal.code() {
             // The operation has already been audited.
@@ -89,37 +92,37 @@ async fn revoke_kept(asked: &ClientRequest, token: v1::PresentedToken) -> Result
 
 /// Returns the client that owns the token's family. A client that may revoke any token acts on the
 /// owner's behalf.
-async fn owner(
-    asked: &ClientRequest,
+async fn family_owner(
+    request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<String>, OAuthError> {
-    let question = v1::GetFamilyRequest {
-        tenant: asked.tenant.as_str().to_owned(),
+    let query = v1::GetFamilyRequest {
+        tenant: request.tenant.as_str().to_owned(),
         token: Some(token.clone()),
         ..Default::default()
     };
-    let answered = asked.ask(question).await?;
+    let response = request.execute(query).await?;
     use v1::get_family_response::Outcome;
-    match answered.outcome {
+    match response.outcome {
         Some(Outcome::Family(family)) => Ok(Some(family.client)),
-        Some(Outcome::Refusal(_)) => forgotten_owner(asked, token),
+        Some(Outcome::Refusal(_)) => hidden_family_owner(request, token),
         None => Err(OAuthError::server()),
     }
 }
 
 /// Returns the owner of a family that reads no longer return. The revocation itself verifies the
 /// token.
-fn forgotten_owner(
-    asked: &ClientRequest,
+fn hidden_family_owner(
+    request: &ClientRequest,
     token: &v1::PresentedToken,
 ) -> Result<Option<String>, OAuthError> {
     let Ok((token, _)) = decode::presented(Some(token.clone())) else { return Ok(None) };
-    let node = &asked.endpoints.dispatcher.services().node;
-    let found = node.ask(|rows, _| read::client_of(rows, &asked.tenant, &token));
-    Ok(found.map_err(|error| unreadable(&error))?.ok().map(|client| client.to_string()))
+    let node = &request.endpoints.dispatcher.services().node;
+    let found = node.query(|rows, _| read::client_by_token(rows, &request.tenant, &token));
+    Ok(found.map_err(|error| state_unreadable(&error))?.ok().map(|client| client.to_string()))
 }
 
 /// Generates a random request id. OAuth callers send none, and may safely repeat a request.
-pub(super) fn fresh_name() -> Result<v1::RequestName, OAuthError> {
+pub(super) fn random_request_name() -> Result<v1::RequestName, OAuthError> {
     Ok(v1::RequestName { id: Bytes::copy_from_slice(&random::<16>()?), age_ms: 0 })
 }

@@ -19,78 +19,83 @@ use tonic::Code;
 
 use super::ClientRequest;
 use super::error::OAuthError;
-use super::revoke::fresh_name;
+use super::revoke::random_request_name;
 use super::visibility::TokenForm;
 use crate::jwt::claims::Claims;
-use crate::jwt::verify::Verified;
+use crate::jwt::verify::Verification;
 
 /// The result of a revocation.
-pub(super) enum Denied {
+pub(super) enum RevocationOutcome {
     /// The token is invalid now, or always was.
-    Dead,
+    Invalid,
     /// The token is not a JWT.
     NotSigned,
     /// The token may still be valid.
-    MayLive,
+    MaybeValid,
     /// The token was issued to another client, and stays valid.
-    Foreign,
+    OtherClient,
 }
 
 /// Denies a signed access token by its `jti`, until it expires.
-pub(super) async fn revoke(asked: &ClientRequest) -> Result<Denied, OAuthError> {
-    let Some(token) = asked.signed() else { return Ok(Denied::NotSigned) };
-    let claims = match asked.endpoints.token_keys.verify(asked.tenant.as_str(), token) {
-        Verified::Signed { claims, .. } => Claims(claims),
-        Verified::Forged => return Ok(Denied::Dead),
-        Verified::Unknown => return Ok(Denied::MayLive),
+pub(super) async fn revoke(request: &ClientRequest) -> Result<RevocationOutcome, OAuthError> {
+    let Some(token) = request.jwt() else { return Ok(RevocationOutcome::NotSigned) };
+    let claims = match request.endpoints.token_keys.verify(request.tenant.as_str(), token) {
+        Verification::Signed { claims, .. } => Claims(claims),
+        Verification::Forged => return Ok(RevocationOutcome::Invalid),
+        Verification::Unknown => return Ok(RevocationOutcome::MaybeValid),
     };
-    let ends_s = claims.seconds("exp").ok().flatten();
-    let (Ok(Some(jti)), Ok(Some(client)), Some(ends_s)) =
-        (claims.id("jti"), claims.client(), ends_s)
+    let expires_at_s = claims.seconds("exp").ok().flatten();
+    let (Ok(Some(jti)), Ok(Some(client)), Some(expires_at_s)) =
+        (claims.id("jti"), claims.client(), expires_at_s)
     else {
-        return Ok(Denied::MayLive);
+        return Ok(RevocationOutcome::MaybeValid);
     };
-    if asked.client.revoke == Reach::Own && asked.client.id != client {
-        return Ok(Denied::Foreign);
+    if request.client.revoke == Reach::Own && request.client.id != client {
+        return Ok(RevocationOutcome::OtherClient);
     }
     let denial = v1::RevokeAccessTokenRequest {
-        tenant: asked.tenant.as_str().to_owned(),
-        request: Some(fresh_name()?),
+        tenant: request.tenant.as_str().to_owned(),
+        request: Some(random_request_name()?),
         jti,
         client,
-        expires_at_unix_ms: Some((ends_s * 1_000.0).ceil() as u64),
+        expires_at_unix_ms: Some((expires_at_s * 1_000.0).ceil() as u64),
     };
-    match asked.ask(denial).await {
-        Ok(answered) => match answered.outcome {
-            Some(v1::revoke_access_token_response::Outcome::Result(_)) => Ok(Denied::Dead),
+    match request.execute(denial).await {
+        Ok(response) => match response.outcome {
+            Some(v1::revoke_access_token_response::Outcome::Result(_)) => {
+                Ok(RevocationOutcome::Invalid)
+            }
             _ => Err(OAuthError::server()),
         },
         // The token's expiry exceeds the tenant's maximum lifetime.
-        Err(failure) if failure.code == Code::InvalidArgument => Ok(Denied::MayLive),
+        Err(failure) if failure.code == Code::InvalidArgument => Ok(RevocationOutcome::MaybeValid),
         Err(failure) => Err(failure.into()),
     }
 }
 
 /// Returns the introspection response, or `None` unless the token is an active signed access token.
-pub(super) async fn introspected(asked: &ClientRequest) -> Result<Option<Value>, OAuthError> {
-    let Some(token) = asked.signed() else { return Ok(None) };
-    let verified = asked.endpoints.token_keys.verify(asked.tenant.as_str(), token);
-    let Verified::Signed { kind, claims } = verified else { return Ok(None) };
+pub(super) async fn introspect(request: &ClientRequest) -> Result<Option<Value>, OAuthError> {
+    let Some(token) = request.jwt() else { return Ok(None) };
+    let verified = request.endpoints.token_keys.verify(request.tenant.as_str(), token);
+    let Verification::Signed { kind, claims } = verified else { return Ok(None) };
     let claims = Claims(claims);
-    let Ok(access) = claims.for_check() else { return Ok(None) };
-    let is_access_token = claims.are_of_access_token(kind.as_deref());
-    if !is_access_token || !claims.are_shown(TokenForm::Signed, &access.client, asked).await? {
+    let Ok(access) = claims.to_access_claims() else { return Ok(None) };
+    let is_access_token = claims.is_access_token(kind.as_deref());
+    if !is_access_token || !claims.is_active_for(TokenForm::Signed, &access.client, request).await?
+    {
         return Ok(None);
     }
-    let question = v1::CheckAccessRequest {
-        tenant: asked.tenant.as_str().to_owned(),
+    let query = v1::CheckAccessRequest {
+        tenant: request.tenant.as_str().to_owned(),
         tokens: vec![access],
         consistency: None,
     };
-    let answered = asked.ask(question).await?;
-    let position = answered.read.map_or(0, |read| read.position);
-    match answered.answers.first().and_then(|access| access.verdict.as_ref()) {
-        Some(v1::access::Verdict::Active(_)) => Ok(Some(claims.shown(asked, position, None))),
+    let response = request.execute(query).await?;
+    let position = response.read.map_or(0, |read| read.position);
+    match response.answers.first().and_then(|access| access.verdict.as_ref()) {
+        Some(v1::access::Verdict::Active(_)) => {
+            Ok(Some(claims.into_introspection(request, position, None)))
+        }
         _ => Ok(None),
     }
 }

@@ -19,63 +19,71 @@ pub(super) enum TokenForm {
 
 impl Claims {
     /// Whether the claims allow the token's use now, by the cluster's clock.
-    async fn is_current(&self, form: TokenForm, asked: &ClientRequest) -> Result<bool, OAuthError> {
+    async fn is_current(
+        &self,
+        form: TokenForm,
+        request: &ClientRequest,
+    ) -> Result<bool, OAuthError> {
         // Revocations compare the `iat` of a signed token, but the position of a stored one.
-        let checks_issue = form == TokenForm::Signed && self.0.contains_key("iat");
-        if !checks_issue && !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
+        let checks_iat = form == TokenForm::Signed && self.0.contains_key("iat");
+        if !checks_iat && !["exp", "nbf"].iter().any(|name| self.0.contains_key(*name)) {
             return Ok(true);
         }
-        let is_valid_at =
-            |now| self.is_current_at(now) && (!checks_issue || self.was_issued_by(now));
-        let node = &asked.endpoints.dispatcher.services().node;
+        let is_valid_at = |now| self.is_current_at(now) && (!checks_iat || self.was_issued_by(now));
+        let node = &request.endpoints.dispatcher.services().node;
         if let Some(point) = node.local_checks().point(None)
             && is_valid_at(point.now)
-            && is_valid_at(point.now.plus(LocalChecks::NEAR_END))
+            && is_valid_at(point.now.plus(LocalChecks::EXPIRY_MARGIN))
         {
             return Ok(true);
         }
-        Ok(is_valid_at(cluster_time(node, asked.deadline).await?))
+        Ok(is_valid_at(cluster_time(node, request.deadline).await?))
     }
 
     /// Whether the caller may use the token. A resource server may only use tokens with its name in
     /// `aud`.
-    fn is_meant_for(&self, asking: &ClientKind) -> bool {
-        let ClientKind::ResourceServer { audience } = asking else { return true };
-        self.audiences().any(|one| one == &**audience)
+    fn is_meant_for(&self, caller_kind: &ClientKind) -> bool {
+        let ClientKind::ResourceServer { audience } = caller_kind else { return true };
+        self.audiences().any(|aud| aud == &**audience)
     }
 
     /// Whether the client may see the token, and the token is valid now.
-    pub(super) async fn are_shown(
+    pub(super) async fn is_active_for(
         &self,
         form: TokenForm,
         client: &str,
-        asked: &ClientRequest,
+        request: &ClientRequest,
     ) -> Result<bool, OAuthError> {
-        let known = asked.client.introspect == Reach::Any || asked.client.id == client;
-        let visible = known && self.is_meant_for(&asked.client.kind);
-        Ok(visible && self.is_current(form, asked).await?)
+        let is_allowed = request.client.introspect == Reach::Any || request.client.id == client;
+        let visible = is_allowed && self.is_meant_for(&request.client.kind);
+        Ok(visible && self.is_current(form, request).await?)
     }
 
     /// Builds the response for an active token. Times are rounded to whole seconds without
     /// extending the validity. `expires_at_s` is an upper bound for `exp`.
-    pub(super) fn shown(self, asked: &ClientRequest, position: u64, ends_s: Option<u64>) -> Value {
-        let whole = |name| self.seconds(name).ok().flatten();
-        let named_s = whole("exp").map(|s| s as u64);
-        let begins_s = whole("nbf");
+    pub(super) fn into_introspection(
+        self,
+        request: &ClientRequest,
+        position: u64,
+        expires_at_s: Option<u64>,
+    ) -> Value {
+        let seconds = |name| self.seconds(name).ok().flatten();
+        let exp_s = seconds("exp").map(|s| s as u64);
+        let nbf_s = seconds("nbf");
         let Self(mut members) = self;
         members.insert("active".to_owned(), json!(true));
-        if let Some(begins_s) = begins_s {
-            members.insert("nbf".to_owned(), json!(begins_s.ceil() as u64));
+        if let Some(nbf_s) = nbf_s {
+            members.insert("nbf".to_owned(), json!(nbf_s.ceil() as u64));
         }
-        if let Some(ends_s) = ends_s.into_iter().chain(named_s).min() {
-            members.insert("exp".to_owned(), json!(ends_s));
+        if let Some(expires_at_s) = expires_at_s.into_iter().chain(exp_s).min() {
+            members.insert("exp".to_owned(), json!(expires_at_s));
         }
         // RFC 9449 §6.2: a key-bound token needs proof of possession, whatever type it claims.
         if members.get("cnf").is_some_and(|cnf| cnf["jkt"].is_string()) {
             members.insert("token_type".to_owned(), json!("DPoP"));
         }
         members.entry("token_type").or_insert_with(|| json!("Bearer"));
-        members.insert("jeton_tenant".to_owned(), json!(asked.tenant.as_str()));
+        members.insert("jeton_tenant".to_owned(), json!(request.tenant.as_str()));
         members.insert("jeton_position".to_owned(), json!(position.to_string()));
         Value::Object(members)
     }

@@ -49,7 +49,7 @@ impl Claims {
 
     /// Returns whether the claims belong to an access token, and not to another token signed with
     /// the same key (RFC 9068 §4). `kind` is the header's `typ`.
-    pub(crate) fn are_of_access_token(&self, kind: Option<&str>) -> bool {
+    pub(crate) fn is_access_token(&self, kind: Option<&str>) -> bool {
         let kind = kind.unwrap_or_default().to_ascii_lowercase();
         match kind.trim_start_matches("application/") {
             "at+jwt" => true,
@@ -67,20 +67,20 @@ impl Claims {
 
     /// Returns the claims for `CheckAccess`, by the same rules as the guards of the client
     /// libraries.
-    pub(crate) fn for_check(&self) -> Result<v1::AccessClaims, MalformedClaim> {
+    pub(crate) fn to_access_claims(&self) -> Result<v1::AccessClaims, MalformedClaim> {
         let client = self.client()?;
         // A `jti` that is too long or lacks a client can't be revoked; an attempt fails. All other
         // revocations still apply, as for a token without a `jti`.
         let is_long = self.text("jti").is_some_and(|jti| jti.len() > ID_BYTES_MAX);
         let jti = if client.is_some() && !is_long { self.id("jti")? } else { None };
-        let family = self.parsed("jeton_family", hex::decode_array::<16>)?;
+        let family = self.parse_claim("jeton_family", hex::decode_array::<16>)?;
         Ok(v1::AccessClaims {
             jti: jti.unwrap_or_default(),
             subject: self.id("sub")?.unwrap_or_default(),
             client: client.unwrap_or_default(),
             device: self.id("jeton_device")?.unwrap_or_default(),
             family_id: family.map(|family| family.to_vec().into()).unwrap_or_default(),
-            position: self.parsed("jpos", |digits| digits.parse().ok())?,
+            position: self.parse_claim("jpos", |digits| digits.parse().ok())?,
             issued_at_unix_ms: self.issued_at()?.map(|issued_at| issued_at.0),
             session: self.id("sid")?.unwrap_or_default(),
         })
@@ -127,7 +127,7 @@ impl Claims {
         }
     }
 
-    fn parsed<T>(
+    fn parse_claim<T>(
         &self,
         name: &'static str,
         parse: impl FnOnce(&str) -> Option<T>,
@@ -142,11 +142,11 @@ impl Claims {
 
     /// Returns the values of `aud`.
     pub(crate) fn audiences(&self) -> impl Iterator<Item = &str> {
-        let (one, all) = match self.0.get("aud") {
-            Some(Value::Array(all)) => (None, &all[..]),
-            one => (one, &[][..]),
+        let (single, list) = match self.0.get("aud") {
+            Some(Value::Array(list)) => (None, &list[..]),
+            single => (single, &[][..]),
         };
-        one.into_iter().chain(all).filter_map(Value::as_str)
+        single.into_iter().chain(list).filter_map(Value::as_str)
     }
 }
 
@@ -157,9 +157,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_of_another_kind_is_no_access_token() {
+    fn other_token_types_are_not_access_tokens() {
         let claims = Claims(Map::from_iter([("client_id".to_owned(), json!("web"))]));
-        for (kind, is_one) in [
+        for (kind, expected) in [
             (Some("at+jwt"), true),
             (Some("application/AT+JWT"), true),
             (Some("JWT"), true),
@@ -167,9 +167,9 @@ mod tests {
             (Some("logout+jwt"), false),
             (Some("secevent+jwt"), false),
         ] {
-            assert_eq!(claims.are_of_access_token(kind), is_one, "{kind:?}");
+            assert_eq!(claims.is_access_token(kind), expected, "{kind:?}");
         }
-        assert!(!Claims(Map::new()).are_of_access_token(Some("JWT")), "an ID token");
+        assert!(!Claims(Map::new()).is_access_token(Some("JWT")), "an ID token");
     }
 
     fn claims(value: Value) -> Claims {
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_token_with_only_azp_is_an_access_token_if_it_has_a_scope() {
-        let is_access_token = |value| claims(value).are_of_access_token(Some("JWT"));
+        let is_access_token = |value| claims(value).is_access_token(Some("JWT"));
         assert!(is_access_token(json!({ "azp": "web", "scope": "read" })));
         assert!(is_access_token(json!({ "azp": "web", "scp": ["read"] })));
         assert!(!is_access_token(json!({ "azp": "web", "scope": null })));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_number_is_an_id_unless_it_may_have_been_rounded() {
+    fn integer_id_is_accepted_unless_rounded() {
         let subject = |number| {
             let text = format!(r#"{{ "sub": {number} }}"#);
             claims(serde_json::from_str(&text).expect("JSON")).id("sub").ok().flatten()
@@ -203,11 +203,11 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_no_revocation_could_match_is_an_error() {
+    fn malformed_id_claim_is_an_error() {
         for name in ["sub", "client_id", "jti", "sid", "jeton_device", "jeton_family", "jpos"] {
-            let check = |value| claims(json!({ "azp": "web", name: value })).for_check();
-            for wrong in [json!(["1"]), json!(true), json!("1\n")] {
-                assert_eq!(check(wrong), Err(MalformedClaim(name)));
+            let check = |value| claims(json!({ "azp": "web", name: value })).to_access_claims();
+            for malformed in [json!(["1"]), json!(true), json!("1\n")] {
+                assert_eq!(check(malformed), Err(MalformedClaim(name)));
             }
             assert_eq!(check(json!("1".repeat(257))).is_ok(), name == "jti", "{name}");
             let only_client = v1::AccessClaims { client: "web".into(), ..Default::default() };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_used_between_the_times_that_it_names() {
+    fn token_is_valid_from_nbf_until_exp() {
         let current = |value: Value| {
             let Value::Object(members) = value else { panic!("an object") };
             Claims(members).is_current_at(UnixMs(1_800_000_000_500))

@@ -52,12 +52,12 @@ impl From<jsonwebtoken::errors::Error> for SigningError {
     }
 }
 
-fn unusable(words: &str) -> SigningError {
-    SigningError(words.to_owned())
+fn signing_error(message: &str) -> SigningError {
+    SigningError(message.to_owned())
 }
 
 /// Creates an error about a key file that lists the accepted formats.
-fn refused(cause: &str) -> SigningError {
+fn key_file_error(cause: &str) -> SigningError {
     SigningError(format!(
         "{cause}: write a private key in PEM, as `openssl genpkey` does: RSA with 2048 bits or \
          more, P-256, P-384 or Ed25519"
@@ -65,15 +65,15 @@ fn refused(cause: &str) -> SigningError {
 }
 
 /// Returns the supported algorithm with this name, if any.
-pub(crate) fn named(name: &str) -> Option<Algorithm> {
-    ALGORITHMS.into_iter().find(|it| format!("{it:?}") == name)
+pub(crate) fn parse_algorithm(name: &str) -> Option<Algorithm> {
+    ALGORITHMS.into_iter().find(|algorithm| format!("{algorithm:?}") == name)
 }
 
 /// Generates a private key. This is CPU-intensive for RSA, which searches for two primes.
-pub(crate) fn draw(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    let failed = |_| unusable("no key could be made: this machine gives no random bytes");
+pub(crate) fn generate_key(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningError> {
+    let failed = |_| signing_error("no key could be made: this machine gives no random bytes");
     let ecdsa = |curve| EcdsaKeyPair::generate(curve)?.to_pkcs8v1();
-    let made = match algorithm {
+    let generated = match algorithm {
         Algorithm::ES256 => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING),
         Algorithm::ES384 => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING),
         Algorithm::EdDSA => Ed25519KeyPair::generate().and_then(|pair| pair.to_pkcs8v1()),
@@ -83,27 +83,30 @@ pub(crate) fn draw(algorithm: Algorithm) -> Result<Zeroizing<Vec<u8>>, SigningEr
             return stored_form(der.as_ref(), Some(algorithm));
         }
     };
-    Ok(Zeroizing::new(made.map_err(failed)?.as_ref().to_vec()))
+    Ok(Zeroizing::new(generated.map_err(failed)?.as_ref().to_vec()))
 }
 
 /// Parses a PEM private key in any common format. `requested` selects the signing algorithm.
 pub(crate) fn from_pem(
     text: &str,
-    wanted: Option<Algorithm>,
+    requested: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
     let pem = Zeroizing::new(read_pem(text)?);
     let key = match &*pem {
-        PrivateKeyDer::Pkcs1(key) => stored_rsa(key.secret_pkcs1_der(), Algorithm::RS256, wanted)?,
+        PrivateKeyDer::Pkcs1(key) => {
+            stored_rsa(key.secret_pkcs1_der(), Algorithm::RS256, requested)?
+        }
         PrivateKeyDer::Sec1(key) => {
             let read =
                 |curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_sec1_der()).ok();
             let key = CURVES.into_iter().find_map(|curve| read(curve)?.to_pkcs8v1().ok());
-            let key = key.ok_or_else(|| refused("is damaged, or on an unsupported curve"))?;
-            stored_form(key.as_ref(), wanted)?
+            let key =
+                key.ok_or_else(|| key_file_error("is damaged, or on an unsupported curve"))?;
+            stored_form(key.as_ref(), requested)?
         }
-        key => stored_form(key.secret_der(), wanted)?,
+        key => stored_form(key.secret_der(), requested)?,
     };
-    public(&key).map_err(|error| refused(&format!("is damaged ({error})")))?;
+    public_jwk(&key).map_err(|error| key_file_error(&format!("is damaged ({error})")))?;
     Ok(key)
 }
 
@@ -130,28 +133,33 @@ fn read_pem(text: &str) -> Result<PrivateKeyDer<'static>, SigningError> {
     };
     key.map_err(|error| match error {
         _ if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") => {
-            unusable("has a passphrase: remove it with `openssl pkey`")
+            signing_error("has a passphrase: remove it with `openssl pkey`")
         }
-        pem::Error::NoItemsFound if !text.contains("-----BEGIN ") => refused("is not PEM"),
-        pem::Error::NoItemsFound => refused("contains no private key in PKCS #8, PKCS #1 or SEC 1"),
-        pem::Error::Base64Decode(_) => unusable("is damaged: it contains no base64"),
-        _ => refused("has a damaged BEGIN or END line"),
+        pem::Error::NoItemsFound if !text.contains("-----BEGIN ") => key_file_error("is not PEM"),
+        pem::Error::NoItemsFound => {
+            key_file_error("contains no private key in PKCS #8, PKCS #1 or SEC 1")
+        }
+        pem::Error::Base64Decode(_) => signing_error("is damaged: it contains no base64"),
+        _ => key_file_error("has a damaged BEGIN or END line"),
     })
 }
 
 /// Converts a PKCS #8 key to the form that is stored.
-fn stored_form(der: &[u8], wanted: Option<Algorithm>) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    let info = read_pkcs8(der).map_err(damaged)?;
-    let own =
-        algorithm_of(&info).ok_or_else(|| refused("has an unsupported algorithm or curve"))?;
-    match (own, wanted.unwrap_or(own)) {
+fn stored_form(
+    der: &[u8],
+    requested: Option<Algorithm>,
+) -> Result<Zeroizing<Vec<u8>>, SigningError> {
+    let info = read_pkcs8(der).map_err(damaged_key)?;
+    let declared = key_algorithm(&info)
+        .ok_or_else(|| key_file_error("has an unsupported algorithm or curve"))?;
+    match (declared, requested.unwrap_or(declared)) {
         (Algorithm::RS256 | Algorithm::PS256, _) => {
-            stored_rsa(info.private_key.as_bytes(), own, wanted)
+            stored_rsa(info.private_key.as_bytes(), declared, requested)
         }
-        (own, wanted) if own != wanted => Err(wrong_algorithm(own, wanted)),
+        (declared, requested) if declared != requested => Err(wrong_algorithm(declared, requested)),
         // The JWT library reads an Ed25519 key only without its public key and attributes.
         (Algorithm::EdDSA, _) => {
-            encode_pkcs8(info.algorithm, info.private_key.as_bytes()).map_err(damaged)
+            encode_pkcs8(info.algorithm, info.private_key.as_bytes()).map_err(damaged_key)
         }
         _ => Ok(Zeroizing::new(der.to_vec())),
     }
@@ -160,32 +168,32 @@ fn stored_form(der: &[u8], wanted: Option<Algorithm>) -> Result<Zeroizing<Vec<u8
 /// Converts a PKCS #1 RSA key to the stored form. `declared` is the algorithm in its file.
 fn stored_rsa(
     key: &[u8],
-    own: Algorithm,
-    wanted: Option<Algorithm>,
+    declared: Algorithm,
+    requested: Option<Algorithm>,
 ) -> Result<Zeroizing<Vec<u8>>, SigningError> {
-    match modulus_bits(key).map_err(damaged)? {
+    match modulus_bits(key).map_err(damaged_key)? {
         ..RSA_BITS_MIN => {
-            return Err(unusable("is too short: RSA keys have 2048 bits or more today"));
+            return Err(signing_error("is too short: RSA keys have 2048 bits or more today"));
         }
         RSA_BITS_MIN..=RSA_BITS_MAX => {}
-        _ => return Err(unusable("is too long: use an RSA key with at most 8192 bits")),
+        _ => return Err(signing_error("is too long: use an RSA key with at most 8192 bits")),
     }
-    match (own, wanted.unwrap_or(own)) {
+    match (declared, requested.unwrap_or(declared)) {
         (Algorithm::RS256, Algorithm::RS256) => Ok(Zeroizing::new(key.to_vec())),
         (_, Algorithm::PS256) => {
             let pss = AlgorithmIdentifierRef { oid: RSASSA_PSS, parameters: Some(AnyRef::NULL) };
-            encode_pkcs8(pss, key).map_err(damaged)
+            encode_pkcs8(pss, key).map_err(damaged_key)
         }
-        (own, wanted) => Err(wrong_algorithm(own, wanted)),
+        (declared, requested) => Err(wrong_algorithm(declared, requested)),
     }
 }
 
-fn damaged(error: der::Error) -> SigningError {
-    refused(&format!("is damaged ({error})"))
+fn damaged_key(error: der::Error) -> SigningError {
+    key_file_error(&format!("is damaged ({error})"))
 }
 
-fn wrong_algorithm(own: Algorithm, wanted: Algorithm) -> SigningError {
-    SigningError(format!("is for {own:?}, and can't sign with {wanted:?}"))
+fn wrong_algorithm(declared: Algorithm, requested: Algorithm) -> SigningError {
+    SigningError(format!("is for {declared:?}, and can't sign with {requested:?}"))
 }
 
 /// Returns the size of a PKCS #1 RSA key, which begins with its version and modulus (RFC 8017
@@ -213,7 +221,7 @@ fn encode_pkcs8(
     Ok(encoded)
 }
 
-fn algorithm_of(key: &PrivateKeyInfoRef<'_>) -> Option<Algorithm> {
+fn key_algorithm(key: &PrivateKeyInfoRef<'_>) -> Option<Algorithm> {
     match (key.algorithm.oid, key.algorithm.parameters_oid().ok()) {
         (RSA, _) => Some(Algorithm::RS256),
         (RSASSA_PSS, _) => Some(Algorithm::PS256),
@@ -229,9 +237,9 @@ fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
     let Ok(info) = read_pkcs8(private) else {
         return Ok((Algorithm::RS256, EncodingKey::from_rsa_der(private)));
     };
-    let algorithm = algorithm_of(&info);
-    let algorithm =
-        algorithm.ok_or_else(|| unusable("a newer release created this key: upgrade this node"))?;
+    let algorithm = key_algorithm(&info);
+    let algorithm = algorithm
+        .ok_or_else(|| signing_error("a newer release created this key: upgrade this node"))?;
     let key = match algorithm {
         Algorithm::ES256 | Algorithm::ES384 => EncodingKey::from_ec_der(private),
         Algorithm::EdDSA => EncodingKey::from_ed_der(private),
@@ -241,18 +249,18 @@ fn signer(private: &[u8]) -> Result<(Algorithm, EncodingKey), SigningError> {
 }
 
 /// Whether every release with issuers can sign with this key.
-pub(crate) fn is_known_to_all(private: &[u8]) -> bool {
+pub(crate) fn is_backward_compatible(private: &[u8]) -> bool {
     read_pkcs8(private).is_err()
 }
 
-fn public(private: &[u8]) -> Result<Jwk, SigningError> {
+fn public_jwk(private: &[u8]) -> Result<Jwk, SigningError> {
     let (algorithm, key) = signer(private)?;
     Ok(Jwk::from_encoding_key(&key, algorithm)?)
 }
 
 /// Builds a signing key whose id is the thumbprint of its public key (RFC 7638).
-pub(crate) fn key(private: &[u8], signs_from: UnixMs) -> Result<SigningKey, SigningError> {
-    let id = public(private)?.thumbprint(ThumbprintHash::SHA256)?;
+pub(crate) fn signing_key(private: &[u8], signs_from: UnixMs) -> Result<SigningKey, SigningError> {
+    let id = public_jwk(private)?.thumbprint(ThumbprintHash::SHA256)?;
     let private = Hidden(private.to_vec());
     Ok(SigningKey { id: id.into(), private, signs_from, ends_at: None })
 }
@@ -260,8 +268,8 @@ pub(crate) fn key(private: &[u8], signs_from: UnixMs) -> Result<SigningKey, Sign
 /// Returns the JWK set that an issuer publishes.
 pub(crate) fn key_set(issuer: &Issuer, now: UnixMs) -> Result<Value, SigningError> {
     let mut keys = Vec::new();
-    for key in issuer.published_at(now) {
-        let mut jwk = public(&key.private.0)?;
+    for key in issuer.published_keys_at(now) {
+        let mut jwk = public_jwk(&key.private.0)?;
         jwk.common.key_id = Some(key.id.to_string());
         jwk.common.public_key_use = Some(PublicKeyUse::Signature);
         keys.push(jwk);
@@ -276,7 +284,7 @@ pub(crate) fn sign(
     kind: &str,
     claims: &Value,
 ) -> Result<String, SigningError> {
-    let key = issuer.signs_at(now).ok_or_else(|| unusable("the issuer has no key"))?;
+    let key = issuer.signing_key_at(now).ok_or_else(|| signing_error("the issuer has no key"))?;
     let (algorithm, private) = signer(&key.private.0)?;
     let header = Header {
         typ: Some(kind.to_owned()),
@@ -302,10 +310,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_signed_is_checked_with_what_is_published() {
+    fn signed_token_verifies_with_published_key() {
         for algorithm in ALGORITHMS {
-            let private = draw(algorithm).expect("a key");
-            let first = key(&private, UnixMs(5)).expect("a key");
+            let private = generate_key(algorithm).expect("a key");
+            let first = signing_key(&private, UnixMs(5)).expect("a key");
             let url = "https://i".into();
             let endpoints = "https://j".into();
             let issuer = Issuer { url, endpoints, keys: vec![first] };
@@ -317,12 +325,12 @@ mod tests {
                 (&set["keys"][0]["use"], &set["keys"][0]["alg"]),
                 (&json!("sig"), &json!(name))
             );
-            assert_eq!(named(&name), Some(algorithm));
+            assert_eq!(parse_algorithm(&name), Some(algorithm));
             let jwk: Jwk = serde_json::from_value(set["keys"][0].clone()).expect("a key");
-            let mut want = Validation::new(algorithm);
-            want.required_spec_claims.clear();
+            let mut validation = Validation::new(algorithm);
+            validation.required_spec_claims.clear();
             let decoded =
-                decode::<Value>(&token, &DecodingKey::from_jwk(&jwk).expect("a key"), &want);
+                decode::<Value>(&token, &DecodingKey::from_jwk(&jwk).expect("a key"), &validation);
             let decoded = decoded.expect("a good signature");
             assert_eq!(decoded.claims, claims);
             assert_eq!(
@@ -333,37 +341,39 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_as_tools_write_them() {
-        let private = draw(Algorithm::RS256).expect("a key");
+    fn common_pem_formats_are_parsed() {
+        let private = generate_key(Algorithm::RS256).expect("a key");
         let rsa = pem("RSA PRIVATE KEY", &private);
         assert_eq!(from_pem(&rsa, None).expect("a key"), private);
-        assert!(is_known_to_all(&private));
+        assert!(is_backward_compatible(&private));
         let with_pss = from_pem(&rsa, Some(Algorithm::PS256)).expect("the same for PS256");
         assert_eq!(signer(&with_pss).expect("a key").0, Algorithm::PS256);
         assert_eq!(from_pem(&pem("PRIVATE KEY", &with_pss), None).expect("a key"), with_pss);
         let pair = KeyPair::generate(KeySize::Rsa2048).expect("a key");
         let der: Pkcs8V1Der<'_> = pair.as_der().expect("DER");
-        assert!(is_known_to_all(
+        assert!(is_backward_compatible(
             &from_pem(&pem("PRIVATE KEY", der.as_ref()), None).expect("a key")
         ));
         for algorithm in [Algorithm::ES256, Algorithm::ES384, Algorithm::EdDSA] {
-            let key = draw(algorithm).expect("a key");
+            let key = generate_key(algorithm).expect("a key");
             let text = pem("PRIVATE KEY", &key);
             assert_eq!(from_pem(&text, None).expect("a key"), key);
-            assert!(!is_known_to_all(&key) && from_pem(&text, Some(Algorithm::RS256)).is_err());
+            assert!(
+                !is_backward_compatible(&key) && from_pem(&text, Some(Algorithm::RS256)).is_err()
+            );
         }
-        let error_of = |text: &str| from_pem(text, None).expect_err(text).to_string();
-        assert!(error_of("").contains("is not PEM"));
-        assert!(error_of(&pem("ENCRYPTED PRIVATE KEY", &private)).contains("passphrase"));
-        assert!(error_of(&pem("CERTIFICATE", &private)).contains("openssl genpkey"));
-        assert!(error_of(&pem("EC PRIVATE KEY", &private)).contains("openssl genpkey"));
-        assert!(error_of("-----BEGIN PRIVATE KEY-----\n§§\n").contains("damaged"));
+        let parse_error = |text: &str| from_pem(text, None).expect_err(text).to_string();
+        assert!(parse_error("").contains("is not PEM"));
+        assert!(parse_error(&pem("ENCRYPTED PRIVATE KEY", &private)).contains("passphrase"));
+        assert!(parse_error(&pem("CERTIFICATE", &private)).contains("openssl genpkey"));
+        assert!(parse_error(&pem("EC PRIVATE KEY", &private)).contains("openssl genpkey"));
+        assert!(parse_error("-----BEGIN PRIVATE KEY-----\n§§\n").contains("damaged"));
         assert!(from_pem(&pem("RSA PRIVATE KEY", &private[..99]), None).is_err());
     }
 
     #[test]
     fn a_key_is_found_in_a_file_that_was_edited_or_has_other_blocks() {
-        let key = draw(Algorithm::ES384).expect("a key");
+        let key = generate_key(Algorithm::ES384).expect("a key");
         let text = pem("PRIVATE KEY", &key);
         let pair = EcdsaKeyPair::from_pkcs8(CURVES[1], &key).expect("a key");
         let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().expect("DER");
@@ -380,8 +390,8 @@ mod tests {
     }
 
     #[test]
-    fn a_key_for_pss_is_stored_as_earlier_releases_read_it() {
-        let rsa = draw(Algorithm::RS256).expect("a key");
+    fn pss_key_is_stored_in_backward_compatible_form() {
+        let rsa = generate_key(Algorithm::RS256).expect("a key");
         let stored = stored_rsa(&rsa, Algorithm::RS256, Some(Algorithm::PS256)).expect("a key");
         let head = [2, 1, 0, 0x30, 13, 6, 9, 42, 134, 72, 134, 247, 13, 1, 1, 10, 5, 0, 4, 0x82];
         assert_eq!((&stored[4..24], &stored[26..]), (&head[..], &rsa[..]));

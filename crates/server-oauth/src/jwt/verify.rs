@@ -31,7 +31,7 @@ pub struct TokenKeys {
 
 impl TokenKeys {
     /// Returns whether these keys apply to a token with this issuer.
-    pub(crate) fn are_for(&self, claims: &Map<String, Value>) -> bool {
+    pub(crate) fn matches_issuer(&self, claims: &Map<String, Value>) -> bool {
         let issuer = claims.get("iss").and_then(Value::as_str);
         self.issuer.is_none() || self.issuer.as_deref() == issuer
     }
@@ -73,11 +73,11 @@ pub enum KeysError {
 
 /// Verifies tokens with the keys of all tenants. Clones share the keys.
 #[derive(Clone, Default)]
-pub struct TokenVerifier(Arc<[Source]>);
+pub struct TokenVerifier(Arc<[KeyFile]>);
 
 /// One file of keys.
-struct Source {
-    from: TokenKeys,
+struct KeyFile {
+    config: TokenKeys,
     keys: ArcSwap<Vec<Key>>,
     /// The file has changed, and can't be used now.
     stale: AtomicBool,
@@ -99,7 +99,7 @@ struct KeySet {
 
 /// The result of verifying a signature.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Verified {
+pub(crate) enum Verification {
     /// Signed with one of the tenant's keys.
     Signed {
         /// The header's `typ`.
@@ -115,18 +115,18 @@ pub(crate) enum Verified {
 impl Key {
     /// Whether a token with this header may be signed with this key.
     fn may_have_signed(&self, algorithm: Algorithm, id: Option<&str>) -> bool {
-        let named = id.zip(self.id.as_deref());
+        let key_ids = id.zip(self.id.as_deref());
         self.public.family() == algorithm.family()
-            && self.algorithm.is_none_or(|own| own == algorithm.into())
-            && named.is_none_or(|(said, own)| said == own)
+            && self.algorithm.is_none_or(|expected| expected == algorithm.into())
+            && key_ids.is_none_or(|(presented, expected)| presented == expected)
     }
 }
 
 /// Parses the signature keys in a JWK set. Skips shared secrets, which a node doesn't need.
-fn keys_in(text: &str) -> Vec<Key> {
+fn parse_key_set(text: &str) -> Vec<Key> {
     let set = serde_json::from_str(text).unwrap_or(KeySet { keys: Vec::new() });
-    let known = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
-    let signing = known.filter(|key| {
+    let parsed = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
+    let signing = parsed.filter(|key| {
         !matches!(
             key.common.public_key_use,
             Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))
@@ -134,21 +134,23 @@ fn keys_in(text: &str) -> Vec<Key> {
     });
     let keys = signing.filter_map(|key| {
         let public = DecodingKey::from_jwk(&key).ok()?;
-        let algorithm =
-            key.common.key_algorithm.filter(|named| *named != KeyAlgorithm::UNKNOWN_ALGORITHM);
+        let algorithm = key
+            .common
+            .key_algorithm
+            .filter(|algorithm| *algorithm != KeyAlgorithm::UNKNOWN_ALGORITHM);
         Some(Key { id: key.common.key_id, algorithm, public })
     });
     keys.filter(|key| key.public.family() != AlgorithmFamily::Hmac).collect()
 }
 
-impl Source {
-    fn read(from: &TokenKeys) -> Result<Vec<Key>, KeysError> {
-        let path = || from.file.clone();
-        let bytes = text::bytes_of(&from.file)
+impl KeyFile {
+    fn read(config: &TokenKeys) -> Result<Vec<Key>, KeysError> {
+        let path = || config.file.clone();
+        let bytes = text::read_bytes(&config.file)
             .map_err(|source| KeysError::Read { path: path(), source })?;
         let text =
             text::decode(&bytes).map_err(|source| KeysError::Text { path: path(), source })?;
-        let keys = keys_in(&text);
+        let keys = parse_key_set(&text);
         if keys.is_empty() { Err(KeysError::None { path: path() }) } else { Ok(keys) }
     }
 }
@@ -156,9 +158,9 @@ impl Source {
 impl TokenVerifier {
     /// Reads all configured files.
     pub fn open(configured: &[TokenKeys]) -> Result<Self, KeysError> {
-        let sources = configured.iter().map(|from| {
-            let keys = ArcSwap::from_pointee(Source::read(from)?);
-            Ok(Source { from: from.clone(), keys, stale: AtomicBool::new(false) })
+        let sources = configured.iter().map(|config| {
+            let keys = ArcSwap::from_pointee(KeyFile::read(config)?);
+            Ok(KeyFile { config: config.clone(), keys, stale: AtomicBool::new(false) })
         });
         Ok(Self(sources.collect::<Result<Vec<_>, _>>()?.into()))
     }
@@ -166,8 +168,8 @@ impl TokenVerifier {
     /// Rereads all files.
     pub fn reload(&self) {
         for source in self.0.iter() {
-            let tenant = &*source.from.tenant;
-            match Source::read(&source.from) {
+            let tenant = &*source.config.tenant;
+            match KeyFile::read(&source.config) {
                 Ok(keys) => {
                     let names = |keys: &[Key]| -> Vec<_> {
                         keys.iter().map(|key| key.id.clone()).collect()
@@ -189,38 +191,45 @@ impl TokenVerifier {
     }
 
     /// Reloads the key files periodically while a clone of the verifier exists.
-    pub fn follow(&self) {
+    pub fn reload_periodically(&self) {
         if !self.0.is_empty() {
-            reread::regularly(&self.0, |sources| Self(sources).reload());
+            reread::spawn_periodic(&self.0, |sources| Self(sources).reload());
         }
     }
 
     /// Verifies the signature of this tenant's token. The caller must check times and audience.
-    pub(crate) fn verify(&self, tenant: &str, token: &str) -> Verified {
-        let Ok(header) = jsonwebtoken::decode_header(token) else { return Verified::Unknown };
-        let mut rules = Validation::new(header.alg);
-        rules.required_spec_claims.clear();
-        rules.validate_exp = false;
-        rules.validate_aud = false;
-        let mut known = false;
-        let mut is_of_others = false;
-        for source in self.0.iter().filter(|source| source.from.tenant == tenant) {
+    pub(crate) fn verify(&self, tenant: &str, token: &str) -> Verification {
+        let Ok(header) = jsonwebtoken::decode_header(token) else { return Verification::Unknown };
+        let mut validation = Validation::new(header.alg);
+        validation.required_spec_claims.clear();
+        validation.validate_exp = false;
+        validation.validate_aud = false;
+        let mut has_matching_key = false;
+        let mut is_other_issuer = false;
+        for source in self.0.iter().filter(|source| source.config.tenant == tenant) {
             for key in source.keys.load().iter() {
                 if !key.may_have_signed(header.alg, header.kid.as_deref()) {
                     continue;
                 }
-                known = true;
-                match jsonwebtoken::decode::<Map<String, Value>>(token, &key.public, &rules) {
-                    Ok(token) if source.from.are_for(&token.claims) => {
-                        return Verified::Signed { kind: token.header.typ, claims: token.claims };
+                has_matching_key = true;
+                match jsonwebtoken::decode::<Map<String, Value>>(token, &key.public, &validation) {
+                    Ok(token) if source.config.matches_issuer(&token.claims) => {
+                        return Verification::Signed {
+                            kind: token.header.typ,
+                            claims: token.claims,
+                        };
                     }
-                    Ok(_) => is_of_others = true,
+                    Ok(_) => is_other_issuer = true,
                     Err(error) if *error.kind() == ErrorKind::InvalidSignature => {}
-                    Err(_) => return Verified::Unknown,
+                    Err(_) => return Verification::Unknown,
                 }
             }
         }
-        if known && !is_of_others { Verified::Forged } else { Verified::Unknown }
+        if has_matching_key && !is_other_issuer {
+            Verification::Forged
+        } else {
+            Verification::Unknown
+        }
     }
 }
 
@@ -243,20 +252,20 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_that_sign_count_and_unknown_ones_hide_none() {
+    fn unknown_and_non_signing_keys_are_skipped() {
         let ids = |keys: &[&str]| -> Vec<_> {
-            keys_in(&set(keys)).into_iter().filter_map(|key| key.id).collect()
+            parse_key_set(&set(keys)).into_iter().filter_map(|key| key.id).collect()
         };
         let secret = r#"{"kty":"oct","k":"c2VjcmV0","kid":"3"}"#;
-        let sealing = KEYS[0].replace("\"sig\"", "\"enc\"");
+        let encryption_key = KEYS[0].replace("\"sig\"", "\"enc\"");
         assert_eq!(ids(&[r#"{"kty":"new"}"#, "7", secret, KEYS[0], KEYS[1]]), ["1", "2"]);
-        assert_eq!(ids(&[&sealing]), [""; 0]);
-        assert_eq!(keys_in("-----BEGIN PUBLIC KEY-----").len(), 0);
+        assert_eq!(ids(&[&encryption_key]), [""; 0]);
+        assert_eq!(parse_key_set("-----BEGIN PUBLIC KEY-----").len(), 0);
     }
 
     #[test]
     #[allow(clippy::disallowed_methods, reason = "an authorization server writes it")]
-    fn a_file_is_read_again_and_one_that_is_broken_changes_nothing() {
+    fn reload_keeps_previous_keys_if_file_is_broken() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join("keys");
         let configured =
@@ -265,13 +274,13 @@ mod tests {
         std::fs::write(&file, "{}").unwrap();
         assert!(matches!(TokenVerifier::open(&configured), Err(KeysError::None { .. })));
         std::fs::write(&file, set(&KEYS[..1])).unwrap();
-        let all = TokenVerifier::open(&configured).unwrap();
-        let known = || all.0[0].keys.load().len();
+        let verifier = TokenVerifier::open(&configured).unwrap();
+        let key_count = || verifier.0[0].keys.load().len();
         std::fs::write(&file, set(&KEYS)).unwrap();
-        all.reload();
-        assert_eq!(known(), 2);
+        verifier.reload();
+        assert_eq!(key_count(), 2);
         std::fs::write(&file, "half a fi").unwrap();
-        all.reload();
-        assert_eq!(known(), 2);
+        verifier.reload();
+        assert_eq!(key_count(), 2);
     }
 }

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jeton_core::command::{Operation, SetIssuer, SetStream};
 use jeton_core::ids::{DurationMs, StreamId, TenantId, UnixMs};
-use jeton_core::issuer::{self, Issuer, KeptIssuer, SigningKey};
+use jeton_core::issuer::{self, Issuer, SigningKey, StoredIssuer};
 use jeton_core::reply::Refusal;
 use jeton_core::stream::{self, Delivery, Stream};
 use jeton_core::{identity, read, release};
 use jeton_raft::Node;
 use jeton_server_api::grpc::method_table::{Call, MethodResult, MethodTable};
-use jeton_server_base::access::stream_owners::is_cut_off;
-use jeton_server_base::calls::failures::{nothing, unexecuted, unreadable};
+use jeton_server_base::access::stream_owners::has_owner_lost_access;
+use jeton_server_base::calls::failures::{not_found_failure, state_unreadable, unexecuted};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
-use jeton_server_base::http_client::is_open;
+use jeton_server_base::http_client::is_insecure_url;
 use jeton_server_base::services::Services;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::admin_v1 as pb;
@@ -27,88 +27,89 @@ use super::Transmitter;
 use crate::jwt::sign;
 use crate::signals::events::{self, UPDATED};
 use crate::signals::outbox::{Outbox, ReadLimit};
-use crate::signals::retry_schedule::problem_of;
+use crate::signals::retry_schedule::delivery_problem;
 
 /// The default time between publishing a key and signing with it.
-const AHEAD: DurationMs = DurationMs::from_secs(60 * 60);
+const PUBLISH_AHEAD_DEFAULT: DurationMs = DurationMs::from_secs(60 * 60);
 /// Upper limit for `publish_ahead_ms`.
-const AHEAD_MAX: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
+const PUBLISH_AHEAD_MAX: DurationMs = DurationMs::from_secs(7 * 24 * 60 * 60);
 /// How long a key stays published after another one has replaced it.
-const CHECKED_FOR: DurationMs = DurationMs::from_secs(24 * 60 * 60);
+const REPLACED_KEY_RETENTION: DurationMs = DurationMs::from_secs(24 * 60 * 60);
 
 /// How far the feed is read to show whether a stream has pending events. This is short, so that a
 /// stream with few events doesn't delay the response.
-const SHOWN: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
+const BACKLOG_READ_LIMIT: ReadLimit = ReadLimit { entries: 128, ..ReadLimit::items(1) };
 /// The reason that a receiver gets if an operator has paused, disabled or enabled its stream.
-const BY_OPERATOR: &str = "changed by an operator";
+const OPERATOR_CHANGE_REASON: &str = "changed by an operator";
 
 /// Adds the methods of this service.
 pub fn methods(table: MethodTable, transmitter: Arc<Transmitter>) -> MethodTable {
     let table = table.method(set_issuer).method(remove_issuer).method(list_issuers);
     let table = table.method(move |call| set_stream(call, Arc::clone(&transmitter)));
-    table.method(remove_stream).method_in_tenant(|it| Some(&it.tenant), list_streams)
+    table.method(remove_stream).method_in_tenant(|request| Some(&request.tenant), list_streams)
 }
 
 async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIssuerResponse> {
-    let tenant = check::tenant(&call.asked.tenant)?;
-    let ahead = call.asked.publish_ahead_ms.map_or(AHEAD, DurationMs);
-    if ahead > AHEAD_MAX {
-        let problem = format!("is {}: at most {} (7 days)", ahead.0, AHEAD_MAX.0);
+    let tenant = check::tenant(&call.request.tenant)?;
+    let ahead = call.request.publish_ahead_ms.map_or(PUBLISH_AHEAD_DEFAULT, DurationMs);
+    if ahead > PUBLISH_AHEAD_MAX {
+        let problem = format!("is {}: at most {} (7 days)", ahead.0, PUBLISH_AHEAD_MAX.0);
         return Err(Violation::new("publish_ahead_ms", problem).into());
     }
-    if !call.asked.key_id.trim().is_empty() && call.asked.private_key.is_empty() {
+    if !call.request.key_id.trim().is_empty() && call.request.private_key.is_empty() {
         let problem = "names a key that is missing: send private_key with it";
         return Err(Violation::new("key_id", problem).into());
     }
-    let algorithm = match call.asked.algorithm.trim() {
+    let algorithm = match call.request.algorithm.trim() {
         "" => None,
-        name => Some(sign::named(name).ok_or_else(|| {
+        name => Some(sign::parse_algorithm(name).ok_or_else(|| {
             let problem = "must be RS256, PS256, ES256, ES384 or EdDSA";
             Violation::new("algorithm", problem)
         })?),
     };
-    let kept = call.read_rows(|rows, meta| {
-        Ok((issuer::of(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
+    let stored = call.read_rows(|rows, meta| {
+        Ok((issuer::load(rows, &tenant)?, read::tenant(rows, &tenant)?.is_some(), meta.clock))
     });
-    let (before, is_there, now) = kept.await?;
-    if !is_there {
+    let (before, tenant_exists, now) = stored.await?;
+    if !tenant_exists {
         return Err(refusal::failure(Refusal::TenantUnknown));
     }
-    let version = before.as_ref().map_or(0, |kept| kept.version);
-    let mut keys = before.as_ref().map(|kept| kept.issuer.keys.clone()).unwrap_or_default();
+    let version = before.as_ref().map_or(0, |stored| stored.version);
+    let mut keys = before.as_ref().map(|stored| stored.issuer.keys.clone()).unwrap_or_default();
     keys.retain(|key| key.ends_at.is_none_or(|at| now < at));
-    if keys.is_empty() || call.asked.new_key || !call.asked.private_key.is_empty() {
+    if keys.is_empty() || call.request.new_key || !call.request.private_key.is_empty() {
         let signs_from = if keys.is_empty() { now } else { now.plus(ahead) };
-        let given = call.asked.private_key.clone();
-        let mut key = key(&call.services, &tenant, given, algorithm, signs_from).await?;
-        if !sign::is_known_to_all(&key.private.0) && !is_upgraded(&call.services) {
-            let words = "older members can't sign with such a key: upgrade all of them first";
-            return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+        let pem = call.request.private_key.clone();
+        let mut key =
+            import_or_generate_key(&call.services, &tenant, pem, algorithm, signs_from).await?;
+        if !sign::is_backward_compatible(&key.private.0) && !is_upgraded(&call.services) {
+            let message = "older members can't sign with such a key: upgrade all of them first";
+            return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
         }
-        let named = call.asked.key_id.trim();
-        if !named.is_empty() {
-            key.id = named.into();
+        let key_id = call.request.key_id.trim();
+        if !key_id.is_empty() {
+            key.id = key_id.into();
         }
-        if keys.iter().any(|known| known.id == key.id) {
-            let field = if named.is_empty() { "private_key" } else { "key_id" };
+        if keys.iter().any(|existing| existing.id == key.id) {
+            let field = if key_id.is_empty() { "private_key" } else { "key_id" };
             return Err(Violation::new(field, "is already registered for this issuer").into());
         }
         for old in &mut keys {
-            old.ends_at.get_or_insert(signs_from.plus(CHECKED_FOR));
+            old.ends_at.get_or_insert(signs_from.plus(REPLACED_KEY_RETENTION));
         }
         keys.push(key);
     } else if algorithm.is_some() {
         let problem = "is only for a new key: set new_key, too";
         return Err(Violation::new("algorithm", problem).into());
     }
-    let text = |said: &str, had: Option<&Arc<str>>| -> Option<Arc<str>> {
-        if said.trim().is_empty() { had.cloned() } else { Some(said.trim().into()) }
+    let or_previous = |requested: &str, previous: Option<&Arc<str>>| -> Option<Arc<str>> {
+        if requested.trim().is_empty() { previous.cloned() } else { Some(requested.trim().into()) }
     };
-    let had = before.as_ref().map(|kept| &kept.issuer);
-    let url = text(&call.asked.url, had.map(|issuer| &issuer.url));
+    let previous = before.as_ref().map(|stored| &stored.issuer);
+    let url = or_previous(&call.request.url, previous.map(|issuer| &issuer.url));
     let url =
         url.ok_or_else(|| Violation::new("url", "is missing: this tenant has no issuer yet"))?;
-    let endpoints = text(&call.asked.endpoints, had.map(|issuer| &issuer.endpoints));
+    let endpoints = or_previous(&call.request.endpoints, previous.map(|issuer| &issuer.endpoints));
     // An issuer may end with a slash, and is compared literally. Endpoints are only prefixes, so
     // the slash is removed.
     let endpoints = endpoints.as_ref().unwrap_or(&url).trim_end_matches('/').into();
@@ -116,25 +117,27 @@ async fn set_issuer(call: Call<pb::SetIssuerRequest>) -> MethodResult<pb::SetIss
     let set = SetIssuer { tenant: tenant.clone(), issuer: Some(issuer.clone()), version };
     let set = Operation::SetIssuer(Box::new(set));
     let version = call.change(set).await?;
-    let issuer = wire::issuer_to_pb(&tenant, &KeptIssuer { issuer, version });
+    let issuer = wire::issuer_to_pb(&tenant, &StoredIssuer { issuer, version });
     Ok(pb::SetIssuerResponse { issuer: Some(issuer) })
 }
 
 async fn remove_issuer(
     call: Call<pb::RemoveIssuerRequest>,
 ) -> MethodResult<pb::RemoveIssuerResponse> {
-    let tenant = check::tenant(&call.asked.tenant)?;
-    let kept = call.read_rows(|rows, _| issuer::of(rows, &tenant)).await?;
-    let version = kept.map_or(0, |kept| kept.version);
+    let tenant = check::tenant(&call.request.tenant)?;
+    let stored = call.read_rows(|rows, _| issuer::load(rows, &tenant)).await?;
+    let version = stored.map_or(0, |stored| stored.version);
     let set = Operation::SetIssuer(Box::new(SetIssuer { tenant, issuer: None, version }));
     call.change(set).await?;
     Ok(pb::RemoveIssuerResponse {})
 }
 
 async fn list_issuers(call: Call<pb::ListIssuersRequest>) -> MethodResult<pb::ListIssuersResponse> {
-    let mut all = call.read_rows(|rows, _| issuer::all(rows)).await?;
-    all.retain(|(tenant, _)| call.asked.tenant.is_empty() || tenant.as_str() == call.asked.tenant);
-    let issuers = all.iter().map(|(tenant, kept)| wire::issuer_to_pb(tenant, kept)).collect();
+    let mut all = call.read_rows(|rows, _| issuer::load_all(rows)).await?;
+    all.retain(|(tenant, _)| {
+        call.request.tenant.is_empty() || tenant.as_str() == call.request.tenant
+    });
+    let issuers = all.iter().map(|(tenant, stored)| wire::issuer_to_pb(tenant, stored)).collect();
     Ok(pb::ListIssuersResponse { issuers })
 }
 
@@ -142,28 +145,33 @@ async fn set_stream(
     call: Call<pb::SetStreamRequest>,
     transmitter: Arc<Transmitter>,
 ) -> MethodResult<pb::SetStreamResponse> {
-    let (tenant, id, asked) = wire::stream_asked(call.asked.clone())?;
+    let (tenant, id, update) = wire::decode_stream_change(call.request.clone())?;
     let services = &call.services;
-    let until = call.until;
-    let kept = call.read_rows(|rows, _| stream::of(rows, &tenant, &id)).await?;
-    let kept = kept.map(|(kept, _)| kept);
-    let version = kept.as_ref().map_or(0, |kept| kept.version);
-    let before = kept.map(|kept| kept.stream);
-    let mut stream = asked.over(before.clone())?;
+    let deadline = call.deadline;
+    let stored = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
+    let stored = stored.map(|(stored, _)| stored);
+    let version = stored.as_ref().map_or(0, |stored| stored.version);
+    let before = stored.map(|stored| stored.stream);
+    let mut stream = update.apply_to(before.clone())?;
     check_stream(&transmitter, &tenant, before.as_ref(), &mut stream)?;
     let status = stream.status;
     let is_changed = before.is_some_and(|before| before.status != status);
     let set = SetStream { tenant: tenant.clone(), id: id.clone(), stream: Some(stream), version };
     call.change(Operation::SetStream(Box::new(set))).await?;
     if is_changed {
-        let said = serde_json::json!({ "status": status.name(), "reason": BY_OPERATOR });
+        let details =
+            serde_json::json!({ "status": status.name(), "reason": OPERATOR_CHANGE_REASON });
         call.permit
-            .execute(&services.node, events::for_stream(&tenant, &id, UPDATED, &said)?, until)
+            .execute(
+                &services.node,
+                events::stream_event_command(&tenant, &id, UPDATED, &details)?,
+                deadline,
+            )
             .await?;
     }
     // The leader has applied the change, but this node may lag.
-    catch_up(&services.node, until).await?;
-    Ok(pb::SetStreamResponse { stream: Some(show(&services.node, &tenant, &id).await?) })
+    catch_up(&services.node, deadline).await?;
+    Ok(pb::SetStreamResponse { stream: Some(describe_stream(&services.node, &tenant, &id).await?) })
 }
 
 /// Validates an operator's change to a stream, and expands short event names.
@@ -174,7 +182,7 @@ fn check_stream(
     stream: &mut Stream,
 ) -> Result<(), Failure> {
     let services = &transmitter.services;
-    let wrong = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
+    let invalid = |field: &str, problem: &str| Err(Violation::new(field, problem).into());
     if before.is_none_or(|before| before.events != stream.events) {
         stream.events = events::full_names(&stream.events)
             .and_then(|events| events::check_types(&events).map(|()| events))
@@ -186,27 +194,32 @@ fn check_stream(
     }
     if let Delivery::Push { url, authorization: Some(_) } = &stream.delivery
         && before.is_none_or(|before| before.delivery != stream.delivery)
-        && is_open(url)
+        && is_insecure_url(url)
     {
-        return wrong("authorization", "would be sent without TLS: use https");
+        return invalid("authorization", "would be sent without TLS: use https");
     }
-    if let Some(why) = stream.delivery.url().and_then(|url| transmitter.http_client.refuses(url)) {
-        return wrong("stream.delivery", &why);
+    if let Some(reason) =
+        stream.delivery.url().and_then(|url| transmitter.http_client.refusal_reason(url))
+    {
+        return invalid("stream.delivery", &reason);
     }
-    if read_state(&services.node, |rows, _| issuer::of(rows, tenant))?.is_none() {
+    if read_state(&services.node, |rows, _| issuer::load(rows, tenant))?.is_none() {
         let problem = "has no issuer that could sign events: create one with `jeton issuer set`";
-        return wrong("stream.tenant", problem);
+        return invalid("stream.tenant", problem);
     }
     let is_polled = stream.delivery == Delivery::Poll;
-    if services.access.is_on() && is_polled && stream.owner.is_empty() {
+    if services.access.is_enabled() && is_polled && stream.owner.is_empty() {
         let problem = "is missing: name the identity that may poll the stream";
-        return wrong("stream.owner", problem);
+        return invalid("stream.owner", problem);
     }
     let is_new_owner = before.is_none_or(|before| before.owner != stream.owner);
-    if is_new_owner && !stream.owner.is_empty() && !stream.owner.starts_with(Stream::OF_CLIENT) {
-        let known = read_state(&services.node, |rows, _| identity::identities(rows))?;
-        if known.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
-            return wrong("stream.owner", "is not an identity: `jeton access list` shows them");
+    if is_new_owner
+        && !stream.owner.is_empty()
+        && !stream.owner.starts_with(Stream::CLIENT_OWNER_PREFIX)
+    {
+        let existing = read_state(&services.node, |rows, _| identity::identities(rows))?;
+        if existing.iter().all(|(name, _)| name.as_str() != &*stream.owner) {
+            return invalid("stream.owner", "is not an identity: `jeton access list` shows them");
         }
     }
     Ok(())
@@ -215,38 +228,44 @@ fn check_stream(
 async fn remove_stream(
     call: Call<pb::RemoveStreamRequest>,
 ) -> MethodResult<pb::RemoveStreamResponse> {
-    let (tenant, id) = wire::stream_named(&call.asked.tenant, &call.asked.id, "")?;
-    let kept = call.read_rows(|rows, _| stream::of(rows, &tenant, &id)).await?;
-    let version = kept.map_or(0, |(kept, _)| kept.version);
+    let (tenant, id) = wire::decode_stream_ids(&call.request.tenant, &call.request.id, "")?;
+    let stored = call.read_rows(|rows, _| stream::load(rows, &tenant, &id)).await?;
+    let version = stored.map_or(0, |(stored, _)| stored.version);
     let set = Operation::SetStream(Box::new(SetStream { tenant, id, stream: None, version }));
     call.change(set).await?;
     Ok(pb::RemoveStreamResponse {})
 }
 
 async fn list_streams(call: Call<pb::ListStreamsRequest>) -> MethodResult<pb::ListStreamsResponse> {
-    let tenant = check::tenant(&call.asked.tenant)?;
+    let tenant = check::tenant(&call.request.tenant)?;
     let mut streams = Vec::new();
-    for (id, _) in call.read_rows(|rows, _| stream::of_tenant(rows, &tenant)).await? {
-        streams.push(show(&call.services.node, &tenant, &id).await?);
+    for (id, _) in call.read_rows(|rows, _| stream::list_for_tenant(rows, &tenant)).await? {
+        streams.push(describe_stream(&call.services.node, &tenant, &id).await?);
     }
     Ok(pb::ListStreamsResponse { streams })
 }
 
-async fn show(node: &Node, tenant: &TenantId, id: &StreamId) -> Result<pb::Stream, Failure> {
-    let found = read_state(node, |rows, _| stream::of(rows, tenant, id))?;
-    let (kept, acknowledged) = found.ok_or_else(|| nothing("there is no such stream"))?;
-    let outbox = Outbox::read(node, tenant, id, SHOWN, None).await;
-    let behind = outbox.map_err(|error| unreadable(&error))?.and_then(|it| it.behind_since());
+async fn describe_stream(
+    node: &Node,
+    tenant: &TenantId,
+    id: &StreamId,
+) -> Result<pb::Stream, Failure> {
+    let found = read_state(node, |rows, _| stream::load(rows, tenant, id))?;
+    let (stored, acknowledged) =
+        found.ok_or_else(|| not_found_failure("there is no such stream"))?;
+    let outbox = Outbox::read(node, tenant, id, BACKLOG_READ_LIMIT, None).await;
+    let behind =
+        outbox.map_err(|error| state_unreadable(&error))?.and_then(|outbox| outbox.behind_since());
     let cut_off = read_state(node, |rows, meta| {
-        Ok(is_cut_off(rows, tenant, id, &kept.stream)?.then(|| pb::DeliveryProblem {
+        Ok(has_owner_lost_access(rows, tenant, id, &stored.stream)?.then(|| pb::DeliveryProblem {
             all_wait: true,
             reason: "its owner is removed or suspended, or has no role that may receive".to_owned(),
             at_unix_ms: meta.clock.0,
             ..pb::DeliveryProblem::default()
         }))
     })?;
-    let problem = cut_off.or_else(|| problem_of(&node.status(), tenant, id));
-    Ok(wire::stream_to_pb(tenant, id, &kept, &acknowledged, behind, problem))
+    let problem = cut_off.or_else(|| delivery_problem(&node.status(), tenant, id));
+    Ok(wire::stream_to_pb(tenant, id, &stored, &acknowledged, behind, problem))
 }
 
 /// Whether all members have this node's release.
@@ -257,20 +276,20 @@ fn is_upgraded(services: &Services) -> bool {
 }
 
 /// Imports the key in `pem`, or generates a key if `pem` is empty.
-async fn key(
+async fn import_or_generate_key(
     services: &Services,
     tenant: &TenantId,
-    given: Bytes,
+    pem: Bytes,
     algorithm: Option<Algorithm>,
     signs_from: UnixMs,
 ) -> Result<SigningKey, Failure> {
-    let made = services.threads.run(tenant, move || {
-        let private = if given.is_empty() {
-            sign::draw(algorithm.unwrap_or(Algorithm::RS256))
+    let task = services.threads.run(tenant, move || {
+        let private = if pem.is_empty() {
+            sign::generate_key(algorithm.unwrap_or(Algorithm::RS256))
         } else {
-            sign::from_pem(&String::from_utf8_lossy(&given), algorithm)
+            sign::from_pem(&String::from_utf8_lossy(&pem), algorithm)
         };
-        private.and_then(|private| sign::key(&private, signs_from))
+        private.and_then(|private| sign::signing_key(&private, signs_from))
     });
-    made.await?.map_err(|error| Violation::new("private_key", error.to_string()).into())
+    task.await?.map_err(|error| Violation::new("private_key", error.to_string()).into())
 }

@@ -56,7 +56,7 @@ pub(crate) struct SecurityEvent {
     /// The event-specific claims.
     pub(crate) details: Map<String, Value>,
     /// The only stream that receives the event, or `None` for all streams.
-    pub(crate) only: Option<StreamId>,
+    pub(crate) target_stream: Option<StreamId>,
     /// Numbers the events of one command. The number is the same on every node and each time, even
     /// if the subject's data has changed meanwhile.
     pub(crate) part: u64,
@@ -64,23 +64,26 @@ pub(crate) struct SecurityEvent {
 
 /// Returns the event types that streams can request.
 pub(crate) fn supported() -> Vec<String> {
-    let own = [SESSION_REVOKED, DISABLED, ENABLED].map(str::to_owned);
-    own.into_iter().chain(signal::types()).collect()
+    let built_in = [SESSION_REVOKED, DISABLED, ENABLED].map(str::to_owned);
+    built_in.into_iter().chain(signal::event_types()).collect()
 }
 
 /// Resolves types of events, which are given in full or by their last segments.
-pub(crate) fn full_names(asked: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
+pub(crate) fn full_names(requested: &[Arc<str>]) -> Result<Vec<Arc<str>>, String> {
     let known = supported();
-    let word = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
-    let one = |asked: &Arc<str>| match known.iter().find(|known| word(known) == **asked) {
+    let short_name = |event: &str| event.rsplit('/').next().unwrap_or_default().to_owned();
+    let resolve = |requested: &Arc<str>| match known
+        .iter()
+        .find(|known| short_name(known) == **requested)
+    {
         Some(known) => Ok(Arc::from(known.as_str())),
-        None if asked.contains(':') => Ok(Arc::clone(asked)),
+        None if requested.contains(':') => Ok(Arc::clone(requested)),
         None => {
-            let words: Vec<_> = known.iter().map(|known| word(known)).collect();
-            Err(format!("names \"{asked}\", which is not one of {}", words.join(", ")))
+            let short_names: Vec<_> = known.iter().map(|known| short_name(known)).collect();
+            Err(format!("names \"{requested}\", which is not one of {}", short_names.join(", ")))
         }
     };
-    asked.iter().map(one).collect()
+    requested.iter().map(resolve).collect()
 }
 
 /// Checks that all these event types are supported. Receivers may request unsupported types, and
@@ -99,7 +102,7 @@ impl SecurityEvent {
 
     fn new(event: &str, subject: Value, details: Value) -> Self {
         let Value::Object(details) = details else { unreachable!("events are objects") };
-        Self { event: event.into(), subject, details, only: None, part: 0 }
+        Self { event: event.into(), subject, details, target_stream: None, part: 0 }
     }
 
     /// Creates the event for a receiver that was offline longer than the feed's retention, and must
@@ -110,16 +113,16 @@ impl SecurityEvent {
         let wants = |event: &str| {
             stream.events.is_empty() || stream.events.iter().any(|wanted| **wanted == *event)
         };
-        let said = if wants(SESSION_REVOKED) {
+        let notice = if wants(SESSION_REVOKED) {
             let all = json!({ "format": "complex", "tenant": opaque(tenant.as_str()) });
             let at = now.0 / 1_000;
-            let said = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
-            Self::new(SESSION_REVOKED, all, said)
+            let details = json!({ "event_timestamp": at, "reason_admin": { "en": reason } });
+            Self::new(SESSION_REVOKED, all, details)
         } else {
-            let said = json!({ "status": "enabled", "reason": reason });
-            Self::new(UPDATED, opaque(id.as_str()), said)
+            let details = json!({ "status": "enabled", "reason": reason });
+            Self::new(UPDATED, opaque(id.as_str()), details)
         };
-        Self { only: Some(id.clone()), ..said }
+        Self { target_stream: Some(id.clone()), ..notice }
     }
 
     /// Returns the event's fields, including the subject. Okta, Apple and other receivers of older
@@ -154,11 +157,11 @@ pub(crate) fn as_opaque(subject: &Value) -> Value {
 }
 
 /// Derives a stable number for an event. `discriminator` separates the events of one change.
-fn part(change: &Change, of: &str) -> u64 {
+fn event_part(change: &Change, discriminator: &str) -> u64 {
     let mut digest = Sha256::new();
     // This can't fail, since the keys of our types are text.
     digest.update(serde_json::to_vec(change).unwrap_or_default());
-    digest.update(of);
+    digest.update(discriminator);
     u64::from_be_bytes(digest.finalize().first_chunk().copied().unwrap_or_default())
 }
 
@@ -174,45 +177,48 @@ pub(crate) struct EventConverter<'a> {
 impl EventConverter<'_> {
     /// Returns the events of a feed entry, in order.
     pub(crate) fn events(&self, entry: &FeedEntry) -> Result<Vec<SecurityEvent>, TablesError> {
-        let mut all = Vec::new();
+        let mut events = Vec::new();
         // A cutoff with exceptions is replaced by an event for each session and family that it
         // ended, if the entry contains all of them.
-        let is_named = |change: &Change| match change {
+        let is_itemized = |change: &Change| match change {
             Change::Cutoff { except, .. } => {
-                let more = |change: &Change| matches!(change, Change::Ended(it) if it.more);
+                let more = |change: &Change| matches!(change, Change::Ended(ended) if ended.more);
                 *except != Except::default() && !entry.changes.iter().any(more)
             }
             _ => false,
         };
         // An erasure reports to watchers that its subject is not suspended. It enables no account.
-        let is_of_erasure = |change: &Change| {
-            let cuts = |it: &Change| {
-                matches!(it, Change::Cutoff { .. }) && it.subject() == change.subject()
+        let is_from_erasure = |change: &Change| {
+            let is_subject_cutoff = |other: &Change| {
+                matches!(other, Change::Cutoff { .. }) && other.subject() == change.subject()
             };
-            matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(cuts)
+            matches!(change, Change::Resumed { .. }) && entry.changes.iter().any(is_subject_cutoff)
         };
-        for change in news(entry, false).filter(|it| !is_named(it) && !is_of_erasure(it)) {
-            for (of, said) in self.change(entry.at, change)? {
-                all.push(SecurityEvent { part: part(change, &of), ..said });
+        for change in new_changes(entry, false)
+            .filter(|change| !is_itemized(change) && !is_from_erasure(change))
+        {
+            for (discriminator, converted) in self.convert_change(entry.at, change)? {
+                events
+                    .push(SecurityEvent { part: event_part(change, &discriminator), ..converted });
             }
         }
-        Ok(all)
+        Ok(events)
     }
 
-    fn change(
+    fn convert_change(
         &self,
         at: UnixMs,
         change: &Change,
     ) -> Result<Vec<(String, SecurityEvent)>, TablesError> {
-        let revoked = |subject, why: &str| {
+        let revoked = |subject, message: &str| {
             let seconds = at.0 / 1_000;
-            let said = json!({ "event_timestamp": seconds, "reason_admin": { "en": why } });
-            SecurityEvent::new(SESSION_REVOKED, subject, said)
+            let details = json!({ "event_timestamp": seconds, "reason_admin": { "en": message } });
+            SecurityEvent::new(SESSION_REVOKED, subject, details)
         };
         let account = |event, user| {
             SecurityEvent::new(event, user, json!({ "event_timestamp": at.0 / 1_000 }))
         };
-        let said = match change {
+        let converted = match change {
             Change::SessionEnded { session } => {
                 revoked(self.session(session)?, "The user has signed out, or was signed out.")
             }
@@ -220,24 +226,24 @@ impl EventConverter<'_> {
                 revoked(self.family(*family)?, reason(*cause))
             }
             Change::Ended(ended) if ended.but_for_some && !ended.more => {
-                let why = "All but the excepted ones were revoked.";
-                let mut each = Vec::new();
+                let message = "All but the excepted ones were revoked.";
+                let mut events = Vec::new();
                 for session in &ended.sessions {
-                    each.push((session.to_string(), revoked(self.session(session)?, why)));
+                    events.push((session.to_string(), revoked(self.session(session)?, message)));
                 }
                 for family in &ended.families {
-                    each.push((family.to_string(), revoked(self.family(*family)?, why)));
+                    events.push((family.to_string(), revoked(self.family(*family)?, message)));
                 }
-                return Ok(each);
+                return Ok(events);
             }
             Change::Cutoff { subject, client, device, session, .. } => {
-                let named = [
-                    ("user", subject.as_ref().and_then(|it| self.user(it))),
-                    ("application", client.as_ref().map(|it| opaque(it.as_str()))),
-                    ("device", device.as_ref().map(|it| opaque(it.as_str()))),
-                    ("session", session.as_ref().map(|it| opaque(it.as_str()))),
+                let members = [
+                    ("user", subject.as_ref().and_then(|id| self.user(id))),
+                    ("application", client.as_ref().map(|id| opaque(id.as_str()))),
+                    ("device", device.as_ref().map(|id| opaque(id.as_str()))),
+                    ("session", session.as_ref().map(|id| opaque(id.as_str()))),
                 ];
-                revoked(self.complex(named), "Everything older was revoked.")
+                revoked(self.complex(members), "Everything older was revoked.")
             }
             Change::Reauthentication { subject } => {
                 let subject = self.complex([("user", self.user(subject))]);
@@ -246,38 +252,41 @@ impl EventConverter<'_> {
             // Receivers need not know `jwt_id`, except as a member (CAEP Interoperability §2.5).
             Change::AccessTokenRevoked { jti, client } => {
                 let token = json!({ "format": "jwt_id", "iss": self.issuer, "jti": jti.as_str() });
-                let named =
+                let members =
                     [("application", Some(opaque(client.as_str()))), ("session", Some(token))];
-                revoked(self.complex(named), "The access token was revoked.")
+                revoked(self.complex(members), "The access token was revoked.")
             }
             // Only a user is an account (RISC §2.3).
             Change::Suspended { what: what @ Suspendable::Subject(_) } => {
-                account(DISABLED, self.what(what)?)
+                account(DISABLED, self.suspended_subject(what)?)
             }
             Change::Resumed { what: what @ Suspendable::Subject(_) } => {
-                account(ENABLED, self.what(what)?)
+                account(ENABLED, self.suspended_subject(what)?)
             }
-            Change::Suspended { what } => revoked(self.what(what)?, "Access was suspended."),
+            Change::Suspended { what } => {
+                revoked(self.suspended_subject(what)?, "Access was suspended.")
+            }
             Change::Resumed { .. } => return Ok(Vec::new()),
             Change::Signal(signal) => self.signal(signal, at),
             // A kind of change that this release doesn't know.
             _ => return Ok(Vec::new()),
         };
-        Ok(vec![(String::new(), said)])
+        Ok(vec![(String::new(), converted)])
     }
 
     fn signal(&self, signal: &Signal, at: UnixMs) -> SecurityEvent {
         let details: Map<String, Value> = serde_json::from_str(&signal.details).unwrap_or_default();
-        let mut said = SecurityEvent::new(&signal.event, Value::Null, Value::Object(details));
-        said.only = signal.stream.clone();
-        said.subject = match (&signal.subject, &signal.stream) {
+        let mut event = SecurityEvent::new(&signal.event, Value::Null, Value::Object(details));
+        event.target_stream = signal.stream.clone();
+        event.subject = match (&signal.subject, &signal.stream) {
             (Some(subject), _) => {
-                let details = &mut said.details;
+                let details = &mut event.details;
                 details.entry("event_timestamp").or_insert_with(|| (at.0 / 1_000).into());
                 // Receivers may require a reason (CAEP Interoperability §3).
                 let reason = || json!({ "en": "The authorization server has reported it." });
                 details.entry("reason_admin").or_insert_with(reason);
-                let device = details.get("subject").and_then(|named| named.get("device")).cloned();
+                let device =
+                    details.get("subject").and_then(|members| members.get("device")).cloned();
                 if device.is_some() {
                     details.remove("subject");
                 }
@@ -285,46 +294,46 @@ impl EventConverter<'_> {
             }
             (None, stream) => opaque(stream.as_ref().map_or("", StreamId::as_str)),
         };
-        said
+        event
     }
 
     /// Returns a user's subject identifier, or `None` if the user has been erased.
     fn user(&self, subject: &SubjectId) -> Option<Value> {
-        let is_known = *subject != personal_data::nobody();
+        let is_known = *subject != personal_data::erased_subject();
         let user = || json!({ "format": "iss_sub", "iss": self.issuer, "sub": subject.as_str() });
         is_known.then(user)
     }
 
     /// Builds a complex subject. A lone user stays a simple subject, and no members means the whole
     /// tenant.
-    fn complex<const N: usize>(&self, named: [(&str, Option<Value>); N]) -> Value {
-        let named = named.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
-        let mut named: Map<String, Value> = named.collect();
-        match (named.len(), named.remove("user")) {
+    fn complex<const N: usize>(&self, members: [(&str, Option<Value>); N]) -> Value {
+        let members = members.into_iter().filter_map(|(name, id)| Some((name.to_owned(), id?)));
+        let mut members: Map<String, Value> = members.collect();
+        match (members.len(), members.remove("user")) {
             (1, Some(user)) => return user,
-            (0, _) => drop(named.insert("tenant".to_owned(), opaque(self.tenant.as_str()))),
-            (_, user) => named.extend(user.map(|user| ("user".to_owned(), user))),
+            (0, _) => drop(members.insert("tenant".to_owned(), opaque(self.tenant.as_str()))),
+            (_, user) => members.extend(user.map(|user| ("user".to_owned(), user))),
         }
-        named.insert("format".to_owned(), "complex".into());
-        Value::Object(named)
+        members.insert("format".to_owned(), "complex".into());
+        Value::Object(members)
     }
 
     fn session(&self, session: &SessionId) -> Result<Value, TablesError> {
-        let subject = read::subject_of_session(self.tables, self.tenant, session)?;
+        let subject = read::session_subject(self.tables, self.tenant, session)?;
         let user = subject.and_then(|subject| self.user(&subject));
         Ok(self.complex([("user", user), ("session", Some(opaque(session.as_str())))]))
     }
 
     fn family(&self, family: FamilyId) -> Result<Value, TablesError> {
-        let view = known(read::past_family(self.tables, self.now, self.tenant, family))?;
+        let view = none_if_refused(read::past_family(self.tables, self.now, self.tenant, family))?;
         let user = view.as_ref().and_then(|view| self.user(&view.subject));
         let client = view.map(|view| opaque(view.client.as_str()));
         let session = Some(opaque(&family.to_string()));
         Ok(self.complex([("user", user), ("application", client), ("session", session)]))
     }
 
-    fn what(&self, what: &Suspendable) -> Result<Value, TablesError> {
-        Ok(match what {
+    fn suspended_subject(&self, suspended_subject: &Suspendable) -> Result<Value, TablesError> {
+        Ok(match suspended_subject {
             Suspendable::Subject(subject) => self.complex([("user", self.user(subject))]),
             Suspendable::Client(client) => {
                 self.complex([("application", Some(opaque(client.as_str())))])
@@ -343,11 +352,11 @@ impl EventConverter<'_> {
         client: &ClientId,
         pairwise: bool,
     ) -> Result<Vec<SecurityEvent>, TablesError> {
-        let mut all = Vec::new();
-        for change in news(entry, true) {
-            let mut logout = |of: &str, subject| {
-                let said = SecurityEvent::new(LOGOUT, subject, json!({}));
-                all.push(SecurityEvent { part: part(change, of), ..said });
+        let mut events = Vec::new();
+        for change in new_changes(entry, true) {
+            let mut logout = |discriminator: &str, subject| {
+                let event = SecurityEvent::new(LOGOUT, subject, json!({}));
+                events.push(SecurityEvent { part: event_part(change, discriminator), ..event });
             };
             let ended = match change {
                 Change::SessionEnded { session } => std::slice::from_ref(session),
@@ -365,9 +374,9 @@ impl EventConverter<'_> {
                 let now = self.now;
                 let tenant = self.tenant;
                 let user = read::signed_in(tables, now, tenant, session, client);
-                let Some(user) = known(user)?.flatten() else { continue };
+                let Some(user) = none_if_refused(user)?.flatten() else { continue };
                 let sid = session.as_str();
-                let subject = if pairwise || user == personal_data::nobody() {
+                let subject = if pairwise || user == personal_data::erased_subject() {
                     json!({ "sid": sid })
                 } else {
                     json!({ "sub": user.as_str(), "sid": sid })
@@ -375,7 +384,7 @@ impl EventConverter<'_> {
                 logout(sid, subject);
             }
         }
-        Ok(all)
+        Ok(events)
     }
 }
 
@@ -391,7 +400,7 @@ fn reason(cause: RevocationCause) -> &'static str {
 }
 
 /// Returns an entry's changes, except those about logins that had already ended.
-fn news(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
+fn new_changes(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
     let mut is_known = false;
     entry.changes.iter().filter(move |change| {
         let is_new = !is_known;
@@ -404,7 +413,7 @@ fn news(entry: &FeedEntry, for_client: bool) -> impl Iterator<Item = &Change> {
 }
 
 /// Maps a refused read, whose rows no longer exist, to `None`.
-fn known<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
+fn none_if_refused<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
     match found {
         Ok(view) => Ok(Some(view)),
         Err(error) => error.refusal().map(|_| None),
@@ -412,7 +421,7 @@ fn known<V>(found: Result<V, Error>) -> Result<Option<V>, TablesError> {
 }
 
 /// Builds the command that sends a receiver an event about its own stream.
-pub(crate) fn for_stream(
+pub(crate) fn stream_event_command(
     tenant: &TenantId,
     stream: &StreamId,
     event: &str,

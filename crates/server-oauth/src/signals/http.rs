@@ -25,13 +25,13 @@ use crate::signals::Transmitter;
 
 /// Returns the router for Shared Signals, keys and status lists.
 pub fn routes(transmitter: Arc<Transmitter>) -> Router {
-    let stream = receivers(MethodFilter::GET, read)
-        .merge(receivers(MethodFilter::POST, create))
-        .merge(receivers(MethodFilter::PATCH, |receiver| change(receiver, false)))
-        .merge(receivers(MethodFilter::PUT, |receiver| change(receiver, true)))
-        .merge(receivers(MethodFilter::DELETE, delete));
-    let status = receivers(MethodFilter::GET, read_status);
-    let status = status.merge(receivers(MethodFilter::POST, set_status));
+    let stream = receiver_route(MethodFilter::GET, read)
+        .merge(receiver_route(MethodFilter::POST, create))
+        .merge(receiver_route(MethodFilter::PATCH, |receiver| change(receiver, false)))
+        .merge(receiver_route(MethodFilter::PUT, |receiver| change(receiver, true)))
+        .merge(receiver_route(MethodFilter::DELETE, delete));
+    let status = receiver_route(MethodFilter::GET, read_status);
+    let status = status.merge(receiver_route(MethodFilter::POST, set_status));
     Router::new()
         .route("/.well-known/ssf-configuration", get(discover))
         .route("/.well-known/ssf-configuration/{*issuer}", get(discover))
@@ -39,21 +39,28 @@ pub fn routes(transmitter: Arc<Transmitter>) -> Router {
         .route("/t/{tenant}/status-lists/{number}", get(status_list))
         .route("/t/{tenant}/ssf/stream", stream)
         .route("/t/{tenant}/ssf/status", status)
-        .route("/t/{tenant}/ssf/verify", receivers(MethodFilter::POST, verify))
-        .route("/t/{tenant}/ssf/poll/{stream}", receivers(MethodFilter::POST, poll))
+        .route("/t/{tenant}/ssf/verify", receiver_route(MethodFilter::POST, verify))
+        .route("/t/{tenant}/ssf/poll/{stream}", receiver_route(MethodFilter::POST, poll))
         .with_state(transmitter)
 }
 
 /// Builds a route that authorizes the receiver and reads its request before `handler` runs.
-fn receivers<A>(method: MethodFilter, answer: fn(Receiver) -> A) -> MethodRouter<Arc<Transmitter>>
+fn receiver_route<A>(
+    method: MethodFilter,
+    handler: fn(Receiver) -> A,
+) -> MethodRouter<Arc<Transmitter>>
 where
     A: Future<Output = HttpResult> + Send + 'static,
 {
-    type Named = Path<HashMap<String, String>>;
-    let answer = move |State(transmitter), Path(path): Named, request: Request| async move {
-        let has_token = request.headers().contains_key(AUTHORIZATION);
-        let receiver = Receiver::ask(transmitter, path, request).await;
-        answer(receiver.map_err(|it| if has_token { it.of_token() } else { it })?).await
-    };
-    on(method, answer)
+    type PathParams = Path<HashMap<String, String>>;
+    let handler =
+        move |State(transmitter), Path(path): PathParams, request: Request| async move {
+            let has_token = request.headers().contains_key(AUTHORIZATION);
+            let receiver = Receiver::from_request(transmitter, path, request).await;
+            handler(receiver.map_err(|problem| {
+                if has_token { problem.with_invalid_token() } else { problem }
+            })?)
+            .await
+        };
+    on(method, handler)
 }

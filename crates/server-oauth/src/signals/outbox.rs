@@ -10,11 +10,11 @@ use jeton_core::command::{AcknowledgeEvents, Operation};
 use jeton_core::feed::{self, FeedEntry};
 use jeton_core::ids::{ClientId, DurationMs, Position, StreamId, TenantId, UnixMs};
 use jeton_core::issuer::{self, Issuer};
-use jeton_core::limits::{ACKNOWLEDGED_AHEAD_MAX, FEED_KEPT};
-use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, KeptStream, Status};
+use jeton_core::limits::{ACKNOWLEDGED_AHEAD_MAX, FEED_RETENTION};
+use jeton_core::stream::{self, Acknowledged, Delivery, EventPosition, Status, StoredStream};
 use jeton_core::tables::{ReadTables, TablesError};
 use jeton_raft::Node;
-use jeton_server_base::access::stream_owners::is_cut_off;
+use jeton_server_base::access::stream_owners::has_owner_lost_access;
 use jeton_server_base::admission::Permit;
 use jeton_wire::Failure;
 use serde_json::{Value, json};
@@ -23,44 +23,44 @@ use tokio::time::Instant;
 
 use super::events::{EventConverter, SecurityEvent, UPDATED, VERIFICATION, as_opaque};
 use crate::jwt::sign::{self, SigningError};
-use crate::signals::retry_schedule::Name;
+use crate::signals::retry_schedule::StreamKey;
 
 /// Maximum feed entries per scan. A scan blocks the applying of commands.
-const ENTRIES_A_LOOK: usize = 32;
+const SCAN_ENTRIES_MAX: usize = 32;
 /// A scan ends early once it has found this many events.
-const ITEMS_A_LOOK: usize = 64;
+const SCAN_EVENTS_MAX: usize = 64;
 /// Lifetime of a logout token (Back-Channel Logout §2.4).
-const LOGOUT_TOKEN_S: u64 = 120;
+const LOGOUT_TOKEN_LIFETIME_S: u64 = 120;
 /// Interval at which an idle stream's progress is stored again, to stay within the feed's
 /// retention.
-const RENEWED_AFTER: DurationMs = DurationMs::from_secs(60 * 60);
+const PROGRESS_RENEWAL_INTERVAL: DurationMs = DurationMs::from_secs(60 * 60);
 /// Progress is also stored after this many entries without an event, so that the next scan skips
 /// them.
-const PASSED_MAX: usize = 512;
+const SKIPPED_ENTRIES_MAX: usize = 512;
 /// A receiver that has missed events has this time to receive the rest before it is notified of
 /// missed events again.
-const REST_WITHIN: DurationMs = DurationMs::from_secs(60 * 60);
+const GAP_CATCH_UP_WINDOW: DurationMs = DurationMs::from_secs(60 * 60);
 /// How long a refused event is retried, at least hourly. If it left the feed first, the receiver
 /// would count as offline, and get an event that ends all older sessions.
-const REFUSED_FOR: DurationMs = DurationMs(FEED_KEPT.0 - 2 * 60 * 60 * 1_000);
+const REFUSED_RETRY_WINDOW: DurationMs = DurationMs(FEED_RETENTION.0 - 2 * 60 * 60 * 1_000);
 
 /// An event that a stream has yet to receive.
 #[derive(Debug, Clone)]
-pub(crate) struct Item {
+pub(crate) struct PendingEvent {
     pub(crate) position: EventPosition,
     at: UnixMs,
-    said: SecurityEvent,
+    content: SecurityEvent,
 }
 
-impl Item {
+impl PendingEvent {
     /// Returns the event type without its namespace.
     pub(crate) fn event(&self) -> &str {
-        self.said.event.rsplit('/').next().unwrap_or_default()
+        self.content.event.rsplit('/').next().unwrap_or_default()
     }
 
     /// Returns the event's user, or its whole subject if it has no user.
-    pub(crate) fn about(&self) -> String {
-        let user = self.said.subject.get("user").unwrap_or(&self.said.subject);
+    pub(crate) fn subject_key(&self) -> String {
+        let user = self.content.subject.get("user").unwrap_or(&self.content.subject);
         user.get("sub").unwrap_or(user).to_string()
     }
 }
@@ -73,10 +73,10 @@ type CommandEvents = (Position, UnixMs, Vec<SecurityEvent>);
 
 /// The result of a scan. The next scan reads only the pending commands and newer entries.
 #[derive(Default)]
-pub(crate) struct OutboxRead {
+pub(crate) struct OutboxCursor {
     /// Commands with events that the receiver has yet to accept.
-    open: Vec<Position>,
-    seen: ReadProgress,
+    pending: Vec<Position>,
+    scanned_to: ReadProgress,
 }
 
 /// How far to read. Reading ends when one of these numbers is reached.
@@ -97,11 +97,11 @@ impl ReadLimit {
 
     /// Returns how many events to read if `capacity` more can be acknowledged out of order. Refused
     /// events don't count against it, or they could block all other events.
-    fn most(self, room: usize) -> usize {
-        match room {
+    fn max_events(self, capacity: usize) -> usize {
+        match capacity {
             // The first event alone gets its last attempt: see [`Outbox::is_full`].
             0 => 1,
-            _ => self.items.clamp(1, room).saturating_add(self.refused),
+            _ => self.items.clamp(1, capacity).saturating_add(self.refused),
         }
     }
 }
@@ -110,19 +110,19 @@ impl ReadLimit {
 pub(crate) struct Outbox {
     pub(crate) tenant: TenantId,
     pub(crate) id: StreamId,
-    pub(crate) kept: KeptStream,
+    pub(crate) stored: StoredStream,
     /// The client, if the stream delivers its logouts.
     client: Option<ClientId>,
     issuer: Issuer,
     acknowledged: Acknowledged,
     /// Pending events in order; as many as were requested.
-    next: Vec<Item>,
+    pending: Vec<PendingEvent>,
     /// Reading ends when this many are pending.
-    next_max: usize,
-    seen: ReadProgress,
+    pending_max: usize,
+    scanned_to: ReadProgress,
     /// The number of entries read. `skipped_entries` of them came before the first event.
-    read: usize,
-    passed: usize,
+    entries_read: usize,
+    skipped_entries: usize,
     /// The feed no longer contains the oldest entries that the stream has yet to receive.
     has_missed: bool,
 }
@@ -135,13 +135,13 @@ impl Outbox {
         node: &Node,
         tenant: &TenantId,
         id: &StreamId,
-        reach: ReadLimit,
-        before: Option<OutboxRead>,
+        limit: ReadLimit,
+        before: Option<OutboxCursor>,
     ) -> Result<Option<Self>, TablesError> {
         let found = node.view(|rows, meta| {
-            let mut found = stream::of(rows, tenant, id)?;
-            if let Some((KeptStream { stream, .. }, _)) = &mut found
-                && is_cut_off(rows, tenant, id, stream)?
+            let mut found = stream::load(rows, tenant, id)?;
+            if let Some((StoredStream { stream, .. }, _)) = &mut found
+                && has_owner_lost_access(rows, tenant, id, stream)?
             {
                 stream.status = Status::Paused;
             }
@@ -149,44 +149,48 @@ impl Outbox {
                 Some((_, done)) => stream::has_missed_events(rows, tenant, done, meta.clock)?,
                 None => false,
             };
-            Ok((found, issuer::of(rows, tenant)?, meta.clock, has_gap))
+            Ok((found, issuer::load(rows, tenant)?, meta.clock, has_gap))
         })?;
-        let (Some((kept, acknowledged)), Some(issuer), now, has_gap) = found else {
+        let (Some((stored, acknowledged)), Some(issuer), now, has_gap) = found else {
             return Ok(None);
         };
         // Events that are acknowledged out of order are stored one by one: send no more than fit.
-        let max = reach.most(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
-        let client = match &kept.stream.delivery {
+        let max = limit.max_events(ACKNOWLEDGED_AHEAD_MAX.saturating_sub(acknowledged.ahead.len()));
+        let client = match &stored.stream.delivery {
             Delivery::Logout { .. } => ClientId::new(id.as_str()).ok(),
             _ => None,
         };
-        let gets_all = client.is_none() && kept.stream.status == Status::Enabled;
+        let gets_all = client.is_none() && stored.stream.status == Status::Enabled;
         let has_missed = gets_all && has_gap;
-        let seen = (acknowledged.through, acknowledged.at);
+        let scanned_to = (acknowledged.through, acknowledged.at);
         let mut outbox = Self {
             tenant: tenant.clone(),
             id: id.clone(),
-            kept,
+            stored,
             client,
             issuer: issuer.issuer,
             acknowledged,
-            next: Vec::new(),
-            next_max: max,
-            seen,
-            read: 0,
-            passed: 0,
+            pending: Vec::new(),
+            pending_max: max,
+            scanned_to,
+            entries_read: 0,
+            skipped_entries: 0,
             has_missed,
         };
         if has_missed {
-            let said = SecurityEvent::missed(&outbox.id, tenant, &outbox.kept.stream, now);
-            outbox.next.push(Item { position: outbox.acknowledged.through.next(), at: now, said });
+            let content = SecurityEvent::missed(&outbox.id, tenant, &outbox.stored.stream, now);
+            outbox.pending.push(PendingEvent {
+                position: outbox.acknowledged.through.next(),
+                at: now,
+                content,
+            });
         }
         let before = before.unwrap_or_default();
-        if outbox.look_again(node, &before.open)? {
-            outbox.seen = outbox.seen.max(before.seen);
+        if outbox.rescan(node, &before.pending)? {
+            outbox.scanned_to = outbox.scanned_to.max(before.scanned_to);
         }
-        while outbox.next.len() < max && outbox.read < reach.entries {
-            if !outbox.look_on(node)? {
+        while outbox.pending.len() < max && outbox.entries_read < limit.entries {
+            if !outbox.scan_next(node)? {
                 break;
             }
             // The feed may contain a whole day.
@@ -197,11 +201,11 @@ impl Outbox {
 
     /// Reads the events of these commands, and returns whether all of them fit. They are made
     /// again, since their subject may have been erased meanwhile.
-    fn look_again(&mut self, node: &Node, open: &[Position]) -> Result<bool, TablesError> {
-        for some in open.chunks(ENTRIES_A_LOOK) {
+    fn rescan(&mut self, node: &Node, pending: &[Position]) -> Result<bool, TablesError> {
+        for chunk in pending.chunks(SCAN_ENTRIES_MAX) {
             let found = node.view(|rows, meta| {
                 let mut entries = Vec::new();
-                for position in some {
+                for position in chunk {
                     let before = Position(position.0.saturating_sub(1));
                     let next = feed::entries(rows, &self.tenant, before, 1)?;
                     entries.extend(next.into_iter().filter(|entry| entry.position == *position));
@@ -213,7 +217,7 @@ impl Outbox {
                 return Ok(false);
             }
         }
-        Ok(self.next.len() < self.next_max)
+        Ok(self.pending.len() < self.pending_max)
     }
 
     /// Returns the events of an entry.
@@ -225,109 +229,116 @@ impl Outbox {
     ) -> Result<CommandEvents, TablesError> {
         let converter =
             EventConverter { tables: rows, tenant: &self.tenant, now, issuer: &self.issuer.url };
-        let mut said = match &self.client {
-            Some(client) => converter.logouts(entry, client, self.kept.stream.pairwise)?,
+        let mut events = match &self.client {
+            Some(client) => converter.logouts(entry, client, self.stored.stream.pairwise)?,
             None => converter.events(entry)?,
         };
-        said.sort_unstable_by_key(|said| said.part);
-        Ok((entry.position, entry.at, said))
+        events.sort_unstable_by_key(|content| content.part);
+        Ok((entry.position, entry.at, events))
     }
 
     /// Adds these events, and returns whether all of them fit.
     fn add(&mut self, found: Vec<CommandEvents>) -> bool {
-        for (position, at, said) in found {
-            for said in said {
-                if self.next.len() == self.next_max {
+        for (position, at, events) in found {
+            for content in events {
+                if self.pending.len() == self.pending_max {
                     return false;
                 }
-                self.push(position, at, said);
+                self.push(position, at, content);
             }
-            self.seen = (EventPosition::all_of(position), at);
+            self.scanned_to = (EventPosition::last_in_command(position), at);
         }
         true
     }
 
     /// Scans the next batch of feed entries. Returns whether more may follow.
-    fn look_on(&mut self, node: &Node) -> Result<bool, TablesError> {
+    fn scan_next(&mut self, node: &Node) -> Result<bool, TablesError> {
         let (found, end) = node.view(|rows, meta| {
-            let behind = self.seen.0.before_it();
-            let entries = feed::entries(rows, &self.tenant, behind, ENTRIES_A_LOOK)?;
+            let behind = self.scanned_to.0.last_complete_command();
+            let entries = feed::entries(rows, &self.tenant, behind, SCAN_ENTRIES_MAX)?;
             let mut found = Vec::new();
             let mut items = 0;
             for entry in &entries {
-                if items >= ITEMS_A_LOOK {
+                if items >= SCAN_EVENTS_MAX {
                     break;
                 }
                 let events = self.events(rows, meta.clock, entry)?;
                 items += events.2.len();
                 found.push(events);
             }
-            let is_all = found.len() == entries.len() && entries.len() < ENTRIES_A_LOOK;
-            Ok((found, is_all.then_some((EventPosition::all_of(meta.position), meta.clock))))
+            let is_at_end = found.len() == entries.len() && entries.len() < SCAN_ENTRIES_MAX;
+            Ok((
+                found,
+                is_at_end.then_some((EventPosition::last_in_command(meta.position), meta.clock)),
+            ))
         })?;
-        self.read += found.len();
-        self.passed += if self.next.is_empty() { found.len() } else { 0 };
+        self.entries_read += found.len();
+        self.skipped_entries += if self.pending.is_empty() { found.len() } else { 0 };
         if !self.add(found) {
             return Ok(false);
         }
-        self.seen = end.map_or(self.seen, |end| end.max(self.seen));
+        self.scanned_to = end.map_or(self.scanned_to, |end| end.max(self.scanned_to));
         Ok(end.is_none())
     }
 
     /// Adds an event, unless the stream doesn't want it or has already received it.
-    fn push(&mut self, position: Position, at: UnixMs, said: SecurityEvent) {
-        let event = EventPosition { position, part: said.part };
-        let stream = &self.kept.stream;
-        let is_meant = match &said.only {
+    fn push(&mut self, position: Position, at: UnixMs, content: SecurityEvent) {
+        let event = EventPosition { position, part: content.part };
+        let stream = &self.stored.stream;
+        let is_wanted = match &content.target_stream {
             Some(only) => *only == self.id,
-            None => stream.events.is_empty() || stream.events.contains(&said.event),
+            None => stream.events.is_empty() || stream.events.contains(&content.event),
         };
-        if event <= self.seen.0 {
+        if event <= self.scanned_to.0 {
             return;
         }
-        if is_meant && !self.acknowledged.has(event) {
-            self.next.push(Item { position: event, at, said });
+        if is_wanted && !self.acknowledged.contains(event) {
+            self.pending.push(PendingEvent { position: event, at, content });
         }
-        self.seen = (event, at);
+        self.scanned_to = (event, at);
     }
 
     /// Returns the events that may be sent now. A stream that is not enabled gets only
     /// `stream-updated`.
-    pub(crate) fn due(&self) -> impl Iterator<Item = &Item> {
-        let is_on = self.kept.stream.status == Status::Enabled;
-        self.next.iter().filter(move |item| is_on || &*item.said.event == UPDATED)
+    pub(crate) fn due(&self) -> impl Iterator<Item = &PendingEvent> {
+        let is_enabled = self.stored.stream.status == Status::Enabled;
+        self.pending.iter().filter(move |item| is_enabled || &*item.content.event == UPDATED)
     }
 
     /// Returns the earlier account-state events that `newer` supersedes.
-    pub(crate) fn made_void_by(&self, newer: &Item) -> impl Iterator<Item = EventPosition> {
-        let is_void = |older: &&Item| {
+    pub(crate) fn superseded_by(
+        &self,
+        newer: &PendingEvent,
+    ) -> impl Iterator<Item = EventPosition> {
+        let is_superseded = |older: &&PendingEvent| {
             older.position < newer.position
-                && older.said.is_account_state()
-                && newer.said.is_account_state()
-                && older.said.subject == newer.said.subject
+                && older.content.is_account_state()
+                && newer.content.is_account_state()
+                && older.content.subject == newer.content.subject
         };
-        self.next.iter().filter(is_void).map(|older| older.position)
+        self.pending.iter().filter(is_superseded).map(|older| older.position)
     }
 
     /// Returns the progress of the stream after it has received the events in `received`.
     pub(crate) fn progress_after(&self, received: &HashSet<EventPosition>) -> Acknowledged {
-        let first = self.next.iter().position(|item| !received.contains(&item.position));
-        let (passed, rest) = self.next.split_at(first.unwrap_or(self.next.len()));
+        let first = self.pending.iter().position(|item| !received.contains(&item.position));
+        let (delivered, rest) = self.pending.split_at(first.unwrap_or(self.pending.len()));
         let (through, at) = match rest.first() {
-            _ if self.has_missed && passed.is_empty() => {
+            _ if self.has_missed && delivered.is_empty() => {
                 (self.acknowledged.through, self.acknowledged.at)
             }
             Some(first) => (first.position.previous(), first.at),
             None => self
-                .seen
-                .max(passed.last().map(|last| (last.position, last.at)).unwrap_or_default()),
+                .scanned_to
+                .max(delivered.last().map(|last| (last.position, last.at)).unwrap_or_default()),
         };
         // The receiver has been notified of the missed events, and gets the rest of those that
         // still exist.
-        let at = match passed.first().filter(|_| self.has_missed) {
+        let at = match delivered.first().filter(|_| self.has_missed) {
             Some(missed) => {
-                let known = missed.at.minus(DurationMs(FEED_KEPT.0 - REST_WITHIN.0));
-                at.clamp(known, missed.at)
+                let earliest =
+                    missed.at.minus(DurationMs(FEED_RETENTION.0 - GAP_CATCH_UP_WINDOW.0));
+                at.clamp(earliest, missed.at)
             }
             None => at.max(self.acknowledged.at),
         };
@@ -336,86 +347,86 @@ impl Outbox {
     }
 
     /// Returns whether the progress should be stored although no event was delivered.
-    pub(crate) fn is_to_be_renewed(&self) -> bool {
-        let is_old =
-            self.next.is_empty() && self.seen.1.since(self.acknowledged.at) > RENEWED_AFTER;
+    pub(crate) fn needs_renewal(&self) -> bool {
+        let is_old = self.pending.is_empty()
+            && self.scanned_to.1.since(self.acknowledged.at) > PROGRESS_RENEWAL_INTERVAL;
         // A stream that is paused for too long misses events. A renewal must not hide the gap.
-        let is_on = self.kept.stream.status == Status::Enabled;
-        let has_all = is_on || feed::reaches_back_to(self.acknowledged.at, self.seen.1);
-        (is_old || self.passed > PASSED_MAX) && has_all && !self.has_missed
+        let is_enabled = self.stored.stream.status == Status::Enabled;
+        let has_all = is_enabled || feed::reaches_back_to(self.acknowledged.at, self.scanned_to.1);
+        (is_old || self.skipped_entries > SKIPPED_ENTRIES_MAX) && has_all && !self.has_missed
     }
 
     /// Returns how many more events can be acknowledged out of order.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         ACKNOWLEDGED_AHEAD_MAX.saturating_sub(self.acknowledged.ahead.len())
     }
 
     /// Whether no more events can be acknowledged out of order.
     pub(crate) fn is_full(&self) -> bool {
-        self.room() == 0
+        self.capacity() == 0
     }
 
     /// Returns whether a refusal now drops the event for good: either the outbox is full, or the
     /// event is old and the receiver has accepted a later event.
-    pub(crate) fn gives_up(&self, item: &Item, now: UnixMs) -> bool {
+    pub(crate) fn is_last_attempt(&self, item: &PendingEvent, now: UnixMs) -> bool {
         let accepts_others =
             self.acknowledged.ahead.last().is_some_and(|last| *last > item.position);
-        self.is_full() || (accepts_others && now.since(item.at) > REFUSED_FOR)
+        self.is_full() || (accepts_others && now.since(item.at) > REFUSED_RETRY_WINDOW)
     }
 
     /// Returns the time of the oldest undelivered event.
     pub(crate) fn behind_since(&self) -> Option<UnixMs> {
-        let first = self.next.first()?;
+        let first = self.pending.first()?;
         Some(if self.has_missed { self.acknowledged.at } else { first.at })
     }
 
     /// Returns the cursor from which the next scan resumes.
-    pub(crate) fn known(&self) -> OutboxRead {
-        let mut open: Vec<_> = self.next.iter().map(|item| item.position.position).collect();
-        open.dedup();
-        OutboxRead { open, seen: self.seen }
+    pub(crate) fn cursor(&self) -> OutboxCursor {
+        let mut pending: Vec<_> = self.pending.iter().map(|item| item.position.position).collect();
+        pending.dedup();
+        OutboxCursor { pending, scanned_to: self.scanned_to }
     }
 
     /// Returns the key of this version of the stream.
-    pub(crate) fn name(&self) -> Name {
-        (self.tenant.clone(), self.id.clone(), self.kept.version)
+    pub(crate) fn stream_key(&self) -> StreamKey {
+        (self.tenant.clone(), self.id.clone(), self.stored.version)
     }
 
     /// Returns the pending event at this position.
-    pub(crate) fn find(&self, event: EventPosition) -> Option<&Item> {
-        self.next.iter().find(|item| item.position == event)
+    pub(crate) fn find(&self, event: EventPosition) -> Option<&PendingEvent> {
+        self.pending.iter().find(|item| item.position == event)
     }
 
     /// Stores the progress in the cluster.
-    pub(crate) async fn note(
+    pub(crate) async fn store_progress(
         &self,
         permit: &Permit,
         node: &Node,
         progress: Acknowledged,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), Failure> {
         let is_known =
             (progress.through, progress.at) <= (self.acknowledged.through, self.acknowledged.at);
         if is_known && progress.ahead.is_empty() {
             return Ok(());
         }
-        let note = AcknowledgeEvents {
+        let operation = AcknowledgeEvents {
             tenant: self.tenant.clone(),
             id: self.id.clone(),
             acknowledged: progress,
         };
-        let note = Operation::AcknowledgeEvents(Box::new(note));
-        permit.execute_operation(node, note, until).await.map(drop)
+        let operation = Operation::AcknowledgeEvents(Box::new(operation));
+        permit.execute_operation(node, operation, deadline).await.map(drop)
     }
 
     /// Returns an event's `jti` for this receiver. It is stable across nodes and retries, and sorts
     /// in event order.
     pub(crate) fn jti(&self, EventPosition { position, part }: EventPosition) -> String {
-        format!("{:016x}.{part:016x}.{}", position.0, issuer::escaped(self.id.as_str()))
+        format!("{:016x}.{part:016x}.{}", position.0, issuer::escape_path_segment(self.id.as_str()))
     }
 
     /// Returns the position of the event with this `jti`.
-    pub(crate) fn named(&self, jti: &str) -> Option<EventPosition> {
+    pub(crate) fn parse_jti(&self, jti: &str) -> Option<EventPosition> {
         let mut numbers = jti.split('.').map(|hex| u64::from_str_radix(hex, 16).ok());
         let position = numbers.next()??;
         let part = numbers.next()??;
@@ -424,36 +435,36 @@ impl Outbox {
     }
 
     /// Signs the event as a security event token (RFC 8417) or a logout token.
-    pub(crate) fn token(&self, item: &Item, now: UnixMs) -> Result<String, SigningError> {
-        let Item { said, at, position } = item;
+    pub(crate) fn token(&self, item: &PendingEvent, now: UnixMs) -> Result<String, SigningError> {
+        let PendingEvent { content, at, position } = item;
         let issued_s = now.0 / 1_000;
         let mut claims = json!({
             "iss": &*self.issuer.url,
-            "aud": &*self.kept.stream.audience,
+            "aud": &*self.stored.stream.audience,
             "iat": issued_s,
             "jti": self.jti(*position),
-            "events": { &*said.event: {} },
+            "events": { &*content.event: {} },
         });
-        let kind = if let Delivery::Logout { .. } = self.kept.stream.delivery {
+        let kind = if let Delivery::Logout { .. } = self.stored.stream.delivery {
             // Clients may refuse a `jti` that they have seen, even if they failed to end the
             // session (Back-Channel Logout §2.6). So each attempt has another one.
             claims["jti"] = format!("{}.{:x}", self.jti(*position), now.0).into();
-            claims["exp"] = (issued_s + LOGOUT_TOKEN_S).into();
-            if let Value::Object(user) = &said.subject {
+            claims["exp"] = (issued_s + LOGOUT_TOKEN_LIFETIME_S).into();
+            if let Value::Object(user) = &content.subject {
                 user.iter().for_each(|(name, id)| claims[name] = id.clone());
             }
             "logout+jwt"
         } else {
-            let mut fields = said.fields();
-            let mut subject = said.subject.clone();
-            if self.kept.stream.opaque_subjects {
+            let mut fields = content.fields();
+            let mut subject = content.subject.clone();
+            if self.stored.stream.opaque_subjects {
                 subject = as_opaque(&subject);
                 fields.entry("subject").and_modify(|subject| *subject = as_opaque(subject));
             }
-            claims["events"][&*said.event] = Value::Object(fields);
+            claims["events"][&*content.event] = Value::Object(fields);
             claims["toe"] = (at.0 / 1_000).into();
             claims["sub_id"] = subject;
-            if &*said.event != VERIFICATION {
+            if &*content.event != VERIFICATION {
                 claims["txn"] = position.position.to_string().into();
             }
             "secevent+jwt"
@@ -474,35 +485,35 @@ mod tests {
     fn outbox(has_missed: bool, next: &[(EventPosition, u64)]) -> Outbox {
         let id = StreamId::new("rp").expect("a good id");
         let tenant = TenantId::new("acme").expect("a good id");
-        let nothing = || "".into();
+        let empty = || "".into();
         let stream = Stream {
-            owner: nothing(),
-            audience: nothing(),
+            owner: empty(),
+            audience: empty(),
             delivery: Delivery::Poll,
             events: Vec::new(),
-            description: nothing(),
+            description: empty(),
             status: Status::Enabled,
-            reason: nothing(),
+            reason: empty(),
             pairwise: false,
             opaque_subjects: false,
             redirected: false,
         };
-        let item = |(position, hours): &(EventPosition, u64)| Item {
+        let item = |(position, hours): &(EventPosition, u64)| PendingEvent {
             position: *position,
             at: UnixMs(hours * HOUR),
-            said: SecurityEvent::missed(&id, &tenant, &stream, UnixMs(0)),
+            content: SecurityEvent::missed(&id, &tenant, &stream, UnixMs(0)),
         };
-        let through = EventPosition::all_of(Position(5));
+        let through = EventPosition::last_in_command(Position(5));
         Outbox {
-            kept: KeptStream { stream: stream.clone(), version: 1 },
+            stored: StoredStream { stream: stream.clone(), version: 1 },
             client: None,
-            issuer: Issuer { url: nothing(), endpoints: nothing(), keys: Vec::new() },
+            issuer: Issuer { url: empty(), endpoints: empty(), keys: Vec::new() },
             acknowledged: Acknowledged { through, at: UnixMs(HOUR), ahead: Vec::new() },
-            next: next.iter().map(item).collect(),
-            next_max: next.len(),
-            seen: (EventPosition::all_of(Position(9)), UnixMs(100 * HOUR)),
-            read: 0,
-            passed: 0,
+            pending: next.iter().map(item).collect(),
+            pending_max: next.len(),
+            scanned_to: (EventPosition::last_in_command(Position(9)), UnixMs(100 * HOUR)),
+            entries_read: 0,
+            skipped_entries: 0,
             has_missed,
             tenant,
             id,
@@ -517,68 +528,75 @@ mod tests {
     fn progress_ends_before_the_first_event_that_was_not_received() {
         let next = [(event(6, 3), 2), (event(6, 8), 2), (event(8, 1), 3)];
         let outbox = outbox(false, &next);
-        let place = |received: &[EventPosition]| {
-            let place = outbox.progress_after(&received.iter().copied().collect());
-            (place.through, place.at.0 / HOUR, place.ahead)
+        let progress = |received: &[EventPosition]| {
+            let progress = outbox.progress_after(&received.iter().copied().collect());
+            (progress.through, progress.at.0 / HOUR, progress.ahead)
         };
-        assert_eq!(place(&[]), (event(6, 2), 2, vec![]));
-        assert_eq!(place(&[event(6, 3)]), (event(6, 7), 2, vec![]));
-        assert_eq!(place(&[event(6, 3), event(8, 1)]), (event(6, 7), 2, vec![event(8, 1)]));
+        assert_eq!(progress(&[]), (event(6, 2), 2, vec![]));
+        assert_eq!(progress(&[event(6, 3)]), (event(6, 7), 2, vec![]));
+        assert_eq!(progress(&[event(6, 3), event(8, 1)]), (event(6, 7), 2, vec![event(8, 1)]));
         let all = next.map(|(event, _)| event);
-        assert_eq!(place(&all), (EventPosition::all_of(Position(9)), 100, vec![]));
+        assert_eq!(progress(&all), (EventPosition::last_in_command(Position(9)), 100, vec![]));
         let jti = outbox.jti(event(6, 8));
-        assert_eq!(outbox.named(&jti), Some(event(6, 8)));
-        assert_eq!([outbox.named(&jti[1..]), outbox.named("6.8.rp"), outbox.named("")], [None; 3]);
+        assert_eq!(outbox.parse_jti(&jti), Some(event(6, 8)));
+        assert_eq!(
+            [outbox.parse_jti(&jti[1..]), outbox.parse_jti("6.8.rp"), outbox.parse_jti("")],
+            [None; 3]
+        );
     }
 
     #[test]
-    fn a_refused_event_is_given_up_before_its_receiver_counts_as_away() {
+    fn refused_event_is_dropped_before_it_leaves_the_feed() {
         let mut outbox = outbox(false, &[(event(6, 3), 2)]);
-        let is_last =
-            |outbox: &Outbox, hours| outbox.gives_up(&outbox.next[0], UnixMs(hours * HOUR));
+        let is_last = |outbox: &Outbox, hours| {
+            outbox.is_last_attempt(&outbox.pending[0], UnixMs(hours * HOUR))
+        };
         assert!(!is_last(&outbox, 25), "it has accepted nothing: it may really be away");
         outbox.acknowledged.ahead.push(event(8, 1));
         assert!(!is_last(&outbox, 23) && is_last(&outbox, 25));
     }
 
     #[test]
-    fn refused_events_leave_room_for_another_one() {
-        let reach = ReadLimit { refused: 900, ..ReadLimit::items(16) };
-        assert_eq!([1_024, 124, 1].map(|room| reach.most(room)), [916, 916, 901]);
-        assert_eq!(reach.most(0), 1, "the first one has its last attempt");
-        assert_eq!([1_024, 7, 0].map(|room| ReadLimit::items(16).most(room)), [16, 7, 1]);
+    fn refused_events_do_not_count_against_read_limit() {
+        let limit = ReadLimit { refused: 900, ..ReadLimit::items(16) };
+        assert_eq!([1_024, 124, 1].map(|capacity| limit.max_events(capacity)), [916, 916, 901]);
+        assert_eq!(limit.max_events(0), 1, "the first one has its last attempt");
+        assert_eq!(
+            [1_024, 7, 0].map(|capacity| ReadLimit::items(16).max_events(capacity)),
+            [16, 7, 1]
+        );
     }
 
     #[test]
-    fn a_place_is_renewed_unless_something_was_missed_in_a_pause() {
-        let mut quiet = outbox(false, &[]);
-        assert!(quiet.is_to_be_renewed());
-        quiet.kept.stream.status = Status::Paused;
-        assert!(!quiet.is_to_be_renewed(), "it was paused for four days");
-        quiet.acknowledged.at = quiet.seen.1;
-        assert!(!quiet.is_to_be_renewed(), "it is new");
-        quiet.passed = PASSED_MAX + 1;
-        assert!(quiet.is_to_be_renewed(), "much was read in vain");
-        assert!(!outbox(false, &[(event(6, 3), 2)]).is_to_be_renewed());
+    fn progress_is_renewed_unless_paused_stream_missed_events() {
+        let mut idle = outbox(false, &[]);
+        assert!(idle.needs_renewal());
+        idle.stored.stream.status = Status::Paused;
+        assert!(!idle.needs_renewal(), "it was paused for four days");
+        idle.acknowledged.at = idle.scanned_to.1;
+        assert!(!idle.needs_renewal(), "it is new");
+        idle.skipped_entries = SKIPPED_ENTRIES_MAX + 1;
+        assert!(idle.needs_renewal(), "much was read in vain");
+        assert!(!outbox(false, &[(event(6, 3), 2)]).needs_renewal());
     }
 
     #[test]
     fn a_receiver_is_not_notified_twice_in_a_row_that_it_has_missed_events() {
-        let missed = EventPosition::all_of(Position(5)).next();
+        let missed = EventPosition::last_in_command(Position(5)).next();
         let outbox = outbox(true, &[(missed, 100), (event(6, 3), 70)]);
-        let said = &outbox.next[0].said;
+        let content = &outbox.pending[0].content;
         assert_eq!(
-            (outbox.next[0].event(), &said.subject["tenant"]["id"]),
+            (outbox.pending[0].event(), &content.subject["tenant"]["id"]),
             ("session-revoked", &json!("acme"))
         );
-        let place = outbox.progress_after(&HashSet::new());
+        let progress = outbox.progress_after(&HashSet::new());
         assert_eq!(
-            (place.through, place.at),
+            (progress.through, progress.at),
             (outbox.acknowledged.through, outbox.acknowledged.at)
         );
-        let place = outbox.progress_after(&HashSet::from([missed]));
-        assert!(place.through >= missed && place.through < event(6, 3));
-        assert!(feed::reaches_back_to(place.at, UnixMs(100 * HOUR + 1)));
-        assert!(!feed::reaches_back_to(place.at, UnixMs(101 * HOUR)));
+        let progress = outbox.progress_after(&HashSet::from([missed]));
+        assert!(progress.through >= missed && progress.through < event(6, 3));
+        assert!(feed::reaches_back_to(progress.at, UnixMs(100 * HOUR + 1)));
+        assert!(!feed::reaches_back_to(progress.at, UnixMs(101 * HOUR)));
     }
 }

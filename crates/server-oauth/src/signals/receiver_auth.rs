@@ -13,7 +13,7 @@ use jeton_core::ids::TenantId;
 use jeton_core::issuer;
 use jeton_core::stream::{self, Stream};
 use jeton_server_base::access::{AuthenticatedClient, Caller, ClientRight};
-use jeton_server_base::admission::{Action, Counting, Permit};
+use jeton_server_base::admission::{Action, LimitPolicy, Permit};
 use jeton_server_base::calls::failures::unexecuted;
 use jeton_server_base::calls::local_state::{cluster_time, read_state};
 use jeton_server_base::operations::unary;
@@ -25,35 +25,39 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use crate::jwt::claims::Claims;
-use crate::jwt::verify::Verified;
+use crate::jwt::verify::Verification;
 use crate::signals::Transmitter;
 
 /// The permission table's entry for receivers.
 const METHOD: &str = "/ssf";
 /// The permission table's entry for an owner that only reads its stream.
-const OF_OWNER: &str = "/ssf of a stream's owner";
+const OWNER_METHOD: &str = "/ssf of a stream's owner";
 
 /// A request's credentials, and whether the request changes streams.
 pub(super) struct Credentials {
     pub(super) caller: Arc<Caller>,
     pub(super) headers: HeaderMap,
-    pub(super) manages: bool,
+    pub(super) changes_streams: bool,
 }
 
 /// The sender of a request, after its credentials were read.
-pub(super) struct KnownReceiver {
+pub(super) struct ReceiverIdentity {
     pub(super) caller: Arc<Caller>,
     /// The client id, if the receiver is an OAuth client.
     client: Option<String>,
 }
 
-impl KnownReceiver {
+impl ReceiverIdentity {
     /// Returns the owner name of the receiver's streams. It is empty without access control, when
     /// every caller owns every stream.
     pub(super) fn owner(&self, services: &Services) -> Result<Arc<str>, Failure> {
         Ok(match &self.client {
-            Some(client) => format!("{}{client}", Stream::OF_CLIENT).into(),
-            None => services.access.who(&self.caller)?.map(|known| known.name).unwrap_or_default(),
+            Some(client) => format!("{}{client}", Stream::CLIENT_OWNER_PREFIX).into(),
+            None => services
+                .access
+                .resolve_identity(&self.caller)?
+                .map(|identity| identity.name)
+                .unwrap_or_default(),
         })
     }
 }
@@ -64,13 +68,14 @@ impl Credentials {
         &self,
         transmitter: &Transmitter,
         tenant: &TenantId,
-        until: Instant,
-    ) -> Result<KnownReceiver, Failure> {
+        deadline: Instant,
+    ) -> Result<ReceiverIdentity, Failure> {
         let access = &transmitter.services.access;
         let caller = Arc::clone(&self.caller);
-        let client = client(transmitter, tenant, self, until).await;
-        let client = client.map_err(|why| access.refused(METHOD, &caller, Some(tenant), why))?;
-        Ok(client.unwrap_or(KnownReceiver { caller, client: None }))
+        let client = verify_access_token(transmitter, tenant, self, deadline).await;
+        let client = client
+            .map_err(|failure| access.audit_refusal(METHOD, &caller, Some(tenant), failure))?;
+        Ok(client.unwrap_or(ReceiverIdentity { caller, client: None }))
     }
 
     /// Admits the request. An owner needs no role to read its stream. Changes need a role, since
@@ -78,32 +83,39 @@ impl Credentials {
     pub(super) async fn admit(
         &self,
         services: &Services,
-        receiver: &KnownReceiver,
+        receiver: &ReceiverIdentity,
         tenant: &TenantId,
-        counting: Counting,
-        until: Instant,
+        counting: LimitPolicy,
+        deadline: Instant,
     ) -> Result<Permit, Failure> {
         let access = &services.access;
         let caller = &receiver.caller;
         let admit = |method| {
-            let right =
-                if self.manages { ClientRight::ManageStreams } else { ClientRight::ReadStreams };
-            let action = Action::method(method).for_clients_with(right).counted(counting);
-            let action = action.audited_as(self.manages.then_some("ChangeStream"));
-            services.admission.admit_after_catch_up(caller, Some(tenant), action, until)
+            let right = if self.changes_streams {
+                ClientRight::ManageStreams
+            } else {
+                ClientRight::ReadStreams
+            };
+            let action =
+                Action::method(method).with_client_right(right).with_limit_policy(counting);
+            let action = action.audited_as(self.changes_streams.then_some("ChangeStream"));
+            services.admission.admit_after_catch_up(caller, Some(tenant), action, deadline)
         };
-        let owns = || {
+        let owns_stream = || {
             let owner = receiver.owner(services)?;
-            let all = read_state(&services.node, |rows, _| stream::of_tenant(rows, tenant))?;
-            Ok::<_, Failure>(all.iter().any(|(_, kept)| kept.stream.owner == owner))
+            let streams =
+                read_state(&services.node, |rows, _| stream::list_for_tenant(rows, tenant))?;
+            Ok::<_, Failure>(streams.iter().any(|(_, stored)| stored.stream.owner == owner))
         };
-        caller.forget();
+        caller.invalidate_identity();
         let checked = access.check(METHOD, caller, Some(tenant));
-        if checked.is_err_and(|why| why.code == Code::PermissionDenied) && !self.manages && owns()?
+        if checked.is_err_and(|failure| failure.code == Code::PermissionDenied)
+            && !self.changes_streams
+            && owns_stream()?
         {
             // This node may lag: the identity must still exist, and own a stream then.
-            let permit = admit(OF_OWNER).await?;
-            if owns()? {
+            let permit = admit(OWNER_METHOD).await?;
+            if owns_stream()? {
                 return Ok(permit);
             }
         }
@@ -112,49 +124,54 @@ impl Credentials {
 }
 
 /// Authenticates an OAuth client by its access token. Returns `None` if there is no such token.
-async fn client(
+async fn verify_access_token(
     transmitter: &Transmitter,
     tenant: &TenantId,
     Credentials { caller, headers, .. }: &Credentials,
-    until: Instant,
-) -> Result<Option<KnownReceiver>, Failure> {
+    deadline: Instant,
+) -> Result<Option<ReceiverIdentity>, Failure> {
     let header = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let (scheme, token) = header.and_then(|text| text.split_once(' ')).unwrap_or_default();
     let is_signed = scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() == 3;
-    if !is_signed || !transmitter.services.access.is_on() {
+    if !is_signed || !transmitter.services.access.is_enabled() {
         return Ok(None);
     }
-    let unknown =
-        |words: &'static str| unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, words);
+    let unauthenticated =
+        |message: &'static str| unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message);
     let verified = transmitter.token_keys.verify(tenant.as_str(), token.trim());
-    let Verified::Signed { kind, claims } = verified else {
-        return Err(unknown("none of this tenant's access_token_keys has signed the access token"));
+    let Verification::Signed { kind, claims } = verified else {
+        return Err(unauthenticated(
+            "none of this tenant's access_token_keys has signed the access token",
+        ));
     };
     let claims = Claims(claims);
     let node = &transmitter.services.node;
-    let clock = cluster_time(node, until).await?;
-    let access = claims.for_check().map_err(|malformed| {
-        let words = format!("the access token can't be checked for revocations: {malformed}");
-        unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, words)
+    let clock = cluster_time(node, deadline).await?;
+    let access = claims.to_access_claims().map_err(|malformed| {
+        let message = format!("the access token can't be checked for revocations: {malformed}");
+        unexecuted(Code::Unauthenticated, reason::UNAUTHENTICATED, message)
     })?;
     let client = claims.id("client_id").ok().flatten();
-    let Some(client) = client.filter(|_| claims.are_of_access_token(kind.as_deref())) else {
-        return Err(unknown("this is not an access token with a client_id"));
+    let Some(client) = client.filter(|_| claims.is_access_token(kind.as_deref())) else {
+        return Err(unauthenticated("this is not an access token with a client_id"));
     };
     let is_current = claims.is_current_at(clock) && claims.was_issued_by(clock);
     if !is_current || !matches!(claims.seconds("exp"), Ok(Some(_))) {
-        return Err(unknown("the access token has expired, or is not valid yet"));
+        return Err(unauthenticated("the access token has expired, or is not valid yet"));
     }
-    let kept = read_state(node, |rows, _| issuer::of(rows, tenant))?;
-    let here = kept.map(|kept| [kept.issuer.url, kept.issuer.endpoints]).unwrap_or_default();
-    let is_here = |aud: &str| {
+    let stored = read_state(node, |rows, _| issuer::load(rows, tenant))?;
+    let accepted_urls =
+        stored.map(|stored| [stored.issuer.url, stored.issuer.endpoints]).unwrap_or_default();
+    let is_accepted = |aud: &str| {
         let aud = aud.trim_end_matches('/');
-        !aud.is_empty() && here.iter().any(|url| url.trim_end_matches('/') == aud)
+        !aud.is_empty() && accepted_urls.iter().any(|url| url.trim_end_matches('/') == aud)
     };
-    if !claims.audiences().any(is_here) {
-        return Err(unknown("the access token is for another server: its aud must be the issuer"));
+    if !claims.audiences().any(is_accepted) {
+        return Err(unauthenticated(
+            "the access token is for another server: its aud must be the issuer",
+        ));
     }
-    let question = v1::CheckAccessRequest {
+    let query = v1::CheckAccessRequest {
         tenant: tenant.to_string(),
         tokens: vec![access],
         consistency: None,
@@ -167,12 +184,13 @@ async fn client(
     });
     let name = format!("{tenant}/{client}").into();
     let rights = rights.copied().collect();
-    let caller = caller.at_endpoint(Some(AuthenticatedClient { name, rights }), false);
-    let answered = unary::ask(&transmitter.dispatcher, &caller, until, question).await?;
-    let verdict = answered.answers.into_iter().next().and_then(|access| access.verdict);
+    let caller = caller.for_oauth_endpoint(Some(AuthenticatedClient { name, rights }), false);
+    let response =
+        unary::execute_for_caller(&transmitter.dispatcher, &caller, deadline, query).await?;
+    let verdict = response.answers.into_iter().next().and_then(|access| access.verdict);
     if !matches!(verdict, Some(v1::access::Verdict::Active(_))) {
-        return Err(unknown("the access token was revoked"));
+        return Err(unauthenticated("the access token was revoked"));
     }
-    caller.remote.identify();
-    Ok(Some(KnownReceiver { caller, client: Some(client) }))
+    caller.remote.mark_identified();
+    Ok(Some(ReceiverIdentity { caller, client: Some(client) }))
 }

@@ -18,41 +18,41 @@ use tokio::time::Instant;
 
 /// The backoff before the first retry of a refused event. It quadruples with each retry. Other
 /// events are sent meanwhile.
-const PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum backoff for a refused event.
-const PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
 /// Maximum backoff if the receiver was not available for this event.
-const UNAVAILABLE_PAUSE_MAX: Duration = Duration::from_secs(60);
+const UNAVAILABLE_BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A delivery problem that lasts longer is reported in the cluster's health.
-const REPORTED_AFTER: Duration = Duration::from_secs(10);
+const PROBLEM_REPORT_DELAY: Duration = Duration::from_secs(10);
 /// Receivers whose problems a node reports to the others.
-const REPORTED_MAX: usize = 32;
+const REPORTED_RECEIVERS_MAX: usize = 32;
 /// Longest reason that is kept, in bytes.
 const REASON_BYTES_MAX: usize = 256;
 /// Identifies one version of a stream. A change gives the stream a new key, so all its refused
 /// events are retried immediately.
-pub(crate) type Name = (TenantId, StreamId, u64);
+pub(crate) type StreamKey = (TenantId, StreamId, u64);
 
 /// The events that each receiver did not accept, and when they are sent again.
 #[derive(Default)]
-pub(crate) struct Retries(Mutex<HashMap<Name, RefusedEvents>>);
+pub(crate) struct Retries(Mutex<HashMap<StreamKey, RefusedEvents>>);
 
 /// The retry state of one receiver.
 #[derive(Default)]
 pub(crate) struct RefusedEvents {
     events: HashMap<EventPosition, PostponedEvent>,
     /// Whether all events wait, because the receiver is unreachable or accepts none.
-    pub(crate) all_wait: bool,
+    pub(crate) is_blocked: bool,
     /// Whether the receiver polls, so that its acknowledgements may reach other nodes.
     pub(crate) is_polled: bool,
     /// The last failure, and when the first one was.
-    last: Option<(DeliveryProblem, Instant)>,
+    last_failure: Option<(DeliveryProblem, Instant)>,
 }
 
 /// An event that is sent again later.
 struct PostponedEvent {
-    times: u32,
-    again: Instant,
+    attempts: u32,
+    retry_at: Instant,
     /// `true` if the receiver refused the event, `false` if the receiver was unavailable.
     is_refused: bool,
 }
@@ -86,13 +86,13 @@ impl RefusedEvents {
     }
 
     /// Returns whether an event's backoff is still running.
-    pub(crate) fn waits(&self, position: EventPosition) -> bool {
-        self.events.get(&position).is_some_and(|event| event.again > Instant::now())
+    pub(crate) fn is_backing_off(&self, position: EventPosition) -> bool {
+        self.events.get(&position).is_some_and(|event| event.retry_at > Instant::now())
     }
 
     /// Returns the time of the earliest retry.
-    pub(crate) fn next(&self) -> Option<Instant> {
-        self.events.values().map(|event| event.again).min()
+    pub(crate) fn next_retry(&self) -> Option<Instant> {
+        self.events.values().map(|event| event.retry_at).min()
     }
 
     /// Forgets an event: it was accepted, or is not sent again. Returns whether it was refused.
@@ -105,50 +105,54 @@ impl RefusedEvents {
     }
 
     /// Makes all events due immediately, after the receiver has recovered.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn retry_all_now(&mut self) {
         self.events.retain(|_, event| event.is_refused);
-        self.events.values_mut().for_each(|event| event.again = Instant::now());
+        self.events.values_mut().for_each(|event| event.retry_at = Instant::now());
     }
 
     /// Schedules a retry with exponential backoff.
     pub(crate) fn postpone(&mut self, position: EventPosition, is_refused: bool) {
-        let max = if is_refused { PAUSE_MAX } else { UNAVAILABLE_PAUSE_MAX };
-        let new = PostponedEvent { times: 0, again: Instant::now(), is_refused };
+        let max = if is_refused { BACKOFF_MAX } else { UNAVAILABLE_BACKOFF_MAX };
+        let new = PostponedEvent { attempts: 0, retry_at: Instant::now(), is_refused };
         let event = self.events.entry(position).or_insert(new);
-        let pause = PAUSE.saturating_mul(4_u32.saturating_pow(event.times)).min(max);
-        event.times += 1;
-        event.again = Instant::now() + pause;
+        let backoff = INITIAL_BACKOFF.saturating_mul(4_u32.saturating_pow(event.attempts)).min(max);
+        event.attempts += 1;
+        event.retry_at = Instant::now() + backoff;
         event.is_refused = is_refused;
     }
 
     /// Records the last failure.
-    pub(crate) fn fail(&mut self, jti: String, event: &str, words: &str, now: UnixMs) {
-        let since = self.last.take().map_or_else(Instant::now, |(_, since)| since);
-        let reason = words[..words.floor_char_boundary(REASON_BYTES_MAX)].trim().to_owned();
+    pub(crate) fn record_failure(&mut self, jti: String, event: &str, message: &str, now: UnixMs) {
+        let since = self.last_failure.take().map_or_else(Instant::now, |(_, since)| since);
+        let reason = message[..message.floor_char_boundary(REASON_BYTES_MAX)].trim().to_owned();
         let event = event.to_owned();
         let last = DeliveryProblem { jti, event, reason, at_unix_ms: now.0, ..Default::default() };
-        self.last = Some((last, since));
+        self.last_failure = Some((last, since));
     }
 
     /// Returns the receiver's current problem and its start time.
     fn problem(&self) -> Option<(DeliveryProblem, Instant)> {
-        let (last, since) = self.last.clone()?;
+        let (last, since) = self.last_failure.clone()?;
         let refused = u32::try_from(self.events.len()).unwrap_or(u32::MAX);
-        Some((DeliveryProblem { refused, all_wait: self.all_wait, ..last }, since))
+        Some((DeliveryProblem { refused, all_wait: self.is_blocked, ..last }, since))
     }
 
-    fn is_over(&self) -> bool {
-        self.events.is_empty() && !self.all_wait
+    fn is_resolved(&self) -> bool {
+        self.events.is_empty() && !self.is_blocked
     }
 }
 
 impl Retries {
     /// Runs `work` on a receiver's retry state.
-    pub(crate) fn of<T>(&self, name: &Name, work: impl FnOnce(&mut RefusedEvents) -> T) -> T {
+    pub(crate) fn with_receiver<T>(
+        &self,
+        name: &StreamKey,
+        work: impl FnOnce(&mut RefusedEvents) -> T,
+    ) -> T {
         let mut all = self.0.lock();
         let mut refused = all.remove(name).unwrap_or_default();
         let result = work(&mut refused);
-        if !refused.is_over() {
+        if !refused.is_resolved() {
             all.insert(name.clone(), refused);
         }
         result
@@ -156,20 +160,21 @@ impl Retries {
 
     /// Forgets receivers that this node no longer calls, and events that polling receivers have
     /// acknowledged at other nodes.
-    pub(crate) fn tidy(&self, called: &[Name], node: &Node) {
-        let polled: Vec<Name> = {
+    pub(crate) fn prune(&self, push_streams: &[StreamKey], node: &Node) {
+        let polled: Vec<StreamKey> = {
             let mut all = self.0.lock();
-            all.retain(|name, refused| refused.is_polled || called.contains(name));
+            all.retain(|name, refused| refused.is_polled || push_streams.contains(name));
             let polled = all.iter().filter(|(_, refused)| refused.is_polled);
             polled.map(|(name, _)| name.clone()).collect()
         };
         for name in polled {
             let (tenant, id, version) = &name;
-            let Ok(kept) = node.view(|rows, _| stream::of(rows, tenant, id)) else { continue };
-            let kept = kept.filter(|(kept, _)| kept.version == *version);
-            let is_open =
-                |position| kept.as_ref().is_some_and(|(_, accepted)| !accepted.has(position));
-            self.of(&name, |refused| refused.retain(is_open));
+            let Ok(stored) = node.view(|rows, _| stream::load(rows, tenant, id)) else { continue };
+            let stored = stored.filter(|(stored, _)| stored.version == *version);
+            let is_pending = |position| {
+                stored.as_ref().is_some_and(|(_, accepted)| !accepted.contains(position))
+            };
+            self.with_receiver(&name, |refused| refused.retain(is_pending));
         }
     }
 
@@ -182,7 +187,7 @@ impl Retries {
             let stream = stream.to_string();
             Some(ReceiverProblem { tenant, stream, problem: Some(problem) })
         });
-        Report { receivers: receivers.take(REPORTED_MAX).collect() }
+        Report { receivers: receivers.take(REPORTED_RECEIVERS_MAX).collect() }
     }
 
     /// Returns a health problem if delivery to a receiver keeps failing.
@@ -190,12 +195,12 @@ impl Retries {
         let all = self.0.lock();
         let lasting = all.iter().filter_map(|(name, refused)| {
             let (problem, since) = refused.problem()?;
-            (since.elapsed() > REPORTED_AFTER).then_some((name, problem))
+            (since.elapsed() > PROBLEM_REPORT_DELAY).then_some((name, problem))
         });
         let mut lasting: Vec<_> = lasting.collect();
         lasting.sort_unstable_by_key(|(name, _)| *name);
         let ((tenant, stream, _), problem) = lasting.first()?;
-        let what = match (problem.all_wait, problem.refused) {
+        let summary = match (problem.all_wait, problem.refused) {
             (true, _) => "gets no events".to_owned(),
             (false, 1) => "refuses an event".to_owned(),
             (false, count) => format!("refuses {count} events"),
@@ -204,17 +209,17 @@ impl Retries {
             1 => String::new(),
             count => format!(", and {} others have problems, too", count - 1),
         };
-        let what = format!("the receiver {stream} of the tenant {tenant} {what}{others}");
+        let summary = format!("the receiver {stream} of the tenant {tenant} {summary}{others}");
         let advice = format!(
             "see why with `jeton stream list --tenant {tenant}`, correct it there, then run \
              `jeton stream retry {stream} --tenant {tenant}`"
         );
-        Some(Trouble::new(TroubleKind::ReceiverFails, what, &advice))
+        Some(Trouble::new(TroubleKind::ReceiverFails, summary, &advice))
     }
 }
 
 /// Returns the problem of a stream's receiver, as the members of the cluster report it.
-pub(crate) fn problem_of(
+pub(crate) fn delivery_problem(
     status: &Status,
     tenant: &TenantId,
     stream: &StreamId,
@@ -223,9 +228,11 @@ pub(crate) fn problem_of(
         // An older release sends none.
         Report::decode(member.health.report.clone()).ok()
     });
-    let here = |it: &ReceiverProblem| it.tenant == tenant.as_str() && it.stream == stream.as_str();
-    let all = reports.flat_map(|report| report.receivers).filter(here);
-    all.filter_map(|it| it.problem).max_by_key(|problem| problem.at_unix_ms)
+    let is_this_stream = |entry: &ReceiverProblem| {
+        entry.tenant == tenant.as_str() && entry.stream == stream.as_str()
+    };
+    let all = reports.flat_map(|report| report.receivers).filter(is_this_stream);
+    all.filter_map(|entry| entry.problem).max_by_key(|problem| problem.at_unix_ms)
 }
 
 #[cfg(test)]
@@ -235,47 +242,48 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_refused_event_waits_longer_and_longer() {
-        let position = EventPosition::all_of(Position(7));
-        for (is_refused, pauses_s) in
+    async fn retry_backoff_grows_exponentially() {
+        let position = EventPosition::last_in_command(Position(7));
+        for (is_refused, backoffs_s) in
             [(true, [1, 4, 16, 64, 256, 1_024, 3_600]), (false, [1, 4, 16, 60, 60, 60, 60])]
         {
             let mut refused = RefusedEvents::default();
-            for pause_s in pauses_s {
+            for backoff_s in backoffs_s {
                 refused.postpone(position, is_refused);
-                tokio::time::advance(Duration::from_secs(pause_s) - Duration::from_millis(1)).await;
-                assert!(refused.waits(position), "{pause_s}");
+                tokio::time::advance(Duration::from_secs(backoff_s) - Duration::from_millis(1))
+                    .await;
+                assert!(refused.is_backing_off(position), "{backoff_s}");
                 tokio::time::advance(Duration::from_millis(1)).await;
-                assert!(!refused.waits(position), "{pause_s}");
+                assert!(!refused.is_backing_off(position), "{backoff_s}");
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_receiver_with_a_lasting_problem_is_one_of_the_cluster() {
+    async fn persistent_delivery_problem_is_reported() {
         let retries = Retries::default();
-        let position = EventPosition::all_of(Position(7));
+        let position = EventPosition::last_in_command(Position(7));
         let name = |stream| {
             let tenant = TenantId::new("acme").expect("a name");
             (tenant, StreamId::new(stream).expect("a name"), 1)
         };
         for stream in ["siem", "mail"] {
-            retries.of(&name(stream), |refused| {
-                refused.last = Some((DeliveryProblem::default(), Instant::now()));
+            retries.with_receiver(&name(stream), |refused| {
+                refused.last_failure = Some((DeliveryProblem::default(), Instant::now()));
                 refused.postpone(position, true);
             });
         }
         assert_eq!(retries.trouble(), None);
-        tokio::time::advance(REPORTED_AFTER + Duration::from_millis(1)).await;
+        tokio::time::advance(PROBLEM_REPORT_DELAY + Duration::from_millis(1)).await;
         let trouble = retries.trouble().expect("a trouble");
         assert_eq!(
-            trouble.what,
+            trouble.description,
             "the receiver mail of the tenant acme refuses an event, and 1 others have problems, \
              too"
         );
         assert_eq!(retries.report().receivers.len(), 2);
         for stream in ["siem", "mail"] {
-            assert!(retries.of(&name(stream), |refused| refused.forget(position)));
+            assert!(retries.with_receiver(&name(stream), |refused| refused.forget(position)));
         }
         assert_eq!((retries.trouble(), retries.report()), (None, Report::default()));
     }

@@ -31,58 +31,62 @@ use tokio::time::Instant;
 use crate::jwt::sign;
 
 /// Minimum interval between two builds of a list.
-const MADE_EVERY: Duration = Duration::from_millis(100);
+const REBUILD_INTERVAL: Duration = Duration::from_millis(100);
 /// Tokens checked per scan. A scan blocks the applying of commands.
-const TOKENS_A_LOOK: usize = 64;
+const TOKENS_PER_SCAN: usize = 64;
 /// Maximum cached lists. The least recently requested list is evicted first.
 const LISTS_MAX: usize = 256;
 /// A list is evicted after this many TTLs without a request.
-const FORGOTTEN_AFTER: u32 = 10;
+const EVICT_AFTER_TTLS: u32 = 10;
 /// A signed list expires after this many TTLs.
-const LIVES: u64 = 5;
+const LIFETIME_TTLS: u64 = 5;
 
 /// This node's cache of status lists.
 pub(crate) struct StatusLists {
     /// Each list with the time of its last request.
     lists: Mutex<HashMap<(TenantId, u64), (Slot, Instant)>>,
     /// Lists whose tokens are all unknown are built one at a time, and are not cached.
-    lost: Semaphore,
+    lost_list_permit: Semaphore,
     /// How long a client may keep a list, in seconds.
     ttl_s: u64,
 }
 
-type Slot = Arc<tokio::sync::Mutex<Option<Ready>>>;
+type Slot = Arc<tokio::sync::Mutex<Option<CachedList>>>;
 
 /// The last version of a list.
-struct Ready {
-    made: Instant,
+struct CachedList {
+    built_at: Instant,
     list: StatusList,
-    signed: Signed,
+    signed: SignedList,
 }
 
 /// A signed list with the inputs that it was built from.
 #[derive(Clone)]
-struct Signed {
+struct SignedList {
     token: Bytes,
     gzipped: Bytes,
     /// The `iat` claim.
-    at: UnixMs,
+    issued_at: UnixMs,
     changes: u64,
     issuer: Issuer,
 }
 
 /// A list and its caching time.
-pub(crate) struct Served {
+pub(crate) struct StatusListResponse {
     pub(crate) token: Bytes,
     /// The token, compressed for transport (§8.1).
     pub(crate) gzipped: Bytes,
     /// How long HTTP caches may keep the list.
-    pub(crate) keep_s: u64,
+    pub(crate) max_age_s: u64,
 }
 
 impl StatusLists {
     pub(crate) fn new(ttl: Duration) -> Self {
-        Self { lists: Mutex::default(), lost: Semaphore::new(1), ttl_s: ttl.as_secs().max(1) }
+        Self {
+            lists: Mutex::default(),
+            lost_list_permit: Semaphore::new(1),
+            ttl_s: ttl.as_secs().max(1),
+        }
     }
 
     /// Returns a list that is at most [`REBUILD_INTERVAL`] old, or `None` if it doesn't exist.
@@ -91,16 +95,16 @@ impl StatusLists {
         services: &Arc<Services>,
         tenant: &TenantId,
         number: u64,
-        until: Instant,
-    ) -> Result<Option<Served>, Failure> {
+        deadline: Instant,
+    ) -> Result<Option<StatusListResponse>, Failure> {
         // Lists that don't exist must take no memory.
-        let places = read_state(&services.node, |rows, _| tracked::places(rows, tenant))?;
-        if !places.has_list(number) {
+        let indexes = read_state(&services.node, |rows, _| tracked::load_slots(rows, tenant))?;
+        if !indexes.has_list(number) {
             return Ok(None);
         }
-        let mut one = None;
-        let slot = if places.has_lost(number) {
-            one = self.lost.acquire().await.ok();
+        let mut permit = None;
+        let slot = if indexes.has_lost(number) {
+            permit = self.lost_list_permit.acquire().await.ok();
             Slot::default()
         } else {
             self.slot(tenant, number)
@@ -110,100 +114,107 @@ impl StatusLists {
         let tenant = tenant.clone();
         // Build in a separate task that survives cancellation: other callers may wait for the same
         // list, and its checks are reused.
-        let making = tokio::spawn(async move {
+        let build = tokio::spawn(async move {
             // Callers that arrive meanwhile wait here, and get the same list.
-            let mut ready = slot.lock().await;
-            let is_new = |ready: &&Ready| ready.made.elapsed() < MADE_EVERY;
-            if let Some(ready) = ready.as_ref().filter(is_new) {
-                return Ok(Some(ready.signed.clone()));
+            let mut cached = slot.lock().await;
+            let is_fresh = |cached: &&CachedList| cached.built_at.elapsed() < REBUILD_INTERVAL;
+            if let Some(cached) = cached.as_ref().filter(is_fresh) {
+                return Ok(Some(cached.signed.clone()));
             }
-            let made = Instant::now();
-            let now = catch_up(&services.node, until).await?;
-            let before = ready.take().map(|ready| (ready.list, ready.signed));
+            let built_at = Instant::now();
+            let now = catch_up(&services.node, deadline).await?;
+            let before = cached.take().map(|cached| (cached.list, cached.signed));
             let node = services.node.clone();
-            let own = tenant.clone();
-            let making = move || make(&node, &own, number, before, now, ttl_s);
-            let Some((list, signed)) = services.threads.run(&tenant, making).await?? else {
+            let task_tenant = tenant.clone();
+            let build = move || build_list(&node, &task_tenant, number, before, now, ttl_s);
+            let Some((list, signed)) = services.threads.run(&tenant, build).await?? else {
                 return Ok(None);
             };
-            *ready = Some(Ready { made, list, signed: signed.clone() });
+            *cached = Some(CachedList { built_at, list, signed: signed.clone() });
             Ok::<_, Failure>(Some(signed))
         });
-        let signed = making.await.map_err(|error| not_created(&error))??;
-        drop(one);
-        let keep_s = cached_s(ttl_s);
-        Ok(signed.map(|Signed { token, gzipped, .. }| Served { token, gzipped, keep_s }))
+        let signed = build.await.map_err(|error| not_created(&error))??;
+        drop(permit);
+        let max_age_s = cache_ttl_s(ttl_s);
+        Ok(signed.map(|SignedList { token, gzipped, .. }| StatusListResponse {
+            token,
+            gzipped,
+            max_age_s,
+        }))
     }
 
     fn slot(&self, tenant: &TenantId, number: u64) -> Slot {
         let mut lists = self.lists.lock();
         let now = Instant::now();
         let key = (tenant.clone(), number);
-        let kept = Duration::from_secs(self.ttl_s) * FORGOTTEN_AFTER;
-        lists.retain(|_, (slot, asked)| Arc::strong_count(slot) > 1 || *asked + kept > now);
+        let retention = Duration::from_secs(self.ttl_s) * EVICT_AFTER_TTLS;
+        lists.retain(|_, (slot, requested_at)| {
+            Arc::strong_count(slot) > 1 || *requested_at + retention > now
+        });
         if lists.len() >= LISTS_MAX && !lists.contains_key(&key) {
             let idle = lists.iter().filter(|(_, (slot, _))| Arc::strong_count(slot) == 1);
-            let oldest = idle.min_by_key(|(_, (_, asked))| *asked).map(|(key, _)| key.clone());
+            let oldest =
+                idle.min_by_key(|(_, (_, requested_at))| *requested_at).map(|(key, _)| key.clone());
             oldest.map(|key| lists.remove(&key));
         }
-        let (slot, asked) = lists.entry(key).or_insert_with(|| (Slot::default(), now));
-        *asked = now;
+        let (slot, requested_at) = lists.entry(key).or_insert_with(|| (Slot::default(), now));
+        *requested_at = now;
         Arc::clone(slot)
     }
 }
 
 /// Returns the share of a list's TTL that HTTP caches may use. The remainder is for their clients.
-fn cached_s(ttl_s: u64) -> u64 {
+fn cache_ttl_s(ttl_s: u64) -> u64 {
     ttl_s / 3
 }
 
-fn make(
+fn build_list(
     node: &Node,
     tenant: &TenantId,
     number: u64,
-    before: Option<(StatusList, Signed)>,
+    before: Option<(StatusList, SignedList)>,
     now: UnixMs,
     ttl_s: u64,
-) -> Result<Option<(StatusList, Signed)>, Failure> {
-    let (kept, places) = read_state(node, |rows, _| {
-        Ok((issuer::of(rows, tenant)?, tracked::places(rows, tenant)?))
+) -> Result<Option<(StatusList, SignedList)>, Failure> {
+    let (stored, indexes) = read_state(node, |rows, _| {
+        Ok((issuer::load(rows, tenant)?, tracked::load_slots(rows, tenant)?))
     })?;
-    let Some(kept) = kept else { return Ok(None) };
+    let Some(stored) = stored else { return Ok(None) };
     let (list, signed) = before.unzip();
     let mut list = list.unwrap_or_else(|| StatusList::new(number));
-    while !read_state(node, |rows, meta| list.part(rows, meta, tenant, TOKENS_A_LOOK))? {}
+    while !read_state(node, |rows, meta| list.update_step(rows, meta, tenant, TOKENS_PER_SCAN))? {}
     // An unchanged list is signed anew only after half of its TTL. So clients that have it need not
     // fetch it again.
-    let is_same = |signed: &Signed| {
-        let of = (signed.changes, &signed.issuer);
-        of == (list.changes(), &kept.issuer) && now.since(signed.at).0 < ttl_s * 500
+    let is_same = |signed: &SignedList| {
+        let inputs = (signed.changes, &signed.issuer);
+        inputs == (list.changes(), &stored.issuer) && now.since(signed.issued_at).0 < ttl_s * 500
     };
     if let Some(signed) = signed.filter(is_same) {
         return Ok(Some((list, signed)));
     }
     let seconds = now.0 / 1_000;
     let claims = json!({
-        "sub": places.uri(tenant, number, &kept.issuer.endpoints),
+        "sub": indexes.uri(tenant, number, &stored.issuer.endpoints),
         "iat": seconds,
-        "exp": seconds + LIVES * ttl_s,
-        "ttl": ttl_s - cached_s(ttl_s),
-        "status_list": { "bits": 1, "lst": packed(list.bits()) },
+        "exp": seconds + LIFETIME_TTLS * ttl_s,
+        "ttl": ttl_s - cache_ttl_s(ttl_s),
+        "status_list": { "bits": 1, "lst": encode_bits(list.bits()) },
     });
-    let token = sign::sign(&kept.issuer, now, "statuslist+jwt", &claims);
+    let token = sign::sign(&stored.issuer, now, "statuslist+jwt", &claims);
     let token: Bytes = token.map_err(|error| not_created(&error))?.into();
     let mut gzipped = GzEncoder::new(Vec::new(), Compression::fast());
     // Writing to memory can't fail.
     let _ = gzipped.write_all(&token);
     let gzipped = gzipped.finish().unwrap_or_default().into();
     let changes = list.changes();
-    let issuer = kept.issuer;
-    Ok(Some((list, Signed { token, gzipped, at: now, changes, issuer })))
+    let issuer = stored.issuer;
+    Ok(Some((list, SignedList { token, gzipped, issued_at: now, changes, issuer })))
 }
 
 /// Compresses and encodes the bits for the `lst` claim (§4.1).
-fn packed(bits: &[u8]) -> String {
-    let mut packed = ZlibEncoder::new(Vec::new(), Compression::best());
+fn encode_bits(bits: &[u8]) -> String {
+    let mut encoder = ZlibEncoder::new(Vec::new(), Compression::best());
     // Writing to memory can't fail.
-    let _ = packed.write_all(bits);
-    URL_SAFE_NO_PAD.encode(packed.finish().unwrap_or_default())
+    let _ = encoder.write_all(bits);
+    URL_SAFE_NO_PAD.encode(encoder.finish().unwrap_or_default())
 }

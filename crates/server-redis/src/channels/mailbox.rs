@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 /// Maximum bytes of unread messages per subscriber.
 const SUBSCRIBER_BYTES_MAX: usize = 16 << 20;
 /// An empty mailbox keeps capacity for this many messages.
-const USUAL_MESSAGES: usize = 16;
+const RETAINED_CAPACITY: usize = 16;
 
 /// Counts the bytes of waiting messages.
 #[derive(Default)]
@@ -53,13 +53,14 @@ impl QueuedMessage {
         mut content: ChannelMessage,
         number: u64,
         is_event: bool,
-        node: &Backlog,
+        node_backlog: &Backlog,
     ) -> Self {
         // Copy the slices, which on the leader would pin the whole request buffer.
         for part in [&mut content.channel, &mut content.text] {
             *part = Bytes::copy_from_slice(part);
         }
-        let share = node.add(size_of::<Self>() + content.channel.len() + content.text.len());
+        let share =
+            node_backlog.add(size_of::<Self>() + content.channel.len() + content.text.len());
         Self { content, number, is_event, share }
     }
 
@@ -80,63 +81,64 @@ pub(crate) struct Mailbox {
     pub(crate) tenant: TenantId,
     pub(super) number: u64,
     /// The queued messages, or the reason why the connection must be closed.
-    waiting: Mutex<Result<VecDeque<Delivery>, &'static str>>,
+    queue: Mutex<Result<VecDeque<Delivery>, &'static str>>,
     backlog: Backlog,
-    has_changed: Notify,
+    changed: Notify,
 }
 
 impl Mailbox {
     pub(super) fn new(tenant: TenantId, number: u64) -> Self {
         let backlog = Backlog::default();
-        let has_changed = Notify::new();
-        Self { tenant, number, waiting: Mutex::new(Ok(VecDeque::new())), backlog, has_changed }
+        let changed = Notify::new();
+        Self { tenant, number, queue: Mutex::new(Ok(VecDeque::new())), backlog, changed }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        if self.waiting.lock().is_ok() { self.backlog.bytes() } else { 0 }
+        if self.queue.lock().is_ok() { self.backlog.bytes() } else { 0 }
     }
 
     pub(super) fn push(
         &self,
         message: &Arc<QueuedMessage>,
         pattern: Option<&Bytes>,
-        node: &Backlog,
+        node_backlog: &Backlog,
     ) {
         if self.backlog.bytes() > SUBSCRIBER_BYTES_MAX {
             self.close("it reads too slowly (SUBSCRIBER_BYTES_MAX)");
         }
-        if let Ok(waiting) = &mut *self.waiting.lock() {
-            let _shares = [self.backlog.add(message.bytes()), node.add(size_of::<Delivery>())];
+        if let Ok(queue) = &mut *self.queue.lock() {
+            let _shares =
+                [self.backlog.add(message.bytes()), node_backlog.add(size_of::<Delivery>())];
             let message = Arc::clone(message);
             let pattern = pattern.cloned();
-            waiting.push_back(Delivery { message, pattern, _shares });
-            self.has_changed.notify_one();
+            queue.push_back(Delivery { message, pattern, _shares });
+            self.changed.notify_one();
         }
     }
 
-    pub(super) fn close(&self, why: &'static str) {
-        *self.waiting.lock() = Err(why);
-        self.has_changed.notify_one();
+    pub(super) fn close(&self, reason: &'static str) {
+        *self.queue.lock() = Err(reason);
+        self.changed.notify_one();
     }
 
     /// Returns the number of waiting messages, or why the connection must be closed.
     pub(crate) fn count(&self) -> Result<usize, &'static str> {
-        self.waiting.lock().as_ref().map(VecDeque::len).map_err(|why| *why)
+        self.queue.lock().as_ref().map(VecDeque::len).map_err(|reason| *reason)
     }
 
     pub(crate) fn pop(&self) -> Option<Delivery> {
-        let mut waiting = self.waiting.lock();
-        let waiting = waiting.as_mut().ok()?;
-        if waiting.len() == 1 {
-            waiting.shrink_to(USUAL_MESSAGES);
+        let mut queue = self.queue.lock();
+        let queue = queue.as_mut().ok()?;
+        if queue.len() == 1 {
+            queue.shrink_to(RETAINED_CAPACITY);
         }
-        waiting.pop_front()
+        queue.pop_front()
     }
 
     /// Waits until the mailbox has messages or is closed.
-    pub(crate) async fn news(&self) {
+    pub(crate) async fn wait_for_messages(&self) {
         while self.count() == Ok(0) {
-            self.has_changed.notified().await;
+            self.changed.notified().await;
         }
     }
 
@@ -144,8 +146,8 @@ impl Mailbox {
     pub(crate) async fn closed(&self) -> &'static str {
         loop {
             match self.count() {
-                Ok(_) => self.has_changed.notified().await,
-                Err(why) => return why,
+                Ok(_) => self.changed.notified().await,
+                Err(reason) => return reason,
             }
         }
     }

@@ -30,7 +30,7 @@ pub(crate) enum TopicKind {
 impl TopicKind {
     pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
 
-    pub(crate) fn of(message: &ChannelMessage) -> Self {
+    pub(crate) fn from_message(message: &ChannelMessage) -> Self {
         if message.is_sharded { Self::Shard } else { Self::Channel }
     }
 
@@ -49,7 +49,8 @@ pub(crate) struct Subscriptions([BTreeMap<Bytes, Listeners>; 3]);
 
 /// Matches a glob pattern, with a fast path for the common `prefix*`.
 fn matches(pattern: &[u8], channel: &[u8], budget: &Budget) -> bool {
-    let is_plain = |(own, other): &(&u8, &u8)| own == other && !b"*?[\\".contains(own);
+    let is_plain =
+        |(expected, actual): &(&u8, &u8)| expected == actual && !b"*?[\\".contains(expected);
     let common = pattern.iter().zip(channel).take_while(is_plain).count();
     budget.spend(Work::read(2 * common));
     pattern[common..] == *b"*" || pattern::matches(&pattern[common..], &channel[common..], budget)
@@ -67,11 +68,11 @@ impl Subscriptions {
     pub(super) fn check(&self, kind: TopicKind, name: &[u8]) -> Result<(), RedisError> {
         let is_full = self.names(kind).len() >= PATTERNS_MAX && self.count(kind, name) == 0;
         if kind == TopicKind::Pattern && (is_full || name.len() > PATTERN_BYTES_MAX) {
-            let words = format!(
+            let message = format!(
                 "ERR a tenant has at most {PATTERNS_MAX} different patterns on a node, each of at \
                  most {PATTERN_BYTES_MAX} bytes: use SUBSCRIBE"
             );
-            return Err(RedisError::over_limit("PATTERNS_MAX", &words));
+            return Err(RedisError::over_limit("PATTERNS_MAX", &message));
         }
         Ok(())
     }
@@ -99,7 +100,7 @@ impl Subscriptions {
         let budget = Budget::new(COUNTING_WORK);
         let patterns = self.patterns(message).take_while(|_| !budget.is_spent());
         let matching = patterns.filter(|(pattern, _)| matches(pattern, &message.channel, &budget));
-        self.count(TopicKind::of(message), &message.channel)
+        self.count(TopicKind::from_message(message), &message.channel)
             + matching.map(|(_, listeners)| listeners.len()).sum::<usize>()
     }
 
@@ -112,22 +113,26 @@ impl Subscriptions {
             earlier.for_each(|(mailbox, _)| mailbox.push(message, pattern, node));
             work += Work::built(listeners.len());
         };
-        if let Some(listeners) = self.0[TopicKind::of(content) as usize].get(&content.channel) {
+        if let Some(listeners) =
+            self.0[TopicKind::from_message(content) as usize].get(&content.channel)
+        {
             send(listeners, None);
         }
-        let mut left = self.names(TopicKind::Pattern).len() as u64;
+        let mut remaining = self.names(TopicKind::Pattern).len() as u64;
         let mut spent = Work::NONE;
         for (pattern, listeners) in self.patterns(content) {
             // Each pattern gets its part, so a costly one can't take the others' budget.
-            let budget = Budget::new(Work((Work::STEP - spent).0 / left).max(PATTERN_WORK));
+            let budget = Budget::new(Work((Work::STEP - spent).0 / remaining).max(PATTERN_WORK));
             // Events are always on here, and a subscriber of `*` would not expect them.
             let is_wanted = !message.is_event || pattern.starts_with(b"__key");
             if is_wanted && matches(pattern, &content.channel, &budget) {
                 send(listeners, Some(pattern));
             } else if budget.is_spent() {
-                listeners.values().for_each(|it| it.0.close("its pattern takes too much work"));
+                listeners
+                    .values()
+                    .for_each(|listener| listener.0.close("its pattern takes too much work"));
             }
-            left -= 1;
+            remaining -= 1;
             spent += budget.spent();
         }
         work + spent

@@ -4,25 +4,25 @@ use bytes::Bytes;
 use jeton_core::command::{RedisError, RedisKeyGuard};
 use jeton_core::ids::TenantId;
 use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::{Counting, Permit};
+use jeton_server_base::admission::{LimitPolicy, Permit};
 use jeton_wire::resp::Request;
 use tokio::time::Instant;
 
 use super::{CommandResult, Session};
 use crate::command_table::{self, lower};
 use crate::lua::{Script, sha1};
-use crate::pinned_memory::{bytes_of, copies};
-use crate::proposal::{GuardedResult, check_in_time};
+use crate::pinned_memory::{argument_bytes, copy_arguments};
+use crate::proposal::{GuardedResult, check_not_stalled};
 use crate::scripts::{Item, Job, shebang};
 
 /// The commands that run a script.
 pub(super) const EVAL: [&str; 4] = ["eval", "evalsha", "eval_ro", "evalsha_ro"];
 /// Maximum pipelined scripts in one log entry.
-const TOGETHER_MAX: usize = 64;
+const BATCH_SCRIPTS_MAX: usize = 64;
 
 /// Whether a request runs a script.
 pub(super) fn is_script(request: &Request) -> bool {
-    matches!(request, Request::Words(words) if is_eval(words))
+    matches!(request, Request::Command(words) if is_eval(words))
 }
 
 fn is_eval(words: &[Bytes]) -> bool {
@@ -30,22 +30,22 @@ fn is_eval(words: &[Bytes]) -> bool {
 }
 
 /// Returns the digest argument of `EVALSHA`, or `None` for `EVAL`.
-fn digest_in(name: &str, args: &[Bytes]) -> Option<String> {
+fn digest_argument(name: &str, args: &[Bytes]) -> Option<String> {
     args.first().filter(|_| name.starts_with("evalsha")).map(|digest| lower(digest))
 }
 
 impl Session {
     /// Returns whether another script may join this batch. Batching only pays off when each entry
     /// takes a long round trip.
-    pub(super) fn may_run_together(&self, commands: &[Vec<Bytes>]) -> bool {
-        let is_plain = self.queue.is_none() && self.watched.absent(self.db).is_empty();
+    pub(super) fn can_extend_batch(&self, commands: &[Vec<Bytes>]) -> bool {
+        let is_plain = self.queue.is_none() && self.watched.absent_key_guards(self.db).is_empty();
         let is_far = self.server.services.get().is_some_and(|services| services.node.is_far());
-        is_far && is_plain && is_eval(&commands[0]) && commands.len() < TOGETHER_MAX
+        is_far && is_plain && is_eval(&commands[0]) && commands.len() < BATCH_SCRIPTS_MAX
     }
 
     /// Runs the first scripts of a pipeline as one entry, and returns their replies. Returns `None`
     /// if the first script must run alone, which also reports its error.
-    pub(super) async fn scripts_together(
+    pub(super) async fn run_script_batch(
         &mut self,
         commands: &[Vec<Bytes>],
     ) -> Option<Vec<RedisAnswer>> {
@@ -55,76 +55,81 @@ impl Session {
             0 => commands,
             admitted => commands.get(..admitted)?,
         };
-        check_in_time(&self.server.services().ok()?.node, self.received).ok()?;
-        let begun = Instant::now();
+        check_not_stalled(&self.server.services().ok()?.node, self.received).ok()?;
+        let started = Instant::now();
         let tenant = self.authorize().await.ok()?;
         let mut memory = self.server.pinned.claim(Some(&tenant));
         let mut jobs = Vec::new();
-        for (place, words) in commands.iter().enumerate() {
+        for (index, words) in commands.iter().enumerate() {
             let name = lower(&words[0]);
             let args = &words[1..];
-            let named = digest_in(&name, args).and_then(|it| self.known_text(&tenant, &it));
-            let Ok(script) = self.parse_script(&tenant, &name, args, named) else {
+            let source =
+                digest_argument(&name, args).and_then(|digest| self.local_source(&tenant, &digest));
+            let Ok(script) = self.parse_script(&tenant, &name, args, source) else {
                 break;
             };
-            if memory.add(script.text.len() + bytes_of(&words[2..])).is_err() {
+            if memory.add(script.text.len() + argument_bytes(&words[2..])).is_err() {
                 break;
             }
-            if place == permits.len() {
-                permits.extend(self.admit(&tenant, Counting::Always, false).ok());
+            if index == permits.len() {
+                permits.extend(self.admit(&tenant, LimitPolicy::Always, false).ok());
             }
-            let Some(permit) = permits.get(place).cloned() else { break };
+            let Some(permit) = permits.get(index).cloned() else { break };
             let items = vec![Item::Script(script)];
-            jobs.push(Job::new(items, Vec::new(), self.departure.clone(), permit));
+            jobs.push(Job::new(items, Vec::new(), self.disconnect.clone(), permit));
         }
-        let ran =
+        let results =
             self.server.scripts.run(self.server.services().ok()?, &tenant, self.db, jobs).await;
-        if !ran.is_empty() {
-            self.admitted = permits.split_off(ran.len());
+        if !results.is_empty() {
+            self.admitted = permits.split_off(results.len());
         }
-        let answer = |(ran, words): (GuardedResult, &Vec<Bytes>)| match ran {
-            Ok(answers) => {
-                self.count(command_table::known(&lower(&words[0])), begun);
-                answers.into_iter().flatten().next().unwrap_or(RedisAnswer::Nil)
+        let to_reply = |(result, words): (GuardedResult, &Vec<Bytes>)| match result {
+            Ok(replies) => {
+                self.record_command(command_table::metric_label(&lower(&words[0])), started);
+                replies.into_iter().flatten().next().unwrap_or(RedisAnswer::Nil)
             }
             Err(error) => error.into(),
         };
-        (!ran.is_empty()).then(|| ran.into_iter().zip(commands).map(answer).collect())
+        (!results.is_empty()).then(|| results.into_iter().zip(commands).map(to_reply).collect())
     }
 
-    pub(crate) async fn script(
+    pub(crate) async fn eval(
         &mut self,
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
     ) -> CommandResult {
-        let named = match digest_in(name, args) {
+        let source = match digest_argument(name, args) {
             _ if args.len() < 2 => Err(RedisError::arity(name)),
-            Some(digest) => self.find_text(tenant, &digest).await,
+            Some(digest) => self.find_source(tenant, &digest).await,
             None => Ok(None),
         };
-        let script = named.map(|named| self.parse_script(tenant, name, args, named));
+        let script = source.map(|source| self.parse_script(tenant, name, args, source));
         if let Some(queue) = &mut self.queue {
             return match script {
                 Ok(Ok(script)) => Ok(queue.script(script, args)),
                 // As in Redis, the rest of the transaction runs.
-                Ok(Err(error)) => Ok(queue.answer(error.into())),
+                Ok(Err(error)) => Ok(queue.push_reply(error.into())),
                 Err(error) => Ok(queue.refuse(error)),
             };
         }
         let script = script??;
         let mut memory = self.server.pinned.claim(Some(tenant));
-        memory.add(script.text.len() + bytes_of(&script.keys) + bytes_of(&script.args))?;
-        let permit = self.admit_alone(tenant, false).await?;
-        let answers = loop {
+        memory
+            .add(script.text.len() + argument_bytes(&script.keys) + argument_bytes(&script.args))?;
+        let permit = self.admit_operation(tenant, false).await?;
+        let replies = loop {
             let items = vec![Item::Script(script.clone())];
-            match self.run_scripts(&permit, tenant, items, self.watched.absent(self.db)).await? {
-                Some(answers) => break answers,
+            match self
+                .run_scripts(&permit, tenant, items, self.watched.absent_key_guards(self.db))
+                .await?
+            {
+                Some(replies) => break replies,
                 None => self.watched.is_changed = true,
             }
         };
 
-        Ok(answers.into_iter().next().unwrap_or(RedisAnswer::Nil))
+        Ok(replies.into_iter().next().unwrap_or(RedisAnswer::Nil))
     }
 
     /// Parses the arguments of `EVAL` or `EVALSHA`. `source` is the resolved text for `EVALSHA`.
@@ -133,7 +138,7 @@ impl Session {
         tenant: &TenantId,
         name: &str,
         args: &[Bytes],
-        named: Option<Bytes>,
+        source: Option<Bytes>,
     ) -> Result<Script, RedisError> {
         let [text, count, rest @ ..] = args else {
             return Err(RedisError::arity(name));
@@ -146,17 +151,24 @@ impl Session {
             RedisError::new("ERR Number of keys can't be greater than number of args")
         })?;
         let cache = &self.server.scripts.cache;
-        let (digest, text) = if let Some(digest) = digest_in(name, std::slice::from_ref(text)) {
+        let (digest, text) = if let Some(digest) = digest_argument(name, std::slice::from_ref(text))
+        {
             let unknown = || RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
-            (digest.into(), named.ok_or_else(unknown)?)
+            (digest.into(), source.ok_or_else(unknown)?)
         } else {
             let digest = sha1(text).into();
             let text = cache.lock().put(tenant, &digest, text);
             (digest, text)
         };
-        let (text, only_reads) = shebang::parse(&text)?;
-        let only_reads = only_reads || name.ends_with("_ro");
-        Ok(Script { digest, text, keys: copies(keys), args: copies(args), only_reads })
+        let (text, read_only) = shebang::parse(&text)?;
+        let read_only = read_only || name.ends_with("_ro");
+        Ok(Script {
+            digest,
+            text,
+            keys: copy_arguments(keys),
+            args: copy_arguments(args),
+            only_reads: read_only,
+        })
     }
 
     /// Runs a script or a transaction when its first key is free. `None`: a guard failed.
@@ -167,10 +179,10 @@ impl Session {
         items: Vec<Item>,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
-        check_in_time(&self.server.services()?.node, self.received)?;
-        let job = Job::new(items, guards, self.departure.clone(), permit.clone());
-        let mut ran =
+        check_not_stalled(&self.server.services()?.node, self.received)?;
+        let job = Job::new(items, guards, self.disconnect.clone(), permit.clone());
+        let mut results =
             self.server.scripts.run(self.server.services()?, tenant, self.db, vec![job]).await;
-        ran.pop().expect("the first job always has a result")
+        results.pop().expect("the first job always has a result")
     }
 }

@@ -6,11 +6,11 @@ use jeton_core::reply::RedisAnswer;
 use jeton_wire::resp::Version;
 use tokio::time::Instant;
 
-use super::transaction::{Queue, Watched};
+use super::transaction::{Transaction, WatchedKeys};
 use super::{CommandResult, Session};
-use crate::command_table::{self, OWN, REDIS_VERSION, lower};
-use crate::proposal::PATIENCE;
-use crate::time::{time_answer, unique_micros};
+use crate::command_table::{self, REDIS_VERSION, SERVER_COMMANDS, lower};
+use crate::proposal::COMMAND_TIMEOUT;
+use crate::time::{time_reply, unique_micros};
 
 /// Maximum length of a client name, in bytes.
 const CLIENT_NAME_BYTES_MAX: usize = 1_024;
@@ -26,16 +26,24 @@ pub(crate) fn map(fields: impl IntoIterator<Item = (&'static str, RedisAnswer)>)
 impl Session {
     /// Handles commands that need no login, or that begin or end a transaction. Returns `None` for
     /// any other command.
-    pub(crate) async fn connecting(&mut self, name: &str, args: &[Bytes]) -> Option<CommandResult> {
+    pub(crate) async fn connection_command(
+        &mut self,
+        name: &str,
+        args: &[Bytes],
+    ) -> Option<CommandResult> {
         if let Some(queue) = &mut self.queue {
             match (name, args) {
                 ("exec" | "discard" | "multi" | "watch" | "quit" | "reset", _)
                 | ("eval" | "evalsha" | "eval_ro" | "evalsha_ro", _) => {}
-                ("ping", []) => return Some(Ok(queue.answer(RedisAnswer::Word("PONG".into())))),
+                ("ping", []) => {
+                    return Some(Ok(queue.push_reply(RedisAnswer::Word("PONG".into()))));
+                }
                 // A no-op here: `EXEC` checks the watched keys before it runs anything.
-                ("unwatch", _) => return Some(Ok(queue.answer(RedisAnswer::Ok))),
-                ("ping" | "echo", [it]) => {
-                    return Some(Ok(queue.answer(RedisAnswer::Text(Bytes::copy_from_slice(it)))));
+                ("unwatch", _) => return Some(Ok(queue.push_reply(RedisAnswer::Ok))),
+                ("ping" | "echo", [message]) => {
+                    return Some(Ok(
+                        queue.push_reply(RedisAnswer::Text(Bytes::copy_from_slice(message)))
+                    ));
                 }
                 _ => return Some(Err(self.refuse_in_transaction(name, args))),
             }
@@ -48,7 +56,7 @@ impl Session {
             }
             ("auth", _) => Err(RedisError::arity("auth")),
             ("quit", _) => {
-                self.ends = true;
+                self.should_close = true;
                 Ok(RedisAnswer::Ok)
             }
             ("reset", _) => {
@@ -56,7 +64,7 @@ impl Session {
                 Ok(RedisAnswer::Word("RESET".into()))
             }
             ("ping", []) => Ok(RedisAnswer::Word("PONG".into())),
-            ("ping", [it]) => Ok(RedisAnswer::Text(it.clone())),
+            ("ping", [message]) => Ok(RedisAnswer::Text(message.clone())),
             ("ping", _) => Err(RedisError::arity("ping")),
             ("multi", _) if self.queue.is_some() => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
@@ -64,13 +72,13 @@ impl Session {
             // Requires a login, because queued commands take memory.
             ("multi", _) => match self.authorize().await {
                 Ok(tenant) => {
-                    self.queue = Some(Queue::new(self.server.pinned.claim(Some(&tenant))));
+                    self.queue = Some(Transaction::new(self.server.pinned.claim(Some(&tenant))));
                     Ok(RedisAnswer::Ok)
                 }
                 Err(error) => {
                     // Close the connection, so that pipelined commands don't run outside the
                     // transaction. Without a login they can't run anyway.
-                    self.ends = !error.to_string().starts_with("NOAUTH");
+                    self.should_close = !error.to_string().starts_with("NOAUTH");
                     Err(error)
                 }
             },
@@ -79,11 +87,11 @@ impl Session {
             }
             ("discard", _) => {
                 self.queue = None;
-                self.watched = Watched::default();
+                self.watched = WatchedKeys::default();
                 Ok(RedisAnswer::Ok)
             }
             ("unwatch", _) => {
-                self.watched = Watched::default();
+                self.watched = WatchedKeys::default();
                 Ok(RedisAnswer::Ok)
             }
             ("watch", _) if self.queue.is_some() => {
@@ -94,8 +102,8 @@ impl Session {
     }
 
     fn refuse_in_transaction(&mut self, name: &str, args: &[Bytes]) -> RedisError {
-        let error = match command_table::known(name) {
-            "other" => self.refuse(name, args),
+        let error = match command_table::metric_label(name) {
+            "other" => self.refuse_unsupported(name, args),
             known => RedisError::new(&format!("ERR {known} isn't possible within MULTI here")),
         };
         if let Some(queue) = &mut self.queue {
@@ -131,7 +139,7 @@ impl Session {
             ("server", text("redis")),
             ("version", text(REDIS_VERSION)),
             ("proto", RedisAnswer::Int(version.number())),
-            ("id", RedisAnswer::Int(self.number as i64)),
+            ("id", RedisAnswer::Int(self.connection_id as i64)),
             ("mode", text("standalone")),
             ("role", text("master")),
             ("modules", RedisAnswer::List(Vec::new())),
@@ -140,13 +148,13 @@ impl Session {
 
     /// `TIME`: the cluster's clock.
     pub(crate) async fn time(&self) -> CommandResult {
-        let now = self.server.serving()?.node.time(Instant::now() + PATIENCE).await;
+        let now = self.server.serving()?.node.time(Instant::now() + COMMAND_TIMEOUT).await;
         let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?;
-        Ok(time_answer(unique_micros(now)))
+        Ok(time_reply(unique_micros(now)))
     }
 
     /// Handles the remaining non-key commands.
-    pub(crate) fn about_node(&mut self, name: &str, args: &[Bytes]) -> CommandResult {
+    pub(crate) fn server_command(&mut self, name: &str, args: &[Bytes]) -> CommandResult {
         match (name, args) {
             ("select", [db]) => {
                 let db = std::str::from_utf8(db).ok().and_then(|db| db.parse().ok());
@@ -157,9 +165,9 @@ impl Session {
                 })?;
                 Ok(RedisAnswer::Ok)
             }
-            ("echo", [it]) => Ok(RedisAnswer::Text(it.clone())),
-            ("client", [what, rest @ ..]) => self.client(&lower(what), rest),
-            ("config", [what, rest @ ..]) => super::info::config(&lower(what), rest),
+            ("echo", [message]) => Ok(RedisAnswer::Text(message.clone())),
+            ("client", [subcommand, rest @ ..]) => self.client(&lower(subcommand), rest),
+            ("config", [subcommand, rest @ ..]) => super::info::config(&lower(subcommand), rest),
             ("command", args) => Ok(commands(args)),
             ("role", []) => Ok(RedisAnswer::List(vec![
                 text("master"),
@@ -168,17 +176,17 @@ impl Session {
             ])),
             ("lastsave", []) => {
                 // Every acknowledged write is on disk.
-                let at = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
-                let at = at.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
-                Ok(RedisAnswer::Int((at / 1_000) as i64))
+                let now = self.server.serving()?.node.view(|_, meta| Ok(meta.clock));
+                let now = now.map_err(|error| RedisError::new(&format!("ERR {error}")))?.0;
+                Ok(RedisAnswer::Int((now / 1_000) as i64))
             }
             ("readonly" | "readwrite" | "asking", _) => Ok(RedisAnswer::Ok),
-            ("wait", [_, _]) => Ok(RedisAnswer::count(self.copies()?)),
-            ("cluster", [what, rest @ ..]) => self.cluster(&lower(what), rest),
-            ("sentinel", [what, rest @ ..]) => self.sentinel(&lower(what), rest),
+            ("wait", [_, _]) => Ok(RedisAnswer::count(self.durable_replicas()?)),
+            ("cluster", [subcommand, rest @ ..]) => self.cluster(&lower(subcommand), rest),
+            ("sentinel", [subcommand, rest @ ..]) => self.sentinel(&lower(subcommand), rest),
             ("exec", _) => Err(RedisError::new("ERR EXEC without MULTI")),
-            (name, args) => match command_table::known(name) {
-                "other" => Err(self.refuse(name, args)),
+            (name, args) => match command_table::metric_label(name) {
+                "other" => Err(self.refuse_unsupported(name, args)),
                 known => Err(RedisError::arity(known)),
             },
         }
@@ -186,28 +194,28 @@ impl Session {
 
     fn set_name(&mut self, name: &[u8]) -> Result<(), RedisError> {
         if name.len() > CLIENT_NAME_BYTES_MAX {
-            let words = format!(
+            let message = format!(
                 "ERR a client's name has at most {CLIENT_NAME_BYTES_MAX} bytes, this one {}: \
                  choose a shorter one",
                 name.len()
             );
-            return Err(RedisError::over_limit("CLIENT_NAME_BYTES_MAX", &words));
+            return Err(RedisError::over_limit("CLIENT_NAME_BYTES_MAX", &message));
         }
         self.name = Bytes::copy_from_slice(name);
         Ok(())
     }
 
-    fn client(&mut self, what: &str, args: &[Bytes]) -> CommandResult {
-        Ok(match (what, args) {
+    fn client(&mut self, subcommand: &str, args: &[Bytes]) -> CommandResult {
+        Ok(match (subcommand, args) {
             ("setname", [name]) => {
                 self.set_name(name)?;
                 RedisAnswer::Ok
             }
             ("getname", []) if self.name.is_empty() => RedisAnswer::Nil,
             ("getname", []) => RedisAnswer::Text(self.name.clone()),
-            ("id", []) => RedisAnswer::Int(self.number as i64),
-            ("setinfo", [what, value]) => {
-                if lower(what) == "lib-name" {
+            ("id", []) => RedisAnswer::Int(self.connection_id as i64),
+            ("setinfo", [attribute, value]) => {
+                if lower(attribute) == "lib-name" {
                     let value = String::from_utf8_lossy(&value[..value.len().min(64)]);
                     self.library = value.into_owned();
                 }
@@ -217,8 +225,9 @@ impl Session {
             // No such message ever comes: a node that stops closes its connections.
             ("maint_notifications", _) => RedisAnswer::Ok,
             ("info" | "list", _) => {
-                let address = self.slot.remote.from.map_or_else(String::new, |it| it.to_string());
-                let number = self.number;
+                let address =
+                    self.slot.remote.from.map_or_else(String::new, |address| address.to_string());
+                let number = self.connection_id;
                 let name = String::from_utf8_lossy(&self.name);
                 let db = self.db;
                 let library = &self.library;
@@ -227,9 +236,10 @@ impl Session {
                     self.version.number()
                 ))
             }
-            (what, _) => {
-                let words = format!("ERR CLIENT {} isn't supported by Jeton", what.to_uppercase());
-                return Err(RedisError::new(&words));
+            (subcommand, _) => {
+                let message =
+                    format!("ERR CLIENT {} isn't supported by Jeton", subcommand.to_uppercase());
+                return Err(RedisError::new(&message));
             }
         })
     }
@@ -244,23 +254,24 @@ fn commands(args: &[Bytes]) -> RedisAnswer {
         let [first, last, step] = keys.map(RedisAnswer::Int);
         RedisAnswer::List(vec![name, arity, flags, first, last, step])
     };
-    let flag = |it: &RedisCommandSpec| if it.writes { "write" } else { "readonly" };
-    let on_keys = RedisCommandSpec::all().map(|it| (it.name, it.arity, flag(it), it.keys));
-    let others = OWN.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
-    let all: Vec<_> = on_keys.chain(others).collect();
-    let what = args.first().map(|what| lower(what));
-    match (what.as_deref(), args) {
+    let flag = |command: &RedisCommandSpec| if command.writes { "write" } else { "readonly" };
+    let key_commands = RedisCommandSpec::all()
+        .map(|command| (command.name, command.arity, flag(command), command.keys));
+    let others = SERVER_COMMANDS.map(|(name, arity, flag)| (name, arity, flag, [0; 3]));
+    let all: Vec<_> = key_commands.chain(others).collect();
+    let subcommand = args.first().map(|subcommand| lower(subcommand));
+    match (subcommand.as_deref(), args) {
         (None, _) | (Some("info"), [_]) => RedisAnswer::List(all.iter().map(line).collect()),
         (Some("count"), _) => RedisAnswer::count(all.len()),
-        (Some("list"), _) => RedisAnswer::List(all.iter().map(|it| text(it.0)).collect()),
+        (Some("list"), _) => RedisAnswer::List(all.iter().map(|command| text(command.0)).collect()),
         (Some("info"), [_, names @ ..]) => {
-            let find = |name: &Bytes| all.iter().find(|it| it.0 == lower(name));
-            let found = names.iter().map(|it| find(it).map_or(RedisAnswer::NilList, line));
+            let find = |name: &Bytes| all.iter().find(|command| command.0 == lower(name));
+            let found = names.iter().map(|name| find(name).map_or(RedisAnswer::NilList, line));
             RedisAnswer::List(found.collect())
         }
         (Some("getkeys"), [_, words @ ..]) => {
-            let spoken = words.first().and_then(|name| RedisCommandSpec::find(&lower(name)));
-            spoken.map_or(RedisAnswer::NilList, |it| RedisAnswer::texts(it.names(words)))
+            let spec = words.first().and_then(|name| RedisCommandSpec::find(&lower(name)));
+            spec.map_or(RedisAnswer::NilList, |command| RedisAnswer::texts(command.names(words)))
         }
         _ => RedisAnswer::Map(Vec::new()),
     }

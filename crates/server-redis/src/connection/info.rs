@@ -20,14 +20,14 @@ use super::{CommandResult, Session};
 use crate::channels::TopicKind;
 use crate::command_table::{REDIS_VERSION, lower};
 
-const EVENTS: &str = "notify-keyspace-events";
+const KEYSPACE_EVENTS_SETTING: &str = "notify-keyspace-events";
 /// The settings that `CONFIG GET` reports.
 const SETTINGS: [(&str, &str); 7] = [
     ("appendonly", "yes"),
     ("databases", "16"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
-    (EVENTS, "gxeKE"),
+    (KEYSPACE_EVENTS_SETTING, "gxeKE"),
     ("save", ""),
     ("timeout", "0"),
 ];
@@ -38,28 +38,28 @@ const SAMPLE_WORK: Work = Work::rows(1_500);
 const SAMPLE_ROWS: usize = 16;
 /// How long a plain `INFO` caches a costly key count. All connections of an app may request it at
 /// once.
-const COUNT_LASTS: Duration = Duration::from_secs(5);
+const KEY_COUNT_TTL: Duration = Duration::from_secs(5);
 
 /// Handles `CONFIG`.
-pub(super) fn config(what: &str, args: &[Bytes]) -> CommandResult {
-    match (what, args) {
+pub(super) fn config(subcommand: &str, args: &[Bytes]) -> CommandResult {
+    match (subcommand, args) {
         ("get", patterns) => {
-            let patterns: Vec<_> = patterns.iter().map(|it| lower(it).into_bytes()).collect();
+            let patterns: Vec<_> = patterns.iter().map(|glob| lower(glob).into_bytes()).collect();
             // Bound the work: any client may send this command, and it is not rate limited.
             let budget = Budget::new(Work::pattern(100_000));
-            let fits = |name: &str| {
-                patterns.iter().any(|it| pattern::matches(it, name.as_bytes(), &budget))
+            let is_match = |name: &str| {
+                patterns.iter().any(|glob| pattern::matches(glob, name.as_bytes(), &budget))
             };
-            let found = SETTINGS.into_iter().filter(|(name, _)| fits(name));
+            let found = SETTINGS.into_iter().filter(|(name, _)| is_match(name));
             let found = map(found.map(|(name, value)| (name, text(value))));
             if budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(found) }
         }
         ("resetstat", _) => Ok(RedisAnswer::Ok),
-        ("set", [name, flags]) if lower(name) == EVENTS => {
-            let words = "ERR CONFIG SET failed: Jeton sends only the keyspace events del and \
+        ("set", [name, flags]) if lower(name) == KEYSPACE_EVENTS_SETTING => {
+            let message = "ERR CONFIG SET failed: Jeton sends only the keyspace events del and \
                          expired, and always does: use the flags K, E, g, x and e";
-            let are_sent = flags.iter().all(|flag| b"gxeKE".contains(flag));
-            if are_sent { Ok(RedisAnswer::Ok) } else { Err(RedisError::new(words)) }
+            let is_supported = flags.iter().all(|flag| b"gxeKE".contains(flag));
+            if is_supported { Ok(RedisAnswer::Ok) } else { Err(RedisError::new(message)) }
         }
         _ => Err(RedisError::new(
             "ERR CONFIG SET isn't supported by Jeton: its own settings are in its file",
@@ -69,13 +69,15 @@ pub(super) fn config(what: &str, args: &[Bytes]) -> CommandResult {
 
 impl Session {
     /// `INFO`. It needs no leader, because libraries send it when they connect.
-    pub(super) async fn info(&self, tenant: &TenantId, wanted: &[Bytes]) -> CommandResult {
-        let has = |name: &str| wanted.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-        let all = wanted.is_empty() || ["all", "default", "everything"].into_iter().any(has);
+    pub(super) async fn info(&self, tenant: &TenantId, requested: &[Bytes]) -> CommandResult {
+        let has = |name: &str| {
+            requested.iter().any(|section| section.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        let all = requested.is_empty() || ["all", "default", "everything"].into_iter().any(has);
         let mut sections = Vec::new();
         for name in SECTIONS.into_iter().filter(|name| all || has(name)) {
             let fields = match name {
-                "Keyspace" if wanted.is_empty() => self.recent_keyspace(tenant).await,
+                "Keyspace" if requested.is_empty() => self.cached_keyspace(tenant).await,
                 "Keyspace" => self.keyspace(tenant).await?,
                 _ => self.fields(tenant, name)?,
             };
@@ -89,21 +91,21 @@ impl Session {
         let topics = |kind| {
             self.server
                 .channels
-                .of(tenant)
-                .map_or(0, |it| it.subscriptions.lock().names(kind).len())
+                .for_tenant(tenant)
+                .map_or(0, |channels| channels.subscriptions.lock().names(kind).len())
         };
         Ok(match section {
             "Server" => format!(
                 "redis_version:{REDIS_VERSION}\nredis_mode:standalone\narch_bits:64\n\
                  uptime_in_seconds:{}\njeton_version:{}\n",
-                services.node.status().up.as_secs(),
+                services.node.status().uptime.as_secs(),
                 release::name()
             ),
             "Clients" => {
                 format!("connected_clients:{}\nblocked_clients:0\n", services.connections())
             }
             "Memory" => {
-                let used = memory::resident().map(|bytes| format!("used_memory:{bytes}\n"));
+                let used = memory::resident_bytes().map(|bytes| format!("used_memory:{bytes}\n"));
                 used.unwrap_or_default() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
             }
             "Persistence" => "loading:0\naof_enabled:1\n".to_owned(),
@@ -119,9 +121,9 @@ impl Session {
         })
     }
 
-    async fn recent_keyspace(&self, tenant: &TenantId) -> String {
+    async fn cached_keyspace(&self, tenant: &TenantId) -> String {
         let last = self.server.keyspaces.lock().get(tenant).cloned();
-        match last.filter(|(at, _)| at.elapsed() < COUNT_LASTS) {
+        match last.filter(|(counted_at, _)| counted_at.elapsed() < KEY_COUNT_TTL) {
             Some((_, fields)) => fields,
             None => self.keyspace(tenant).await.unwrap_or_default(),
         }
@@ -136,23 +138,25 @@ impl Session {
         for db in 0..KEY_DATABASES {
             let counted = reader.read_rows(|rows, now| {
                 let mut keys = 0;
-                let mut ending = 0;
+                let mut expiring = 0;
                 let mut cursor = 0;
                 loop {
                     let page = redis::page(rows, now, tenant, db, cursor, SAMPLE_ROWS, false)?;
                     keys += page.keys.len();
-                    ending += page.ending;
+                    expiring += page.expiring;
                     cursor = page.next;
                     let spent = rows.budget().map_or(Work::NONE, Budget::spent);
                     if cursor == 0 || spent > SAMPLE_WORK {
                         work += spent;
-                        return Ok([keys, ending].map(|it| (it as f64 / page.progress()) as u64));
+                        return Ok(
+                            [keys, expiring].map(|count| (count as f64 / page.progress()) as u64)
+                        );
                     }
                 }
             });
-            if let [keys @ (1..), ending] = counted.await? {
+            if let [keys @ (1..), expiring] = counted.await? {
                 // Exporters need the last field. Redis reports 0 while it doesn't know it, too.
-                let _ = writeln!(fields, "db{db}:keys={keys},expires={ending},avg_ttl=0");
+                let _ = writeln!(fields, "db{db}:keys={keys},expires={expiring},avg_ttl=0");
             }
         }
         if work > SAMPLE_WORK {

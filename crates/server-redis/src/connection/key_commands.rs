@@ -11,28 +11,28 @@ use jeton_core::error::Error;
 use jeton_core::ids::{TenantId, UnixMs};
 use jeton_core::redis;
 use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::{Action, Counting, Denial, Permit};
-use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::admission::{Action, Denial, LimitPolicy, Permit};
+use jeton_server_base::calls::failures::state_unreadable;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Output, Session};
-use crate::errors::{by_state, count_refusal, error_of};
+use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
 use crate::proposal::{
-    GuardedResult, METHOD, PATIENCE, check_in_time, check_level, propose, random,
+    COMMAND_TIMEOUT, GuardedResult, METHOD, check_level, check_not_stalled, propose, random,
 };
 
 /// Maximum commands per group.
-const STEPS_MAX: usize = 1_000;
+const GROUP_COMMANDS_MAX: usize = 1_000;
 /// Maximum argument bytes per group. One more command of the largest size still fits into an entry.
-const BYTES_MAX: usize = 32 * 1024;
+const GROUP_BYTES_MAX: usize = 32 * 1024;
 
 /// Consecutive pipelined requests that run together.
 #[derive(Default)]
 pub(crate) struct CommandGroup {
     /// One slot per request, in order. `None` is filled by the reply of the next step.
-    answers: Vec<Option<RedisAnswer>>,
+    replies: Vec<Option<RedisAnswer>>,
     steps: Vec<RedisCommand>,
     specs: Vec<&'static RedisCommandSpec>,
     writes: bool,
@@ -42,35 +42,38 @@ pub(crate) struct CommandGroup {
     /// One for each step. They count as in flight until the group is dropped.
     permits: Vec<Permit>,
     /// The earliest time at which rate-limit refusals may be sent.
-    held_until: Option<Instant>,
+    delay_until: Option<Instant>,
     /// The keys under `names=unique` that its steps may log out.
     sessions: BTreeSet<Bytes>,
 }
 
 impl CommandGroup {
     /// Adds a request whose reply is known.
-    pub(crate) fn answer(&mut self, reply: impl Into<RedisAnswer>) {
-        self.answers.push(Some(reply.into()));
+    pub(crate) fn push_reply(&mut self, reply: impl Into<RedisAnswer>) {
+        self.replies.push(Some(reply.into()));
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.steps.len() >= STEPS_MAX || self.bytes >= BYTES_MAX
+        self.steps.len() >= GROUP_COMMANDS_MAX || self.bytes >= GROUP_BYTES_MAX
     }
 }
 
 impl Session {
     /// Adds a command on keys, if it is admitted. Runs the group when it is full.
-    pub(crate) async fn add(
+    pub(crate) async fn add_to_group(
         &mut self,
         group: &mut CommandGroup,
-        spoken: &'static RedisCommandSpec,
+        spec: &'static RedisCommandSpec,
         words: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let step = match spoken.parse(&words[1..], random()).and_then(|it| self.within_level(it)) {
+        let step = match spec
+            .parse(&words[1..], random())
+            .and_then(|command| self.within_level(command))
+        {
             Ok(step) => step,
             Err(error) => {
-                group.answer(error);
+                group.push_reply(error);
                 return Ok(());
             }
         };
@@ -78,8 +81,8 @@ impl Session {
         let flushes = step.flushes();
         // Owners follow from the values at the end of an entry. An app's requests share one
         // connection, so a late save in the entry of its logout would hide that logout.
-        let may_close = |name: &&Bytes| spoken.writes && self.server.subjects.may_close(name);
-        let sessions: Vec<Bytes> = spoken.names(words).filter(may_close).cloned().collect();
+        let may_close = |name: &&Bytes| spec.writes && self.server.subjects.may_close(name);
+        let sessions: Vec<Bytes> = spec.names(words).filter(may_close).cloned().collect();
         let may_save = !matches!(
             step,
             RedisCommand::Any(AnyCommand::SetEnd { .. } | AnyCommand::Delete { .. })
@@ -92,24 +95,24 @@ impl Session {
             Some(tenant) => tenant,
             unchecked => unchecked.insert(self.authorize().await),
         };
-        let deletes = matches!(spoken.name, "del" | "unlink");
-        let counting = if deletes { Counting::AsRevocation } else { Counting::Always };
+        let deletes = matches!(spec.name, "del" | "unlink");
+        let counting = if deletes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
         let admitted = match tenant {
             Ok(tenant) => self.admit(tenant, counting, flushes),
             Err(error) => Err((error.clone(), None)),
         };
         match admitted {
             Ok(permit) => {
-                group.writes |= spoken.writes;
+                group.writes |= spec.writes;
                 group.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
-                group.answers.push(None);
-                group.specs.push(spoken);
+                group.replies.push(None);
+                group.specs.push(spec);
                 group.steps.push(step);
                 group.permits.push(permit);
             }
-            Err((error, until)) => {
-                group.held_until = group.held_until.max(until);
-                group.answer(error);
+            Err((error, not_before)) => {
+                group.delay_until = group.delay_until.max(not_before);
+                group.push_reply(error);
             }
         }
         if flushes || group.is_full() { self.run_group(group, out).await } else { Ok(()) }
@@ -125,38 +128,40 @@ impl Session {
     pub(super) fn admit(
         &self,
         tenant: &TenantId,
-        counting: Counting,
+        counting: LimitPolicy,
         flushes: bool,
     ) -> Result<Permit, (RedisError, Option<Instant>)> {
         let admission = &self.server.services().map_err(|error| (error, None))?.admission;
-        let action = Action::method(METHOD).counted(counting);
+        let action = Action::method(METHOD).with_limit_policy(counting);
         let action = action.audited_as(flushes.then_some("FlushKeys"));
         let requester = admission.requester(&self.caller);
         admission.admit(&requester, Some(tenant.as_str()), action).map_err(|denial| match *denial {
-            Denial::Limited(failure, until) => (error_of(failure), Some(until)),
-            Denial::Forbidden(failure) | Denial::Unavailable(failure) => (error_of(failure), None),
+            Denial::Limited(failure, not_before) => (failure_to_error(failure), Some(not_before)),
+            Denial::Forbidden(failure) | Denial::Unavailable(failure) => {
+                (failure_to_error(failure), None)
+            }
         })
     }
 
     /// Admits a script, transaction or scan, each of which counts as one operation.
-    pub(crate) async fn admit_alone(
+    pub(crate) async fn admit_operation(
         &self,
         tenant: &TenantId,
         flushes: bool,
     ) -> Result<Permit, RedisError> {
-        self.admit_or_hold(tenant, Counting::Always, flushes).await
+        self.admit_or_delay(tenant, LimitPolicy::Always, flushes).await
     }
 
-    pub(super) async fn admit_or_hold(
+    pub(super) async fn admit_or_delay(
         &self,
         tenant: &TenantId,
-        counting: Counting,
+        counting: LimitPolicy,
         flushes: bool,
     ) -> Result<Permit, RedisError> {
         match self.admit(tenant, counting, flushes) {
             Ok(permit) => Ok(permit),
-            Err((error, until)) => {
-                OptionFuture::from(until.map(sleep_until)).await;
+            Err((error, not_before)) => {
+                OptionFuture::from(not_before.map(sleep_until)).await;
                 Err(error)
             }
         }
@@ -168,64 +173,64 @@ impl Session {
         group: &mut CommandGroup,
         out: &mut Output,
     ) -> io::Result<()> {
-        let CommandGroup { answers, mut steps, specs, writes, tenant, permits, held_until, .. } =
-            std::mem::take(group);
-        let begun = Instant::now();
-        if let Some(until) = held_until {
-            sleep_until(until).await;
+        let CommandGroup {
+            replies, mut steps, specs, writes, tenant, permits, delay_until, ..
+        } = std::mem::take(group);
+        let started = Instant::now();
+        if let Some(not_before) = delay_until {
+            sleep_until(not_before).await;
         }
-        let mut answers = answers.into_iter().peekable();
+        let mut replies = replies.into_iter().peekable();
         while let (Some(Ok(tenant)), Some(permit), false) =
             (&tenant, permits.first(), steps.is_empty())
         {
-            let mut ran = self.run_steps(permit, tenant, &steps, writes).await;
+            let mut results = self.run_steps(permit, tenant, &steps, writes).await;
             let first = specs[specs.len() - steps.len()];
-            if writes && !first.writes && ran.as_ref().is_ok_and(Vec::is_empty) {
+            if writes && !first.writes && results.as_ref().is_ok_and(Vec::is_empty) {
                 // A read allows a larger reply than an entry.
-                ran = self.run_steps(permit, tenant, &steps[..1], false).await;
+                results = self.run_steps(permit, tenant, &steps[..1], false).await;
             }
-            let ran = match ran {
+            let results = match results {
                 // Not even the first reply fits.
-                Ok(ran) if ran.is_empty() => vec![RedisError::TooMuch.into()],
-                Ok(ran) => ran,
+                Ok(results) if results.is_empty() => vec![RedisError::TooMuch.into()],
+                Ok(results) => results,
                 Err(error) => vec![RedisAnswer::Error(error); steps.len()],
             };
-            steps.drain(..ran.len());
-            for answer in ran {
-                while let Some(known) = answers.next_if(Option::is_some).flatten() {
-                    self.reply(out, known).await?;
+            steps.drain(..results.len());
+            for reply in results {
+                while let Some(ready) = replies.next_if(Option::is_some).flatten() {
+                    self.reply(out, ready).await?;
                 }
-                answers.next();
-                self.reply(out, answer).await?;
+                replies.next();
+                self.reply(out, reply).await?;
             }
             if !steps.is_empty() {
                 // Flush now: the remaining steps may be throttled.
                 out.send().await?;
             }
         }
-        for known in answers.flatten() {
-            self.reply(out, known).await?;
+        for ready in replies.flatten() {
+            self.reply(out, ready).await?;
         }
         drop(permits);
-        specs.into_iter().for_each(|spec| self.count(spec.name, begun));
+        specs.into_iter().for_each(|spec| self.record_command(spec.name, started));
         Ok(())
     }
 
     /// Writes a reply, and counts any size or cost refusals in it.
-    pub(crate) async fn reply(&self, out: &mut Output, answer: RedisAnswer) -> io::Result<()> {
+    pub(crate) async fn reply(&self, out: &mut Output, reply: RedisAnswer) -> io::Result<()> {
         // A transaction returns a list of replies.
-        let answers = match &answer {
-            RedisAnswer::List(answers) => &answers[..],
-            one => std::slice::from_ref(one),
+        let replies = match &reply {
+            RedisAnswer::List(replies) => &replies[..],
+            single => std::slice::from_ref(single),
         };
-        for answer in answers {
-            if let (RedisAnswer::Error(error), Some(services)) =
-                (answer, self.server.services.get())
+        for reply in replies {
+            if let (RedisAnswer::Error(error), Some(services)) = (reply, self.server.services.get())
             {
                 count_refusal(&services.metrics, self.tenant.as_ref(), error);
             }
         }
-        out.put(self.version, answer).await
+        out.write_reply(self.version, reply).await
     }
 
     /// Runs the leading commands, as far as their replies fit the size limit.
@@ -239,12 +244,12 @@ impl Session {
         loop {
             let run = RunKeys {
                 db: self.db,
-                guards: self.watched.absent(self.db),
+                guards: self.watched.absent_key_guards(self.db),
                 steps: steps.to_vec(),
                 ..RunKeys::default()
             };
             match self.run_keys(permit, tenant, run, writes).await? {
-                Some(ran) => return Ok(ran),
+                Some(results) => return Ok(results),
                 None => self.watched.is_changed = true,
             }
         }
@@ -261,7 +266,7 @@ impl Session {
         let services = self.server.services()?;
         let as_entry = |run| propose(permit, services, &self.server.subjects, tenant, run);
         if writes {
-            check_in_time(&services.node, self.received)?;
+            check_not_stalled(&services.node, self.received)?;
             for step in &mut run.steps {
                 if let RedisCommand::Any(AnyCommand::Publish { message, receivers }) = step {
                     *receivers = self.server.channels.receivers(tenant, message) as u32;
@@ -272,22 +277,22 @@ impl Session {
         }
         // If this node lags, read through the log to get newer rows. Replies that are too large for
         // an entry must wait until this node has caught up.
-        if services.node.lags() && check_in_time(&services.node, self.received).is_ok() {
-            let ran = as_entry(run.clone()).await?;
+        if services.node.lags() && check_not_stalled(&services.node, self.received).is_ok() {
+            let results = as_entry(run.clone()).await?;
             let needed = if run.whole { run.steps.len() } else { 1 };
-            if ran.as_ref().is_none_or(|answers| answers.len() >= needed) {
-                return Ok(ran);
+            if results.as_ref().is_none_or(|replies| replies.len() >= needed) {
+                return Ok(results);
             }
         }
         let keys = self.key_reader(tenant, "redis").await?;
         let db = run.db;
-        let look = |rows: &MeteredRows<'_, '_>, now| {
-            if !run.guards.is_empty() && !redis::holds(rows, now, tenant, db, &run.guards)? {
+        let query = |rows: &MeteredRows<'_, '_>, now| {
+            if !run.guards.is_empty() && !redis::guards_hold(rows, now, tenant, db, &run.guards)? {
                 return Ok(None);
             }
-            redis::answer(rows, now, tenant, db, &run.steps, run.whole).map(Some)
+            redis::run_reads(rows, now, tenant, db, &run.steps, run.whole).map(Some)
         };
-        keys.read_rows(look).await
+        keys.read_rows(query).await
     }
 
     /// Waits until this node has applied all acknowledged changes. Reads of one `kind` wait for
@@ -298,7 +303,9 @@ impl Session {
         kind: &'static str,
     ) -> Result<KeyReader<'a>, RedisError> {
         let reads = self.local_reader(tenant, kind)?.reads;
-        let now = catch_up(reads.node, Instant::now() + PATIENCE).await.map_err(error_of)?;
+        let now = catch_up(reads.node, Instant::now() + COMMAND_TIMEOUT)
+            .await
+            .map_err(failure_to_error)?;
         Ok(KeyReader { reads, now })
     }
 
@@ -312,8 +319,8 @@ impl Session {
         let node = &services.node;
         let pacer = &services.read_pacer;
         let now = UnixMs(0);
-        let caller = services.admission.requester(&self.caller).number();
-        Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller, kind }, now })
+        let caller_id = services.admission.requester(&self.caller).caller_id();
+        Ok(KeyReader { reads: PacedReads { pacer, node, tenant, caller_id, kind }, now })
     }
 }
 
@@ -327,13 +334,13 @@ impl KeyReader<'_> {
     /// Runs `query` once the read pacer allows it, passing the rows and the time for expiry checks.
     pub(crate) async fn read_rows<T>(
         &self,
-        question: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, UnixMs) -> Result<T, Error>,
     ) -> Result<T, RedisError> {
         let Self { reads, now } = *self;
-        let _turn = reads.turn(Instant::now() + PATIENCE).await.map_err(error_of)?;
-        let found =
-            reads.read_rows(Work::COMMAND, |rows, meta| question(rows, now.max(meta.clock)));
-        let found = found.map_err(|error| error_of(unreadable(&error)))?;
-        found.map_err(|refusal| by_state(reads.tenant, &refusal))
+        let _permit =
+            reads.acquire(Instant::now() + COMMAND_TIMEOUT).await.map_err(failure_to_error)?;
+        let found = reads.read_rows(Work::COMMAND, |rows, meta| query(rows, now.max(meta.clock)));
+        let found = found.map_err(|error| failure_to_error(state_unreadable(&error)))?;
+        found.map_err(|refusal| refusal_to_error(reads.tenant, &refusal))
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jeton_core::command::RedisError;
 use jeton_core::ids::{SubjectId, TenantId};
-use jeton_core::redis::owner::{self, OwnerFinding, OwnerReport, PlaceContent};
+use jeton_core::redis::owner::{self, OwnerFinding, OwnerReport, PathContent};
 use jeton_core::reply::RedisAnswer;
 
 use super::Session;
@@ -16,8 +16,8 @@ impl Session {
         args: &[Bytes],
     ) -> Result<RedisAnswer, RedisError> {
         let [name] = args else { return Err(RedisError::arity("jeton.owner")) };
-        let _permit = self.admit_alone(tenant, false).await?;
-        let rules = self.server.subjects.rules_of(tenant);
+        let _permit = self.admit_operation(tenant, false).await?;
+        let rules = self.server.subjects.rules_for(tenant);
         let db = self.db;
         let keys = self.key_reader(tenant, "redis").await?;
         let report = keys.read_rows(|rows, now| owner::report(rows, now, tenant, db, name, &rules));
@@ -40,18 +40,18 @@ impl Session {
         let text = |text: &str| RedisAnswer::Text(text.to_owned().into());
         Ok(RedisAnswer::Map(vec![
             (text("state"), text(state)),
-            (text("subject"), subject.map_or(RedisAnswer::Nil, |it| text(it.as_str()))),
+            (text("subject"), subject.map_or(RedisAnswer::Nil, |subject| text(subject.as_str()))),
             (text("reason"), text(&reason)),
         ]))
     }
 }
 
 fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
-    let found = match finding {
-        OwnerFinding::Read(PlaceContent::Subject(named)) if Some(named) == owner => {
+    let explanation = match finding {
+        OwnerFinding::Read(PathContent::Subject(named)) if Some(named) == owner => {
             return "Its value names this user.".to_owned();
         }
-        OwnerFinding::Read(PlaceContent::Subject(named)) => {
+        OwnerFinding::Read(PathContent::Subject(named)) => {
             return format!(
                 "Its value names {named}, but it was written before the setting said so, or at a \
                  node with another `redis_subjects`. Its next change gives it to that user."
@@ -69,19 +69,19 @@ fn reason(owner: Option<&SubjectId>, finding: &OwnerFinding) -> String {
             "Its fields name different users. If one field is the session, begin the place in \
              `redis_subjects` with that field."
         }
-        OwnerFinding::Read(PlaceContent::Nothing) => {
+        OwnerFinding::Read(PathContent::Nothing) => {
             "Its value has no user at the places in `redis_subjects`."
         }
-        OwnerFinding::Read(PlaceContent::NoId) => {
+        OwnerFinding::Read(PathContent::NoId) => {
             "The place in `redis_subjects` contains something else than a text or an integer of up \
              to 256 bytes. If that is an object, add the field with the id to the place."
         }
-        OwnerFinding::Read(PlaceContent::Malformed) => "Its value is incomplete or damaged.",
-        OwnerFinding::Read(PlaceContent::OtherFormat) => {
+        OwnerFinding::Read(PathContent::Malformed) => "Its value is incomplete or damaged.",
+        OwnerFinding::Read(PathContent::OtherFormat) => {
             "Its value is not an object in JSON, pickle, msgpack or PHP's formats. It may be \
              compressed or encrypted."
         }
     };
-    let kept = if owner.is_some() { " It has kept the user that it had before." } else { "" };
-    format!("{found}{kept}")
+    let suffix = if owner.is_some() { " It has kept the user that it had before." } else { "" };
+    format!("{explanation}{suffix}")
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use jeton_core::command::{RedisCommandSpec, RedisError};
 use jeton_core::limits::KEY_NAME_BYTES_MAX;
 use jeton_core::reply::RedisAnswer;
-use jeton_server_base::admission::Counting;
-use jeton_wire::resp::{MANY_KEYS, REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
+use jeton_server_base::admission::LimitPolicy;
+use jeton_wire::resp::{MULTI_KEY_COMMANDS, REQUEST_BYTES_MAX, REQUEST_WORDS_MAX};
 use tokio::time::Instant;
 
 use super::{CommandResult, Output, Session};
@@ -19,7 +19,7 @@ use crate::pinned_memory::Claim;
 const PART_KEYS: usize = 500;
 
 pub(super) fn may_need_parts(name: &str, args: &[Bytes]) -> bool {
-    args.len() > PART_KEYS && MANY_KEYS.contains(&name)
+    args.len() > PART_KEYS && MULTI_KEY_COMMANDS.contains(&name)
 }
 
 fn fits_a_request(names: &[Bytes]) -> bool {
@@ -28,58 +28,63 @@ fn fits_a_request(names: &[Bytes]) -> bool {
 }
 
 impl Session {
-    pub(super) async fn many_keys(
+    pub(super) async fn run_multi_key(
         &mut self,
-        spoken: &'static RedisCommandSpec,
+        spec: &'static RedisCommandSpec,
         names: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut memory = self.server.pinned.claim(None);
-        let answer = self.run_in_parts(spoken, names, &mut memory).await;
-        self.count(spoken.name, begun);
-        self.reply(out, answer.unwrap_or_else(RedisAnswer::Error)).await
+        let reply = self.run_in_parts(spec, names, &mut memory).await;
+        self.record_command(spec.name, started);
+        self.reply(out, reply.unwrap_or_else(RedisAnswer::Error)).await
     }
 
     async fn run_in_parts(
         &mut self,
-        spoken: &'static RedisCommandSpec,
-        all: &[Bytes],
+        spec: &'static RedisCommandSpec,
+        keys: &[Bytes],
         memory: &mut Claim,
     ) -> CommandResult {
-        if let Some(long) = all.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
+        if let Some(long) = keys.iter().find(|name| name.len() > KEY_NAME_BYTES_MAX) {
             return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
         }
         let tenant = self.authorize().await?;
-        let counting = if spoken.writes { Counting::AsRevocation } else { Counting::Always };
-        let permit = self.admit_or_hold(&tenant, counting, false).await?;
-        let mut most = if fits_a_request(all) { all.len() } else { PART_KEYS };
+        let counting = if spec.writes { LimitPolicy::AsRevocation } else { LimitPolicy::Always };
+        let permit = self.admit_or_delay(&tenant, counting, false).await?;
+        let mut part_size = if fits_a_request(keys) { keys.len() } else { PART_KEYS };
         let mut done = 0;
         let mut sum = 0;
         let mut values = Vec::new();
-        while done < all.len() {
-            let part = &all[done..all.len().min(done + most)];
-            let step = [spoken.parse(part, 0)?];
-            let ran = match self.authorize().await {
+        while done < keys.len() {
+            let part = &keys[done..keys.len().min(done + part_size)];
+            let step = [spec.parse(part, 0)?];
+            let result = match self.authorize().await {
                 Err(error) => Err(error),
                 Ok(_) if fits_a_request(part) => {
-                    self.run_steps(&permit, &tenant, &step, spoken.writes).await
+                    self.run_steps(&permit, &tenant, &step, spec.writes).await
                 }
                 Ok(_) => Err(RedisError::TooMuch),
             };
-            match ran.and_then(|mut ran| ran.pop().ok_or(RedisError::TooMuch)) {
+            match result.and_then(|mut result| result.pop().ok_or(RedisError::TooMuch)) {
                 Ok(RedisAnswer::Int(count)) => sum += count,
                 Ok(RedisAnswer::List(more)) => {
-                    let bytes = more.iter().map(|it| size_of_val(it) + it.bytes()).sum::<usize>();
-                    memory.set_for(Some(&tenant), memory.bytes() + bytes)?;
+                    let bytes = more
+                        .iter()
+                        .map(|value| size_of_val(value) + value.estimated_size())
+                        .sum::<usize>();
+                    memory.resize(Some(&tenant), memory.bytes() + bytes)?;
                     values.extend(more);
                 }
                 Ok(RedisAnswer::Error(error)) | Err(error) => match error {
-                    RedisError::TooMuch | RedisError::TooCostly if most > 1 => {
-                        most = PART_KEYS.min(most / 2);
+                    RedisError::TooMuch | RedisError::TooCostly if part_size > 1 => {
+                        part_size = PART_KEYS.min(part_size / 2);
                         continue;
                     }
-                    error if done > 0 && spoken.writes => return Err(half_done(done, &error)),
+                    error if done > 0 && spec.writes => {
+                        return Err(partial_delete_error(done, &error));
+                    }
                     error => return Err(error),
                 },
                 Ok(other) => return Ok(other),
@@ -90,9 +95,9 @@ impl Session {
     }
 }
 
-fn half_done(done: usize, why: &RedisError) -> RedisError {
+fn partial_delete_error(done: usize, cause: &RedisError) -> RedisError {
     RedisError::new(&format!(
         "ERR outcome unknown: only the first {done} keys are certainly deleted, so repeat the \
-         command ({why})"
+         command ({cause})"
     ))
 }

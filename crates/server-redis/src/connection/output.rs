@@ -12,7 +12,7 @@ use tokio::io::AsyncWriteExt as _;
 use tracing::info;
 
 /// The buffer is flushed once it reaches this size.
-const SEND_BYTES: usize = 64 * 1024;
+const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 
 /// Buffers replies to the client.
 pub(crate) struct Output {
@@ -24,13 +24,13 @@ pub(crate) struct Output {
 impl Output {
     /// Flushes the buffer. Meanwhile its bytes count towards the limit on unread output.
     pub(super) async fn send(&mut self) -> io::Result<()> {
-        let _held = self.slot.unread.hold(self.bytes.len());
+        let _reservation = self.slot.unread.hold(self.bytes.len());
         let mut rest = &self.bytes[..];
         while !rest.is_empty() {
             let sent = tokio::select! {
                 biased;
                 sent = self.connection.write(rest) => sent?,
-                () = self.slot.unread.in_the_way() => {
+                () = self.slot.unread.wait_for_eviction() => {
                     info!("a connection was closed because the client does not read its answers");
                     return Err(io::ErrorKind::TimedOut.into());
                 }
@@ -42,27 +42,31 @@ impl Output {
         }
         self.connection.flush().await?;
         self.bytes.clear();
-        self.bytes.shrink_to(SEND_BYTES);
+        self.bytes.shrink_to(FLUSH_THRESHOLD_BYTES);
         Ok(())
     }
 
     /// Encodes a reply, and flushes if the buffer is full. Only the encoded form stays in memory.
-    pub(super) async fn put(&mut self, version: Version, answer: RedisAnswer) -> io::Result<()> {
-        if self.slot.unread.takes(answer.bytes()) {
-            version.write(&answer, &mut self.bytes);
+    pub(super) async fn write_reply(
+        &mut self,
+        version: Version,
+        reply: RedisAnswer,
+    ) -> io::Result<()> {
+        if self.slot.unread.can_buffer(reply.estimated_size()) {
+            version.write(&reply, &mut self.bytes);
         } else {
-            let words = "ERR the command was executed, but its answer is too large now, since \
+            let message = "ERR the command was executed, but its answer is too large now, since \
                          other clients don't read theirs: ask for less at once, or use another \
                          node";
-            version.write(&RedisError::new(words).into(), &mut self.bytes);
+            version.write(&RedisError::new(message).into(), &mut self.bytes);
         }
-        drop(answer);
-        if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
+        drop(reply);
+        if self.bytes.len() >= FLUSH_THRESHOLD_BYTES { self.send().await } else { Ok(()) }
     }
 
     /// Encodes a push message for a subscriber, and flushes if the buffer is full.
     pub(super) async fn push(&mut self, version: Version, parts: &[RedisAnswer]) -> io::Result<()> {
         version.push(parts, &mut self.bytes);
-        if self.bytes.len() >= SEND_BYTES { self.send().await } else { Ok(()) }
+        if self.bytes.len() >= FLUSH_THRESHOLD_BYTES { self.send().await } else { Ok(()) }
     }
 }

@@ -15,17 +15,17 @@ use tokio::time::timeout;
 use super::key_commands::KeyReader;
 use super::{CommandResult, Session};
 use crate::command_table::lower;
-use crate::errors::error_of;
-use crate::proposal::{PATIENCE, random};
+use crate::errors::failure_to_error;
+use crate::proposal::{COMMAND_TIMEOUT, random};
 
 /// Rows that are read at once. Meanwhile the node applies nothing.
-const ROWS_MAX: usize = 64;
+const PAGE_ROWS_MAX: usize = 64;
 /// Keys that one `SCAN` visits at most.
 const COUNT_MAX: usize = 1_000;
 
 /// Free pattern-matching steps per byte of a key name, which counts as at least 1,024 bytes.
 /// Further steps come from one budget for the whole command.
-const USUAL_STEPS: usize = 3;
+const FREE_STEPS_PER_BYTE: usize = 3;
 
 /// The filters of a scan.
 #[derive(Default)]
@@ -36,41 +36,42 @@ struct ScanOptions<'a> {
 }
 
 /// Reads the keys of one database page by page.
-struct Keys<'a> {
+struct KeyScanner<'a> {
     reader: KeyReader<'a>,
     db: u8,
     /// The budget for pattern matching beyond the free steps.
-    unusual: Budget,
+    excess_budget: Budget,
 }
 
-impl Keys<'_> {
+impl KeyScanner<'_> {
     /// Returns the matching names in the next page, and the next cursor, which is 0 at the end.
     async fn page(
         &mut self,
         cursor: u64,
         rows_max: usize,
-        wanted: &ScanOptions<'_>,
+        filter: &ScanOptions<'_>,
     ) -> Result<(Vec<RedisAnswer>, u64), RedisError> {
         let tenant = self.reader.reads.tenant;
         let db = self.db;
         let page = self.reader.read_rows(|rows, now| {
             let page =
-                redis::page(rows, now, tenant, db, cursor, rows_max, wanted.includes_suspended)?;
+                redis::page(rows, now, tenant, db, cursor, rows_max, filter.includes_suspended)?;
             let bytes: usize = page.keys.iter().map(|(name, _)| name.len().max(1_024)).sum();
-            let usual = Work::pattern(USUAL_STEPS * bytes);
-            let budget = Budget::new(Work::STEP.max(usual));
-            let fits = |(name, kind): &(Bytes, redis::KeyType)| {
-                wanted.pattern.is_none_or(|wanted| pattern::matches(wanted, name, &budget))
-                    && wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.name())
+            let allowance = Work::pattern(FREE_STEPS_PER_BYTE * bytes);
+            let budget = Budget::new(Work::STEP.max(allowance));
+            let is_match = |(name, kind): &(Bytes, redis::KeyType)| {
+                filter.pattern.is_none_or(|filter| pattern::matches(filter, name, &budget))
+                    && filter.kind.as_ref().is_none_or(|filter| filter == kind.name())
             };
-            let names = page.keys.into_iter().filter(fits).map(|(name, _)| RedisAnswer::Text(name));
+            let names =
+                page.keys.into_iter().filter(is_match).map(|(name, _)| RedisAnswer::Text(name));
             let names = names.collect();
             rows.spend(budget.spent());
-            Ok((names, page.next, budget, usual))
+            Ok((names, page.next, budget, allowance))
         });
-        let (names, next, budget, usual) = page.await?;
-        self.unusual.spend(budget.spent() - usual);
-        if budget.is_spent() || self.unusual.is_spent() {
+        let (names, next, budget, allowance) = page.await?;
+        self.excess_budget.spend(budget.spent() - allowance);
+        if budget.is_spent() || self.excess_budget.is_spent() {
             return Err(RedisError::TooCostly);
         }
         if next != 0 {
@@ -87,24 +88,28 @@ impl Session {
         name: &str,
         args: &[Bytes],
     ) -> CommandResult {
-        let _permit = self.admit_alone(tenant, false).await?;
-        let walk = self.server.walks.take(tenant, 1);
-        let walk = matches!(name, "keys" | "dbsize").then(|| timeout(PATIENCE, walk));
-        let walk = OptionFuture::from(walk).await.transpose();
-        let _walk = walk.map_err(|_| error_of(failures::reads_too_costly()))?;
+        let _permit = self.admit_operation(tenant, false).await?;
+        let scan_permit = self.server.full_scans.acquire(tenant, 1);
+        let scan_permit =
+            matches!(name, "keys" | "dbsize").then(|| timeout(COMMAND_TIMEOUT, scan_permit));
+        let scan_permit = OptionFuture::from(scan_permit).await.transpose();
+        let _scan_permit =
+            scan_permit.map_err(|_| failure_to_error(failures::reads_too_costly()))?;
         let reader = self.key_reader(tenant, "redis scan").await?;
-        let mut keys = Keys { reader, db: self.db, unusual: Budget::new(Work::STEP) };
+        let mut keys = KeyScanner { reader, db: self.db, excess_budget: Budget::new(Work::STEP) };
         let all = ScanOptions::default();
         match (name, args) {
             ("scan", [cursor, options @ ..]) => scan(&mut keys, cursor, options).await,
             ("keys", [pattern]) => {
-                let wanted = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
+                let filter = ScanOptions { pattern: Some(pattern), ..ScanOptions::default() };
                 let mut names = Vec::new();
                 let mut cursor = 0;
                 let mut memory = self.server.pinned.claim(Some(tenant));
                 loop {
-                    let (page, next) = keys.page(cursor, ROWS_MAX, &wanted).await?;
-                    memory.add(page.iter().map(|it| size_of_val(it) + it.bytes()).sum())?;
+                    let (page, next) = keys.page(cursor, PAGE_ROWS_MAX, &filter).await?;
+                    memory.add(
+                        page.iter().map(|key| size_of_val(key) + key.estimated_size()).sum(),
+                    )?;
                     names.extend(page);
                     cursor = next;
                     if cursor == 0 {
@@ -116,7 +121,7 @@ impl Session {
                 let mut count = 0;
                 let mut cursor = 0;
                 loop {
-                    let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
+                    let (page, next) = keys.page(cursor, PAGE_ROWS_MAX, &all).await?;
                     count += page.len();
                     cursor = next;
                     if cursor == 0 {
@@ -129,7 +134,7 @@ impl Session {
                 for begin in [random() >> 16, 0] {
                     let mut cursor = begin;
                     loop {
-                        let (page, next) = keys.page(cursor, ROWS_MAX, &all).await?;
+                        let (page, next) = keys.page(cursor, PAGE_ROWS_MAX, &all).await?;
                         if let Some(name) = page.into_iter().next() {
                             return Ok(name);
                         }
@@ -146,17 +151,17 @@ impl Session {
     }
 }
 
-async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
+async fn scan(keys: &mut KeyScanner<'_>, cursor: &[u8], options: &[Bytes]) -> CommandResult {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse::<u64>().ok();
     let mut cursor = number(cursor).ok_or_else(|| RedisError::new("ERR invalid cursor"))?;
-    let mut wanted = ScanOptions::default();
+    let mut filter = ScanOptions::default();
     let mut count = 10;
     let (pairs, rest) = options.as_chunks::<2>();
     for [option, value] in pairs {
         match &*option.to_ascii_lowercase() {
-            b"match" => wanted.pattern = Some(value),
-            b"type" => wanted.kind = Some(lower(value)),
-            b"include" if lower(value) == "suspended" => wanted.includes_suspended = true,
+            b"match" => filter.pattern = Some(value),
+            b"type" => filter.kind = Some(lower(value)),
+            b"include" if lower(value) == "suspended" => filter.includes_suspended = true,
             b"count" => {
                 let number = number(value).ok_or(RedisError::NotInteger)?;
                 count = usize::try_from(number).unwrap_or(COUNT_MAX);
@@ -171,12 +176,12 @@ async fn scan(keys: &mut Keys<'_>, cursor: &[u8], options: &[Bytes]) -> CommandR
         return Err(RedisError::Syntax);
     }
     let mut names = Vec::new();
-    let mut left = count.min(COUNT_MAX);
-    while left > 0 {
-        let rows = left.min(ROWS_MAX);
-        let (page, next) = keys.page(cursor, rows, &wanted).await?;
+    let mut remaining = count.min(COUNT_MAX);
+    while remaining > 0 {
+        let rows = remaining.min(PAGE_ROWS_MAX);
+        let (page, next) = keys.page(cursor, rows, &filter).await?;
         cursor = next;
-        left -= rows;
+        remaining -= rows;
         names.extend(page);
         if cursor == 0 {
             break;

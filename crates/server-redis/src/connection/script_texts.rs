@@ -19,50 +19,59 @@ use crate::proposal::level;
 use crate::scripts::{Item, shebang};
 
 /// The key of the hash that stores loaded scripts.
-const LOADED: Bytes = Bytes::from_static(b"scripts");
+const SCRIPTS_KEY: Bytes = Bytes::from_static(b"scripts");
 /// Maximum stored scripts, so that generated scripts can't fill the disks. Further scripts are only
 /// cached.
-const LOADED_MAX: i64 = 1_000;
+const STORED_SCRIPTS_MAX: i64 = 1_000;
 
-fn get(digest: &str) -> RedisCommand {
-    HashCommand::Get { name: LOADED, field: digest.to_owned().into() }.into()
+fn get_script(digest: &str) -> RedisCommand {
+    HashCommand::Get { name: SCRIPTS_KEY, field: digest.to_owned().into() }.into()
 }
 
-fn has(digest: &str) -> RedisCommand {
-    HashCommand::Has { name: LOADED, field: digest.to_owned().into() }.into()
+fn has_script(digest: &str) -> RedisCommand {
+    HashCommand::Has { name: SCRIPTS_KEY, field: digest.to_owned().into() }.into()
 }
 
-fn text_in(mut answers: Vec<RedisAnswer>) -> Option<Bytes> {
-    if let RedisAnswer::Text(text) = answers.pop()? { Some(text) } else { None }
+fn into_text(mut replies: Vec<RedisAnswer>) -> Option<Bytes> {
+    if let RedisAnswer::Text(text) = replies.pop()? { Some(text) } else { None }
 }
 
 impl Session {
     /// Looks up a script's source in this node's cache and state.
-    pub(super) fn known_text(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
+    pub(super) fn local_source(&self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
         let cached = self.server.scripts.cache.lock().get(tenant, digest);
         cached.or_else(|| {
-            let found = self.server.services().ok()?.node.ask(|rows, meta| {
-                redis::answer(rows, meta.clock, tenant, RunKeys::SCRIPTS_DB, &[get(digest)], true)
+            let found = self.server.services().ok()?.node.query(|rows, meta| {
+                redis::run_reads(
+                    rows,
+                    meta.clock,
+                    tenant,
+                    RunKeys::SCRIPTS_DB,
+                    &[get_script(digest)],
+                    true,
+                )
             });
-            text_in(found.ok()?.ok()?)
+            into_text(found.ok()?.ok()?)
         })
     }
 
     /// Looks up a script's source, even if another node has only just loaded it.
-    pub(super) async fn find_text(
+    pub(super) async fn find_source(
         &self,
         tenant: &TenantId,
         digest: &str,
     ) -> Result<Option<Bytes>, RedisError> {
-        if let Some(text) = self.known_text(tenant, digest) {
+        if let Some(text) = self.local_source(tenant, digest) {
             return Ok(Some(text));
         }
-        let permit = self.admit_alone(tenant, false).await?;
-        self.on_loaded(&permit, tenant, vec![get(digest)], false).await.map(text_in)
+        let permit = self.admit_operation(tenant, false).await?;
+        self.run_on_script_store(&permit, tenant, vec![get_script(digest)], false)
+            .await
+            .map(into_text)
     }
 
     /// Runs commands on the loaded scripts. There are no replies while the level is too low.
-    async fn on_loaded(
+    async fn run_on_script_store(
         &self,
         permit: &Permit,
         tenant: &TenantId,
@@ -77,15 +86,16 @@ impl Session {
     }
 
     /// Handles `SCRIPT`.
-    pub(super) async fn script_texts(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
-        let [what, args @ ..] = args else { return Err(RedisError::arity("script")) };
-        let permit = self.admit_alone(tenant, false).await?;
+    pub(super) async fn script_command(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
+        let [subcommand, args @ ..] = args else { return Err(RedisError::arity("script")) };
+        let permit = self.admit_operation(tenant, false).await?;
         let cache = &self.server.scripts.cache;
-        match (&*lower(what), args) {
+        match (&*lower(subcommand), args) {
             ("load", [text]) => self.load(&permit, tenant, text).await,
             ("exists", digests) => {
-                let steps = digests.iter().map(|digest| has(&lower(digest))).collect();
-                let mut loaded = self.on_loaded(&permit, tenant, steps, false).await?.into_iter();
+                let steps = digests.iter().map(|digest| has_script(&lower(digest))).collect();
+                let mut loaded =
+                    self.run_on_script_store(&permit, tenant, steps, false).await?.into_iter();
                 let exists = |digest: &Bytes| {
                     let is_cached = cache.lock().get(tenant, &lower(digest)).is_some();
                     (loaded.next() == Some(true.into()) || is_cached).into()
@@ -93,11 +103,13 @@ impl Session {
                 Ok(RedisAnswer::List(digests.iter().map(exists).collect()))
             }
             ("flush", _) => {
-                let delete = AnyCommand::Delete { names: vec![LOADED] }.into();
-                self.on_loaded(&permit, tenant, vec![delete], true).await?;
+                let delete = AnyCommand::Delete { names: vec![SCRIPTS_KEY] }.into();
+                self.run_on_script_store(&permit, tenant, vec![delete], true).await?;
                 cache.lock().flush(tenant);
                 // This node may have received the reply before applying the entry.
-                self.on_loaded(&permit, tenant, Vec::new(), false).await.map(|_| RedisAnswer::Ok)
+                self.run_on_script_store(&permit, tenant, Vec::new(), false)
+                    .await
+                    .map(|_| RedisAnswer::Ok)
             }
             ("kill", _) => Err(RedisError::new("NOTBUSY No scripts in execution right now.")),
             _ => Err(RedisError::new("ERR unknown subcommand of SCRIPT")),
@@ -106,18 +118,19 @@ impl Session {
 
     async fn load(&self, permit: &Permit, tenant: &TenantId, text: &Bytes) -> CommandResult {
         let digest = sha1(text);
-        let questions = vec![has(&digest), HashCommand::Count { name: LOADED }.into()];
-        let has_room = match self.on_loaded(permit, tenant, questions, false).await?[..] {
+        let queries = vec![has_script(&digest), HashCommand::Count { name: SCRIPTS_KEY }.into()];
+        let has_capacity = match self.run_on_script_store(permit, tenant, queries, false).await?[..]
+        {
             [RedisAnswer::Int(1), _] => return Ok(RedisAnswer::Text(digest.into())),
-            [_, RedisAnswer::Int(..LOADED_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
+            [_, RedisAnswer::Int(..STORED_SCRIPTS_MAX)] => text.len() <= KEY_VALUE_BYTES_MAX,
             _ => false,
         };
         self.check_syntax(permit, tenant, text).await?;
         let field = digest.clone().into();
         let value = text.clone();
-        let add = vec![HashCommand::SetNew { name: LOADED, field, value }.into()];
-        let is_stored = has_room
-            && match self.on_loaded(permit, tenant, add, true).await {
+        let add = vec![HashCommand::SetNew { name: SCRIPTS_KEY, field, value }.into()];
+        let is_stored = has_capacity
+            && match self.run_on_script_store(permit, tenant, add, true).await {
                 // With a full disk, scripts can still read and delete.
                 Err(error) if error.to_string().starts_with("OOM") => false,
                 stored => !stored?.is_empty(),

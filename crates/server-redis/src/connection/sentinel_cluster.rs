@@ -12,19 +12,19 @@ use super::handshake::{map, text};
 use super::{CommandResult, Session};
 
 /// Names of the master, besides those that clients ask for.
-const NAMES: [&str; 2] = ["jeton", "mymaster"];
+const MASTER_NAMES: [&str; 2] = ["jeton", "mymaster"];
 /// Slots of a Redis cluster.
 const SLOTS: i64 = 16_384;
 
 /// A node of the cluster, as its clients reach it.
-struct Place {
+struct NodeAddress {
     id: String,
     host: String,
     port: i64,
 }
 
-impl Place {
-    fn of(node: u64, address: &str) -> Option<Self> {
+impl NodeAddress {
+    fn parse(node: u64, address: &str) -> Option<Self> {
         let (host, port) = address.rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         Some(Self { id: format!("{node:040x}"), host, port: port.parse().ok()? })
@@ -63,55 +63,55 @@ impl Place {
 
 impl Session {
     /// Returns the addresses of this node and of the other members.
-    fn places(&self) -> Result<(Place, Vec<Place>), RedisError> {
+    fn node_addresses(&self) -> Result<(NodeAddress, Vec<NodeAddress>), RedisError> {
         let status = self.server.serving()?.node.status();
         if !status.ready() {
-            let words = "LOADING this node can't answer now: use another one";
-            return Err(RedisError::new(words));
+            let message = "LOADING this node can't answer now: use another one";
+            return Err(RedisError::new(message));
         }
-        let mut own = None;
+        let mut local = None;
         let mut others = Vec::new();
         for member in &status.members {
-            let place = Place::of(member.id, &member.member.client_addr);
-            if member.id == status.node { own = place } else { others.extend(place) }
+            let address = NodeAddress::parse(member.id, &member.member.client_addr);
+            if member.id == status.node { local = address } else { others.extend(address) }
         }
-        let words = "ERR this node has no address for clients: set client_advertise";
-        Ok((own.ok_or_else(|| RedisError::new(words))?, others))
+        let message = "ERR this node has no address for clients: set client_advertise";
+        Ok((local.ok_or_else(|| RedisError::new(message))?, others))
     }
 
     /// Returns how many other nodes have every acknowledged write on disk.
-    pub(crate) fn copies(&self) -> Result<usize, RedisError> {
+    pub(crate) fn durable_replicas(&self) -> Result<usize, RedisError> {
         let status = self.server.serving()?.node.status();
         Ok(status.members.iter().filter(|member| member.voter).count() / 2)
     }
 
-    pub(crate) fn cluster(&self, what: &str, args: &[Bytes]) -> CommandResult {
-        let (own, others) = self.places()?;
+    pub(crate) fn cluster(&self, subcommand: &str, args: &[Bytes]) -> CommandResult {
+        let (local, others) = self.node_addresses()?;
         let all_slots = || [0, SLOTS - 1].map(RedisAnswer::Int);
-        Ok(match what {
+        Ok(match subcommand {
             "slots" => {
-                let nodes = std::iter::once(&own).chain(&others).map(Place::slot_owner);
+                let nodes = std::iter::once(&local).chain(&others).map(NodeAddress::slot_owner);
                 RedisAnswer::List(vec![RedisAnswer::List(
                     all_slots().into_iter().chain(nodes).collect(),
                 )])
             }
             "shards" => {
-                let replicas = others.iter().map(|it| it.shard_node("replica"));
-                let nodes = std::iter::once(own.shard_node("master")).chain(replicas);
+                let replicas = others.iter().map(|node| node.shard_node("replica"));
+                let nodes = std::iter::once(local.shard_node("master")).chain(replicas);
                 RedisAnswer::List(vec![map([
                     ("slots", RedisAnswer::List(all_slots().to_vec())),
                     ("nodes", RedisAnswer::List(nodes.collect())),
                 ])])
             }
             "nodes" => {
-                let line = |it: &Place, flags: &str, slots: &str| {
-                    let Place { id, host, port } = it;
+                let line = |node: &NodeAddress, flags: &str, slots: &str| {
+                    let NodeAddress { id, host, port } = node;
                     format!("{id} {host}:{port}@{} {flags} 0 0 1 connected{slots}\n", port + 10_000)
                 };
                 let all = format!(" 0-{}", SLOTS - 1);
-                let first = line(&own, "myself,master -", &all);
-                let flags = format!("slave {}", own.id);
-                let rest = others.iter().map(|it| line(it, &flags, ""));
+                let first = line(&local, "myself,master -", &all);
+                let flags = format!("slave {}", local.id);
+                let rest = others.iter().map(|node| line(node, &flags, ""));
                 text(std::iter::once(first).chain(rest).collect::<String>())
             }
             "info" => text(format!(
@@ -119,30 +119,31 @@ impl Session {
                  cluster_size:1\r\n",
                 others.len() + 1
             )),
-            "myid" => text(own.id),
+            "myid" => text(local.id),
             "countkeysinslot" | "keyslot" if !args.is_empty() => RedisAnswer::Int(0),
             _ => return Err(RedisError::new("ERR unknown subcommand of CLUSTER")),
         })
     }
 
-    pub(crate) fn sentinel(&self, what: &str, args: &[Bytes]) -> CommandResult {
-        let (own, others) = self.places()?;
+    pub(crate) fn sentinel(&self, subcommand: &str, args: &[Bytes]) -> CommandResult {
+        let (local, others) = self.node_addresses()?;
         let count = others.len();
-        Ok(match what {
+        Ok(match subcommand {
             "get-master-addr-by-name" => {
-                RedisAnswer::List(vec![text(own.host), text(own.port.to_string())])
+                RedisAnswer::List(vec![text(local.host), text(local.port.to_string())])
             }
             "master" => {
-                let name =
-                    args.first().map_or(NAMES[0].into(), |name| String::from_utf8_lossy(name));
-                own.sentinel(&name, "master", count)
+                let name = args
+                    .first()
+                    .map_or(MASTER_NAMES[0].into(), |name| String::from_utf8_lossy(name));
+                local.sentinel(&name, "master", count)
             }
             // redis-py looks for its name here.
-            "masters" => {
-                RedisAnswer::List(NAMES.map(|it| own.sentinel(it, "master", count)).into())
-            }
+            "masters" => RedisAnswer::List(
+                MASTER_NAMES.map(|name| local.sentinel(name, "master", count)).into(),
+            ),
             "sentinels" => {
-                let others = others.iter().map(|it| it.sentinel(&it.id, "sentinel", count));
+                let others = others.iter().map(|node| node.sentinel(&node.id, "sentinel", count));
                 RedisAnswer::List(others.collect())
             }
             "slaves" | "replicas" => RedisAnswer::List(Vec::new()),

@@ -12,7 +12,7 @@ use jeton_core::redis::pattern;
 use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::ReadTables as _;
 use jeton_raft::Consistency;
-use jeton_server_base::calls::local_state::{catch_up, reach};
+use jeton_server_base::calls::local_state::{catch_up, wait_for_read_point};
 use jeton_wire::resp::Version;
 use tokio::time::{Instant, timeout};
 use tracing::info;
@@ -21,10 +21,10 @@ use super::handshake::text;
 use super::{CommandResult, Output, Session};
 use crate::channels::{Delivery, Mailbox, Subscriptions, TopicKind};
 use crate::command_table::{self, lower};
-use crate::proposal::PATIENCE;
+use crate::proposal::COMMAND_TIMEOUT;
 
 /// How often a subscriber without messages is checked. Its key may be revoked, or its node cut off.
-const CHECK_EVERY: Duration = Duration::from_secs(2);
+const SUBSCRIBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the kind of topics that a command changes, and whether it subscribes.
 pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
@@ -36,18 +36,18 @@ pub(super) fn subscription_command(name: &str) -> Option<(TopicKind, bool)> {
 impl Session {
     /// Returns the special reply for a RESP 2 subscriber, which can't distinguish replies from
     /// messages.
-    pub(super) fn answer_as_subscriber(&self, name: &str, args: &[Bytes]) -> Option<RedisAnswer> {
+    pub(super) fn subscriber_reply(&self, name: &str, args: &[Bytes]) -> Option<RedisAnswer> {
         self.subscriber.as_ref().filter(|_| self.version == Version::Two)?;
         if name == "ping" && args.len() < 2 {
             let echo = RedisAnswer::Text(args.first().cloned().unwrap_or_default());
             return Some(RedisAnswer::List(vec![text("pong"), echo]));
         }
-        let words = format!(
+        let message = format!(
             "ERR Can't execute '{name:.64}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT \
              / RESET are allowed in this context"
         );
         let is_allowed = matches!(name, "quit" | "reset") || subscription_command(name).is_some();
-        (!is_allowed).then(|| RedisError::new(&words).into())
+        (!is_allowed).then(|| RedisError::new(&message).into())
     }
 
     /// Runs a [`subscription_command`], and confirms each change.
@@ -58,7 +58,7 @@ impl Session {
         topics: &[Bytes],
         out: &mut Output,
     ) -> io::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut topics = topics.to_vec();
         let prepared = if subscribes && topics.is_empty() {
             Err(RedisError::arity(name))
@@ -70,7 +70,9 @@ impl Session {
         }
         self.forward_messages(out).await?;
         if topics.is_empty() {
-            topics.extend(self.subscriber.iter().flat_map(|it| it.topics(kind)).cloned());
+            topics.extend(
+                self.subscriber.iter().flat_map(|subscriber| subscriber.topics(kind)).cloned(),
+            );
         }
         for topic in topics.iter().map(Some).chain(topics.is_empty().then_some(None)) {
             if let Some((subscriber, topic)) = self.subscriber.as_mut().zip(topic) {
@@ -81,11 +83,13 @@ impl Session {
                     break;
                 }
             }
-            let count = RedisAnswer::count(self.subscriber.as_ref().map_or(0, |it| it.count(kind)));
+            let count = RedisAnswer::count(
+                self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(kind)),
+            );
             out.push(self.version, &[text(name), RedisAnswer::text(topic), count]).await?;
         }
         self.subscriber.take_if(|subscriber| subscriber.is_idle());
-        self.count(command_table::known(name), begun);
+        self.record_command(command_table::metric_label(name), started);
         Ok(())
     }
 
@@ -93,67 +97,84 @@ impl Session {
     async fn prepare_change(&mut self) -> Result<(), RedisError> {
         let admitted = async {
             let tenant = self.authorize().await?;
-            self.admit_alone(&tenant, false).await.map(|permit| (tenant, permit))
+            self.admit_operation(&tenant, false).await.map(|permit| (tenant, permit))
         };
         // Libraries don't repeat a refused subscription, but they do after a lost connection.
         let (tenant, _permit) =
-            admitted.await.inspect_err(|_| self.ends = self.tenant.is_some())?;
+            admitted.await.inspect_err(|_| self.should_close = self.tenant.is_some())?;
         // Without a leader, the next check closes the connection, too.
-        let _ = catch_up(&self.server.services()?.node, Instant::now() + PATIENCE).await;
+        let _ = catch_up(&self.server.services()?.node, Instant::now() + COMMAND_TIMEOUT).await;
         let channels = &self.server.channels;
         let memory = self.server.pinned.claim(Some(&tenant));
-        let join = || channels.join(&tenant, self.number, memory);
+        let join = || channels.join(&tenant, self.connection_id, memory);
         self.subscriber.get_or_insert_with(join).flush().await;
         Ok(())
     }
 
     /// Waits until [`Self::forward_messages`] has something to do.
-    pub(super) async fn news(&self) {
+    pub(super) async fn wait_for_messages(&self) {
         match &self.subscriber {
-            Some(subscriber) => drop(timeout(CHECK_EVERY, subscriber.mailbox.news()).await),
+            Some(subscriber) => drop(
+                timeout(SUBSCRIBER_CHECK_INTERVAL, subscriber.mailbox.wait_for_messages()).await,
+            ),
             None => std::future::pending().await,
         }
     }
 
     /// Sends the messages that wait. After an error, the connection must be closed.
     pub(super) async fn forward_messages(&mut self, out: &mut Output) -> io::Result<()> {
-        let Some(mailbox) = self.subscriber.as_ref().map(|it| Arc::clone(&it.mailbox)) else {
+        let Some(mailbox) =
+            self.subscriber.as_ref().map(|subscriber| Arc::clone(&subscriber.mailbox))
+        else {
             return Ok(());
         };
         // Count before the check: later messages may have been published after the API key was
         // revoked.
         let count = mailbox.count().unwrap_or(0);
-        let why = match self.check_subscriber(&mailbox.tenant).await {
-            Err(why) => why,
+        let reason = match self.check_subscriber(&mailbox.tenant).await {
+            Err(reason) => reason,
             Ok(()) => tokio::select! {
                 biased;
-                why = mailbox.closed() => why,
+                reason = mailbox.closed() => reason,
                 sent = self.send_messages(&mailbox, count, out) => return sent,
             },
         };
-        info!(tenant = %mailbox.tenant, why, "a subscriber was disconnected");
+        info!(tenant = %mailbox.tenant, why = reason, "a subscriber was disconnected");
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
     async fn check_subscriber(&mut self, tenant: &TenantId) -> Result<(), &'static str> {
         let node = &self.server.serving().map_err(|_| "this node stops")?.node;
-        let fresh = reach(node, Consistency::Bounded(PATIENCE), Instant::now() + PATIENCE).await;
+        let fresh = wait_for_read_point(
+            node,
+            Consistency::Bounded(COMMAND_TIMEOUT),
+            Instant::now() + COMMAND_TIMEOUT,
+        )
+        .await;
         fresh.map_err(|_| "this node doesn't keep up with a leader")?;
-        let is_allowed = self.authorize().await.is_ok_and(|own| own == *tenant);
+        let is_allowed = self.authorize().await.is_ok_and(|current| current == *tenant);
         is_allowed.then_some(()).ok_or("it may no longer use its tenant")
     }
 
     async fn send_messages(
         &self,
-        from: &Mailbox,
+        mailbox: &Mailbox,
         count: usize,
         out: &mut Output,
     ) -> io::Result<()> {
-        for Delivery { message, pattern, .. } in std::iter::from_fn(|| from.pop()).take(count) {
+        for Delivery { message, pattern, .. } in std::iter::from_fn(|| mailbox.pop()).take(count) {
             let message = &message.content;
-            let kind = if pattern.is_some() { TopicKind::Pattern } else { TopicKind::of(message) };
+            let kind = if pattern.is_some() {
+                TopicKind::Pattern
+            } else {
+                TopicKind::from_message(message)
+            };
             let topic = pattern.as_ref().unwrap_or(&message.channel);
-            if self.subscriber.as_ref().is_some_and(|it| it.topics(kind).contains(topic)) {
+            if self
+                .subscriber
+                .as_ref()
+                .is_some_and(|subscriber| subscriber.topics(kind).contains(topic))
+            {
                 let mut parts = vec![text(format!("{}message", kind.prefix()))];
                 let texts = pattern.iter().chain([&message.channel, &message.text]);
                 parts.extend(texts.cloned().map(RedisAnswer::Text));
@@ -164,43 +185,53 @@ impl Session {
     }
 
     /// `PUBSUB`. As in a Redis Cluster, it reports the subscribers of this node.
-    pub(super) async fn about_channels(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
-        let [what, args @ ..] = args else { return Err(RedisError::arity("pubsub")) };
-        let _permit = self.admit_alone(tenant, false).await?;
-        let (answer, work) = {
-            let what = lower(what);
+    pub(super) async fn pubsub(&self, tenant: &TenantId, args: &[Bytes]) -> CommandResult {
+        let [subcommand, args @ ..] = args else { return Err(RedisError::arity("pubsub")) };
+        let _permit = self.admit_operation(tenant, false).await?;
+        let (reply, work) = {
+            let subcommand = lower(subcommand);
             let budget = Budget::new(Work::STEP);
-            let answer = match self.server.channels.of(tenant) {
-                Some(channels) => about(&channels.subscriptions.lock(), &what, args, &budget),
-                None => about(&Subscriptions::default(), &what, args, &budget),
+            let reply = match self.server.channels.for_tenant(tenant) {
+                Some(channels) => {
+                    pubsub_reply(&channels.subscriptions.lock(), &subcommand, args, &budget)
+                }
+                None => pubsub_reply(&Subscriptions::default(), &subcommand, args, &budget),
             };
-            (answer, budget.spent())
+            (reply, budget.spent())
         };
         // The command reads no rows, but its work counts towards the tenant's read pacing.
         let reader = self.local_reader(tenant, "redis channels")?;
-        let paid = reader.read_rows(|rows, _| {
+        let charged = reader.read_rows(|rows, _| {
             rows.spend(work);
-            Ok(if work > Work::STEP { Err(RedisError::TooCostly) } else { answer })
+            Ok(if work > Work::STEP { Err(RedisError::TooCostly) } else { reply })
         });
-        paid.await?
+        charged.await?
     }
 }
 
-fn about(all: &Subscriptions, what: &str, args: &[Bytes], budget: &Budget) -> CommandResult {
-    let kind = if what.starts_with("shard") { TopicKind::Shard } else { TopicKind::Channel };
-    Ok(match (what, args) {
-        ("numpat", []) => RedisAnswer::count(all.names(TopicKind::Pattern).len()),
+fn pubsub_reply(
+    subscriptions: &Subscriptions,
+    subcommand: &str,
+    args: &[Bytes],
+    budget: &Budget,
+) -> CommandResult {
+    let kind = if subcommand.starts_with("shard") { TopicKind::Shard } else { TopicKind::Channel };
+    Ok(match (subcommand, args) {
+        ("numpat", []) => RedisAnswer::count(subscriptions.names(TopicKind::Pattern).len()),
         ("numsub" | "shardnumsub", names) => {
-            let pair = |it| [RedisAnswer::text(Some(it)), RedisAnswer::count(all.count(kind, it))];
+            let pair = |name| {
+                [RedisAnswer::text(Some(name)), RedisAnswer::count(subscriptions.count(kind, name))]
+            };
             RedisAnswer::List(names.iter().flat_map(pair).collect())
         }
         ("channels" | "shardchannels", [] | [_]) => {
-            let names = all.names(kind).take_while(|name| {
+            let names = subscriptions.names(kind).take_while(|name| {
                 budget.spend(Work::read(name.len()) + Work::visited(4));
                 !budget.is_spent()
             });
-            let fits = |name: &&Bytes| args.iter().all(|it| pattern::matches(it, name, budget));
-            RedisAnswer::texts(names.filter(fits))
+            let is_match =
+                |name: &&Bytes| args.iter().all(|glob| pattern::matches(glob, name, budget));
+            RedisAnswer::texts(names.filter(is_match))
         }
         _ => return Err(RedisError::new("ERR unknown subcommand of PUBSUB, or wrong arguments")),
     })

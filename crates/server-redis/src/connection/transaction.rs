@@ -14,7 +14,7 @@ use jeton_wire::resp::REQUEST_BYTES_MAX;
 
 use super::{CommandResult, Session};
 use crate::lua::Script;
-use crate::pinned_memory::{Claim, bytes_of, copies};
+use crate::pinned_memory::{Claim, argument_bytes, copy_arguments};
 use crate::proposal::{GuardedResult, random};
 use crate::scripts::Item;
 
@@ -26,46 +26,42 @@ const MULTI_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
 const WATCHED_KEYS_MAX: usize = 1_000;
 
 /// An open transaction. It copies arguments, because a slice would pin its whole read buffer.
-pub(crate) struct Queue {
+pub(crate) struct Transaction {
     items: Vec<Item>,
     bytes: usize,
     /// The scripts that it calls. Their texts stay in memory even if the cache drops them.
     digests: HashSet<Arc<str>>,
     memory: Claim,
     /// Whether a request was refused: then nothing is run.
-    is_spoiled: bool,
+    is_aborted: bool,
 }
 
-impl Queue {
+impl Transaction {
     pub(crate) fn new(memory: Claim) -> Self {
-        Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_spoiled: false }
+        Self { items: Vec::new(), bytes: 0, digests: HashSet::new(), memory, is_aborted: false }
     }
 
     /// Adds a command on keys. Errors in its arguments become its reply, as in Redis.
-    pub(crate) fn push(
-        &mut self,
-        spoken: &'static RedisCommandSpec,
-        words: &[Bytes],
-    ) -> RedisAnswer {
-        if !spoken.takes(words.len()) {
-            return self.refuse(RedisError::arity(spoken.name));
+    pub(crate) fn push(&mut self, spec: &'static RedisCommandSpec, words: &[Bytes]) -> RedisAnswer {
+        if !spec.accepts_arity(words.len()) {
+            return self.refuse(RedisError::arity(spec.name));
         }
-        let item = match spoken.parse(&copies(&words[1..]), random()) {
-            Ok(command) => Item::Step { command, writes: spoken.writes },
+        let item = match spec.parse(&copy_arguments(&words[1..]), random()) {
+            Ok(command) => Item::Step { command, writes: spec.writes },
             Err(error) => Item::Answer(error.into()),
         };
         self.add(item, words, 0)
     }
 
     /// Adds a command whose reply is known already.
-    pub(crate) fn answer(&mut self, reply: RedisAnswer) -> RedisAnswer {
-        let bytes = reply.bytes();
+    pub(crate) fn push_reply(&mut self, reply: RedisAnswer) -> RedisAnswer {
+        let bytes = reply.estimated_size();
         self.bytes += bytes;
         self.add(Item::Answer(reply), &[], bytes)
     }
 
     pub(crate) fn script(&mut self, script: Script, args: &[Bytes]) -> RedisAnswer {
-        let is_new = !self.is_spoiled && self.digests.insert(Arc::clone(&script.digest));
+        let is_new = !self.is_aborted && self.digests.insert(Arc::clone(&script.digest));
         let text_bytes = if is_new { script.text.len() } else { 0 };
         self.add(Item::Script(script), args, text_bytes)
     }
@@ -75,15 +71,17 @@ impl Queue {
         self.bytes += words.iter().map(|word| word.len() + 8).sum::<usize>();
         let is_full = self.items.len() >= MULTI_COMMANDS_MAX;
         if is_full || self.bytes > MULTI_BYTES_MAX {
-            let words = format!(
+            let message = format!(
                 "ERR a transaction has at most {MULTI_COMMANDS_MAX} commands and {MULTI_BYTES_MAX} \
                  bytes: use a pipeline without MULTI, in redis-py pipeline(transaction=False)"
             );
             let limit = if is_full { "MULTI_COMMANDS_MAX" } else { "MULTI_BYTES_MAX" };
-            return self.refuse(RedisError::over_limit(limit, &words));
+            return self.refuse(RedisError::over_limit(limit, &message));
         }
-        if !self.is_spoiled {
-            if let Err(error) = self.memory.add(size_of::<Item>() + bytes_of(words) + more_bytes) {
+        if !self.is_aborted {
+            if let Err(error) =
+                self.memory.add(size_of::<Item>() + argument_bytes(words) + more_bytes)
+            {
                 return self.refuse(error);
             }
             self.items.push(item);
@@ -92,14 +90,14 @@ impl Queue {
     }
 
     pub(crate) fn refuse(&mut self, error: RedisError) -> RedisAnswer {
-        self.is_spoiled = true;
+        self.is_aborted = true;
         error.into()
     }
 }
 
 /// The keys that a connection watches.
 #[derive(Default)]
-pub(crate) struct Watched {
+pub(crate) struct WatchedKeys {
     /// Each key's database and guard.
     keys: Vec<(u8, RedisKeyGuard)>,
     memory: Option<Claim>,
@@ -107,11 +105,12 @@ pub(crate) struct Watched {
     pub(crate) is_changed: bool,
 }
 
-impl Watched {
+impl WatchedKeys {
     /// Returns the guards of absent keys, which commands before `MULTI` must check. Such a key
     /// could be created, read, and deleted again before `EXEC`.
-    pub(crate) fn absent(&self, db: u8) -> Vec<RedisKeyGuard> {
-        let keys = self.keys.iter().filter(|(of, guard)| *of == db && guard.changed.is_none());
+    pub(crate) fn absent_key_guards(&self, db: u8) -> Vec<RedisKeyGuard> {
+        let keys =
+            self.keys.iter().filter(|(key_db, guard)| *key_db == db && guard.changed.is_none());
         keys.filter(|_| !self.is_changed).map(|(_, guard)| guard.clone()).collect()
     }
 }
@@ -125,11 +124,12 @@ impl Session {
             return Err(RedisError::NameTooLong { bytes: long.len() as u64 });
         }
         if self.watched.keys.len() + names.len() > WATCHED_KEYS_MAX {
-            let words = format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
-            return Err(RedisError::over_limit("WATCHED_KEYS_MAX", &words));
+            let message =
+                format!("ERR a connection can watch {WATCHED_KEYS_MAX} keys: use UNWATCH");
+            return Err(RedisError::over_limit("WATCHED_KEYS_MAX", &message));
         }
         let memory = self.watched.memory.get_or_insert_with(|| self.server.pinned.claim(None));
-        memory.set_for(Some(tenant), memory.bytes() + bytes_of(names))?;
+        memory.resize(Some(tenant), memory.bytes() + argument_bytes(names))?;
         let keys = self.key_reader(tenant, "redis watch").await?;
         let db = self.db;
         let guards = keys.read_rows(|rows, now| {
@@ -146,9 +146,9 @@ impl Session {
             return Err(RedisError::new("ERR EXEC without MULTI"));
         };
         let watched = std::mem::take(&mut self.watched);
-        if queue.is_spoiled {
-            let words = "EXECABORT Transaction discarded because of previous errors.";
-            return Err(RedisError::new(words));
+        if queue.is_aborted {
+            let message = "EXECABORT Transaction discarded because of previous errors.";
+            return Err(RedisError::new(message));
         }
         if watched.is_changed {
             return Ok(RedisAnswer::NilList);
@@ -162,39 +162,41 @@ impl Session {
         }
         let guards = watched.keys.into_iter().map(|(_, guard)| guard).collect();
         let flushes = queue.items.iter().filter_map(Item::step).any(RedisCommand::flushes);
-        let permit = self.admit_alone(tenant, flushes).await?;
-        let answers = if queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
+        let permit = self.admit_operation(tenant, flushes).await?;
+        let replies = if queue.items.iter().any(|item| matches!(item, Item::Script(_))) {
             self.run_scripts(&permit, tenant, queue.items, guards).await?
         } else {
             self.run_queue(&permit, tenant, queue, guards).await?
         };
-        Ok(answers.map_or(RedisAnswer::NilList, RedisAnswer::List))
+        Ok(replies.map_or(RedisAnswer::NilList, RedisAnswer::List))
     }
 
     async fn run_queue(
         &mut self,
         permit: &Permit,
         tenant: &TenantId,
-        queue: Queue,
+        queue: Transaction,
         guards: Vec<RedisKeyGuard>,
     ) -> GuardedResult {
         let steps: Vec<_> = queue.items.iter().filter_map(Item::step).cloned().collect();
         let count = steps.len();
         let run = RunKeys { db: self.db, guards, steps, whole: true, ..RunKeys::default() };
-        let writes = queue.items.iter().any(|it| matches!(it, Item::Step { writes: true, .. }));
-        let Some(ran) = self.run_keys(permit, tenant, run, writes).await? else { return Ok(None) };
-        if ran.len() < count {
+        let writes = queue.items.iter().any(|item| matches!(item, Item::Step { writes: true, .. }));
+        let Some(results) = self.run_keys(permit, tenant, run, writes).await? else {
+            return Ok(None);
+        };
+        if results.len() < count {
             return Err(RedisError::over_limit(
                 if writes { "KEY_ANSWER_BYTES_MAX" } else { "PAGE_BYTES_MAX" },
                 "EXECABORT the answers of this transaction are too large together. Nothing was \
                  changed: read large values outside of it",
             ));
         }
-        let mut ran = ran.into_iter();
-        let answers = queue.items.into_iter().map(|item| match item {
-            Item::Answer(answer) => answer,
-            Item::Step { .. } | Item::Script(_) => ran.next().unwrap_or(RedisAnswer::Nil),
+        let mut results = results.into_iter();
+        let replies = queue.items.into_iter().map(|item| match item {
+            Item::Answer(reply) => reply,
+            Item::Step { .. } | Item::Script(_) => results.next().unwrap_or(RedisAnswer::Nil),
         });
-        Ok(Some(answers.collect()))
+        Ok(Some(replies.collect()))
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::Session;
-use crate::command_table::reason;
+use crate::command_table::unsupported_reason;
 
 /// The library names that may appear as metric labels.
 const LIBRARIES: [&str; 11] = [
@@ -28,7 +28,7 @@ const LIBRARIES: [&str; 11] = [
 ];
 
 /// How often the same refused command is logged.
-const LOG_EVERY: Duration = Duration::from_secs(60 * 60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 /// When each refused command was last logged.
 static LAST_LOGGED: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
@@ -38,38 +38,40 @@ const LOGGED_MAX: usize = 1_000;
 
 impl Session {
     /// Records an unsupported command, and returns its error.
-    pub(crate) fn refuse(&self, name: &str, args: &[Bytes]) -> RedisError {
-        let (known, words) = match reason(name) {
-            Some((known, why)) => (known, format!("ERR unknown command '{name}': {why}")),
+    pub(crate) fn refuse_unsupported(&self, name: &str, args: &[Bytes]) -> RedisError {
+        let (label, message) = match unsupported_reason(name) {
+            Some((label, explanation)) => {
+                (label, format!("ERR unknown command '{name}': {explanation}"))
+            }
             None => {
                 let args = args.iter().take(3).map(|arg| &arg[..arg.len().min(32)]);
                 let args: String =
                     args.map(|arg| format!("'{}' ", String::from_utf8_lossy(arg))).collect();
                 let name = &name[..name.floor_char_boundary(128)];
-                let words =
+                let message =
                     format!("ERR unknown command '{name}', with args beginning with: {args}");
-                ("other", words)
+                ("other", message)
             }
         };
-        self.note_refusal(known, name);
-        RedisError::new(&words)
+        self.record_refusal(label, name);
+        RedisError::new(&message)
     }
 
     /// Counts and logs a refusal. `name` goes only to the log, to keep the metric's cardinality
     /// bounded.
-    fn note_refusal(&self, command: &'static str, name: &str) {
-        let own = |library: &&&str| self.library.starts_with(**library);
-        let library = LIBRARIES.iter().find(own).copied().unwrap_or("other");
+    fn record_refusal(&self, command: &'static str, name: &str) {
+        let is_client_library = |library: &&&str| self.library.starts_with(**library);
+        let library = LIBRARIES.iter().find(is_client_library).copied().unwrap_or("other");
         if let Some(services) = self.server.services.get() {
-            services.metrics.redis.refuse(command, library);
+            services.metrics.redis.count_unsupported(command, library);
         }
         let now = Instant::now();
         let mut logged = LAST_LOGGED.lock();
         // A faulty client may send a secret as a command: those have digits, or are longer.
         let is_plain = name.len() <= 24
-            && name.bytes().all(|it| b"._".contains(&it) || it.is_ascii_lowercase());
+            && name.bytes().all(|byte| b"._".contains(&byte) || byte.is_ascii_lowercase());
         let name = if is_plain && logged.len() < LOGGED_MAX { name } else { command };
-        if logged.get(name).is_none_or(|last| now >= *last + LOG_EVERY) {
+        if logged.get(name).is_none_or(|last| now >= *last + LOG_INTERVAL) {
             logged.insert(name.to_owned(), now);
             warn!(
                 command = name,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::ScriptBudget;
-use super::errors::{at_caller, bad_argument};
+use super::errors::{bad_argument, caller_error};
 use super::values::VALUE_STEPS;
 
 /// Maximum return values of a function. Lua's stack holds 8,000.
@@ -16,51 +16,51 @@ pub(super) struct Arguments<'a> {
     pub(super) lua: &'a Lua,
     pub(super) budget: &'a ScriptBudget,
     rest: MultiValue,
-    read: usize,
+    consumed: usize,
 }
 
 impl<'a> Arguments<'a> {
     pub(super) fn new(lua: &'a Lua, budget: &'a ScriptBudget, rest: MultiValue) -> Self {
-        Self { lua, budget, rest, read: 0 }
+        Self { lua, budget, rest, consumed: 0 }
     }
 
-    pub(super) fn left(&self) -> usize {
+    pub(super) fn remaining(&self) -> usize {
         self.rest.len()
     }
 
     pub(super) fn value(&mut self) -> mlua::Result<Value> {
-        self.read += 1;
+        self.consumed += 1;
         self.budget.spend(VALUE_STEPS).map(|()| self.rest.pop_front().unwrap_or_default())
     }
 
     /// Returns an error about the argument that was read last.
-    pub(super) fn wrong(&self, why: &str) -> mlua::Error {
-        bad_argument(self.lua, self.read.max(1), why)
+    pub(super) fn argument_error(&self, reason: &str) -> mlua::Error {
+        bad_argument(self.lua, self.consumed.max(1), reason)
     }
 
     pub(super) fn number(&mut self) -> mlua::Result<f64> {
         let value = self.value()?;
         self.budget.spend(value.as_string().map_or(0, |text| text.as_bytes().len()))?;
-        self.lua.coerce_number(value)?.ok_or_else(|| self.wrong("number expected"))
+        self.lua.coerce_number(value)?.ok_or_else(|| self.argument_error("number expected"))
     }
 
     /// Reads an optional count of at least `min`, which is also the default.
-    pub(super) fn count(&mut self, least: usize) -> mlua::Result<usize> {
+    pub(super) fn count(&mut self, min: usize) -> mlua::Result<usize> {
         if self.rest.front().is_none_or(Value::is_nil) {
-            return self.value().map(|_| least);
+            return self.value().map(|_| min);
         }
-        let number = Some(self.number()?).filter(|number| *number >= least as f64);
-        number.map(|number| number as usize).ok_or_else(|| self.wrong("out of range"))
+        let number = Some(self.number()?).filter(|number| *number >= min as f64);
+        number.map(|number| number as usize).ok_or_else(|| self.argument_error("out of range"))
     }
 
     pub(super) fn text(&mut self) -> mlua::Result<LuaString> {
-        self.lua.coerce_string(self.value()?)?.ok_or_else(|| self.wrong("string expected"))
+        self.lua.coerce_string(self.value()?)?.ok_or_else(|| self.argument_error("string expected"))
     }
 
     /// Appends a return value. Fails at [`RESULTS_MAX`].
     pub(super) fn add_result(&self, results: &mut MultiValue, value: Value) -> mlua::Result<()> {
         if results.len() + self.rest.len() >= RESULTS_MAX {
-            return Err(at_caller(self.lua, "too many results"));
+            return Err(caller_error(self.lua, "too many results"));
         }
         results.push_back(value);
         Ok(())
@@ -68,7 +68,7 @@ impl<'a> Arguments<'a> {
 
     /// Creates a Lua string, and charges for the copy.
     pub(super) fn new_text(&self, bytes: &[u8]) -> mlua::Result<Value> {
-        self.budget.copy(bytes.len())?;
+        self.budget.charge_copy(bytes.len())?;
         self.lua.create_string(bytes).map(Value::String)
     }
 }
@@ -77,7 +77,7 @@ impl<'a> Arguments<'a> {
 pub(super) type LibraryFunction = fn(&mut Arguments<'_>) -> mlua::Result<MultiValue>;
 
 /// Builds a library table from `functions`.
-pub(super) fn library_of(
+pub(super) fn create_library(
     lua: &Lua,
     budget: &Rc<ScriptBudget>,
     functions: &[(&str, LibraryFunction)],

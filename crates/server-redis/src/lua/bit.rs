@@ -9,18 +9,18 @@ use super::budget::ScriptBudget;
 
 /// A bitwise operation, by its signature.
 enum BitFunction {
-    OfOne(fn(i32) -> i32),
-    OfAll(fn(i32, i32) -> i32),
+    Unary(fn(i32) -> i32),
+    Variadic(fn(i32, i32) -> i32),
     Shift(fn(i32, u32) -> i32),
 }
 
 const FUNCTIONS: [(&str, BitFunction); 11] = [
-    ("tobit", BitFunction::OfOne(|bits| bits)),
-    ("bnot", BitFunction::OfOne(|bits| !bits)),
-    ("bswap", BitFunction::OfOne(i32::swap_bytes)),
-    ("band", BitFunction::OfAll(|one, other| one & other)),
-    ("bor", BitFunction::OfAll(|one, other| one | other)),
-    ("bxor", BitFunction::OfAll(|one, other| one ^ other)),
+    ("tobit", BitFunction::Unary(|bits| bits)),
+    ("bnot", BitFunction::Unary(|bits| !bits)),
+    ("bswap", BitFunction::Unary(i32::swap_bytes)),
+    ("band", BitFunction::Variadic(|left, right| left & right)),
+    ("bor", BitFunction::Variadic(|left, right| left | right)),
+    ("bxor", BitFunction::Variadic(|left, right| left ^ right)),
     ("lshift", BitFunction::Shift(i32::wrapping_shl)),
     ("rshift", BitFunction::Shift(|bits, by| bits.cast_unsigned().wrapping_shr(by).cast_signed())),
     ("arshift", BitFunction::Shift(i32::wrapping_shr)),
@@ -37,25 +37,26 @@ pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Tabl
     for (name, function) in FUNCTIONS {
         let budget = Rc::clone(budget);
         let call = move |lua: &Lua, values: MultiValue| {
-            let mut rest = Arguments::new(lua, &budget, values);
-            let first = bits(&mut rest)?;
+            let mut arguments = Arguments::new(lua, &budget, values);
+            let first = bits(&mut arguments)?;
             match function {
-                BitFunction::OfOne(of) => Ok(of(first)),
-                BitFunction::Shift(shift) => Ok(shift(first, bits(&mut rest)?.cast_unsigned())),
-                BitFunction::OfAll(of) => {
-                    (0..rest.left()).try_fold(first, |all, _| Ok(of(all, bits(&mut rest)?)))
+                BitFunction::Unary(operation) => Ok(operation(first)),
+                BitFunction::Shift(shift) => {
+                    Ok(shift(first, bits(&mut arguments)?.cast_unsigned()))
                 }
+                BitFunction::Variadic(operation) => (0..arguments.remaining())
+                    .try_fold(first, |result, _| Ok(operation(result, bits(&mut arguments)?))),
             }
         };
         library.set(name, lua.create_function(call)?)?;
     }
     let budget = Rc::clone(budget);
     let hex = move |lua: &Lua, values: MultiValue| {
-        let mut rest = Arguments::new(lua, &budget, values);
-        let number = bits(&mut rest)?;
-        let digits = if rest.left() > 0 { bits(&mut rest)? } else { 8 };
-        let mut all = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
-        Ok(all.split_off(8 - digits.unsigned_abs().min(8) as usize))
+        let mut arguments = Arguments::new(lua, &budget, values);
+        let number = bits(&mut arguments)?;
+        let digits = if arguments.remaining() > 0 { bits(&mut arguments)? } else { 8 };
+        let mut text = if digits < 0 { format!("{number:08X}") } else { format!("{number:08x}") };
+        Ok(text.split_off(8 - digits.unsigned_abs().min(8) as usize))
     };
     library.set("tohex", lua.create_function(hex)?)?;
     Ok(library)

@@ -28,20 +28,20 @@ const SCRIPT_COPIED_BYTES_MAX: usize = 32 << 20;
 const SCRIPT_ANSWER_BYTES_MAX: usize = 16 << 20;
 /// After this much processor time a script is slow: it lets other threads go first, and it ends if
 /// its client has left. Locks and rate limiters need less than a millisecond.
-pub(crate) const SLOW: Duration = Duration::from_millis(25);
+pub(crate) const SLOW_SCRIPT_THRESHOLD: Duration = Duration::from_millis(25);
 /// Interval between reads of the CPU time, which unlike the monotonic clock need a system call.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const CPU_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Signals that a client has disconnected. A half-closed connection counts as disconnected.
 #[derive(Clone, Default)]
-pub(crate) struct Departure {
-    has_left: Arc<AtomicBool>,
+pub(crate) struct DisconnectFlag {
+    is_disconnected: Arc<AtomicBool>,
     has_stopped_script: Arc<AtomicBool>,
 }
 
-impl Departure {
-    pub(crate) fn note(&self) {
-        self.has_left.store(true, Ordering::Relaxed);
+impl DisconnectFlag {
+    pub(crate) fn set(&self) {
+        self.is_disconnected.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the disconnect stopped a script. If so, the client's later commands must not
@@ -61,48 +61,48 @@ pub(crate) fn thread_time() -> Duration {
 pub(crate) struct ScriptBudget {
     steps_left: Cell<usize>,
     copied_bytes_left: Cell<usize>,
-    answer_bytes_left: Cell<usize>,
-    begun: Duration,
+    reply_bytes_left: Cell<usize>,
+    cpu_time_at_start: Duration,
     time_max: Duration,
-    next_look: Cell<Instant>,
-    departure: Departure,
+    next_check: Cell<Instant>,
+    disconnect: DisconnectFlag,
     refusal: OnceCell<RedisError>,
 }
 
 impl ScriptBudget {
-    pub(crate) fn new(departure: Departure) -> Self {
+    pub(crate) fn new(disconnect: DisconnectFlag) -> Self {
         Self {
             steps_left: Cell::new(SCRIPT_STEPS_MAX),
             copied_bytes_left: Cell::new(SCRIPT_COPIED_BYTES_MAX),
-            answer_bytes_left: Cell::new(SCRIPT_ANSWER_BYTES_MAX),
-            begun: thread_time(),
+            reply_bytes_left: Cell::new(SCRIPT_ANSWER_BYTES_MAX),
+            cpu_time_at_start: thread_time(),
             time_max: SCRIPT_TIME_MAX,
-            next_look: Cell::new(Instant::now() + LOOK_EVERY),
-            departure,
+            next_check: Cell::new(Instant::now() + CPU_CHECK_INTERVAL),
+            disconnect,
             refusal: OnceCell::new(),
         }
     }
 
     /// Creates a budget with custom limits for steps and time.
     #[cfg(test)]
-    pub(crate) fn of(steps: usize, time_max: Duration) -> Self {
-        Self { steps_left: Cell::new(steps), time_max, ..Self::new(Departure::default()) }
+    pub(crate) fn with_limits(steps: usize, time_max: Duration) -> Self {
+        Self { steps_left: Cell::new(steps), time_max, ..Self::new(DisconnectFlag::default()) }
     }
 
     /// Charges steps before they are taken, and reads the clock.
     pub(crate) fn spend(&self, steps: usize) -> mlua::Result<()> {
         if self.refusal.get().is_some() {
-            return Err(stop());
+            return Err(stop_error());
         }
-        if !take(&self.steps_left, steps) {
-            let what = format!("needs more than {SCRIPT_STEPS_MAX} steps");
-            return Err(self.exceed("SCRIPT_STEPS_MAX", &what));
+        if !try_deduct(&self.steps_left, steps) {
+            let detail = format!("needs more than {SCRIPT_STEPS_MAX} steps");
+            return Err(self.exceed("SCRIPT_STEPS_MAX", &detail));
         }
         let now = Instant::now();
-        if now < self.next_look.get() {
+        if now < self.next_check.get() {
             return Ok(());
         }
-        self.next_look.set(now + LOOK_EVERY);
+        self.next_check.set(now + CPU_CHECK_INTERVAL);
         self.check_time()
     }
 
@@ -110,40 +110,40 @@ impl ScriptBudget {
         thread_local!(static IS_LOWERED: Cell<bool> = const { Cell::new(false) });
         let time = self.time();
         if time >= self.time_max {
-            let what = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
-            return Err(self.exceed("SCRIPT_TIME_MAX", &what));
+            let detail = format!("ran for more than {} s", SCRIPT_TIME_MAX.as_secs_f32());
+            return Err(self.exceed("SCRIPT_TIME_MAX", &detail));
         }
-        if time < SLOW {
+        if time < SLOW_SCRIPT_THRESHOLD {
             return Ok(());
         }
-        if self.departure.has_left.load(Ordering::Relaxed) {
-            self.departure.has_stopped_script.store(true, Ordering::Relaxed);
+        if self.disconnect.is_disconnected.load(Ordering::Relaxed) {
+            self.disconnect.has_stopped_script.store(true, Ordering::Relaxed);
             return Err(self.refuse(RedisError::new(
                 "ERR the script was stopped, because its client has closed the connection. \
                  Nothing was changed: keep the connection open until a slow script has answered",
             )));
         }
         if !IS_LOWERED.replace(true) {
-            background::let_others_first();
+            background::lower_priority();
         }
         Ok(())
     }
 
     /// Returns the CPU time used so far.
     pub(crate) fn time(&self) -> Duration {
-        thread_time().saturating_sub(self.begun)
+        thread_time().saturating_sub(self.cpu_time_at_start)
     }
 
     /// Charges bytes before they are copied into Lua or out of it.
-    pub(super) fn copy(&self, bytes: usize) -> mlua::Result<()> {
-        if take(&self.copied_bytes_left, bytes) {
+    pub(super) fn charge_copy(&self, bytes: usize) -> mlua::Result<()> {
+        if try_deduct(&self.copied_bytes_left, bytes) {
             return Ok(());
         }
-        let what = format!(
+        let detail = format!(
             "passes more than {SCRIPT_COPIED_BYTES_MAX} bytes to and from commands, cjson and \
              patterns"
         );
-        Err(self.exceed("SCRIPT_COPIED_BYTES_MAX", &what))
+        Err(self.exceed("SCRIPT_COPIED_BYTES_MAX", &detail))
     }
 
     /// Appends to a string that is being built for Lua, and charges for the bytes.
@@ -151,43 +151,43 @@ impl ScriptBudget {
         if text.len() + more.len() > SCRIPT_MEMORY_BYTES_MAX {
             return Err(self.exceed_memory());
         }
-        self.copy(more.len())?;
+        self.charge_copy(more.len())?;
         text.extend_from_slice(more);
         Ok(())
     }
 
     /// Charges for part of a reply before it is built.
-    pub(crate) fn answer(&self, bytes: usize) -> mlua::Result<()> {
-        if take(&self.answer_bytes_left, bytes) {
+    pub(crate) fn charge_reply(&self, bytes: usize) -> mlua::Result<()> {
+        if try_deduct(&self.reply_bytes_left, bytes) {
             return Ok(());
         }
-        let what = format!("returns more than {SCRIPT_ANSWER_BYTES_MAX} bytes");
-        Err(self.exceed("SCRIPT_ANSWER_BYTES_MAX", &what))
+        let detail = format!("returns more than {SCRIPT_ANSWER_BYTES_MAX} bytes");
+        Err(self.exceed("SCRIPT_ANSWER_BYTES_MAX", &detail))
     }
 
     /// Returns the reply bytes charged so far.
-    pub(crate) fn answer_bytes(&self) -> usize {
-        SCRIPT_ANSWER_BYTES_MAX - self.answer_bytes_left.get()
+    pub(crate) fn reply_bytes(&self) -> usize {
+        SCRIPT_ANSWER_BYTES_MAX - self.reply_bytes_left.get()
     }
 
     pub(super) fn exceed_memory(&self) -> mlua::Error {
-        let what = format!("needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes of memory");
-        self.exceed("SCRIPT_MEMORY_BYTES_MAX", &what)
+        let detail = format!("needs more than {SCRIPT_MEMORY_BYTES_MAX} bytes of memory");
+        self.exceed("SCRIPT_MEMORY_BYTES_MAX", &detail)
     }
 
     /// Exhausts the budget because of `limit`. `detail` completes the sentence "the script …".
-    pub(crate) fn exceed(&self, limit: &'static str, what: &str) -> mlua::Error {
-        let words = format!(
-            "ERR the script {what} ({limit}; all scripts of a transaction count together). \
+    pub(crate) fn exceed(&self, limit: &'static str, detail: &str) -> mlua::Error {
+        let message = format!(
+            "ERR the script {detail} ({limit}; all scripts of a transaction count together). \
              Nothing was changed: divide the work among several calls"
         );
-        self.refuse(RedisError::over_limit(limit, &words))
+        self.refuse(RedisError::over_limit(limit, &message))
     }
 
     /// Exhausts the budget, keeping any earlier refusal. Returns the error that stops Lua.
     pub(crate) fn refuse(&self, refusal: RedisError) -> mlua::Error {
         self.refusal.get_or_init(|| refusal);
-        stop()
+        stop_error()
     }
 
     /// Returns the refusal that exhausted the budget, if any.
@@ -196,11 +196,11 @@ impl ScriptBudget {
     }
 }
 
-fn take(left: &Cell<usize>, amount: usize) -> bool {
+fn try_deduct(left: &Cell<usize>, amount: usize) -> bool {
     left.get().checked_sub(amount).map(|rest| left.set(rest)).is_some()
 }
 
 /// Returns the internal error that unwinds Lua. Neither scripts nor clients see it.
-fn stop() -> mlua::Error {
+fn stop_error() -> mlua::Error {
     mlua::Error::runtime("the budget of the script is spent")
 }

@@ -10,22 +10,22 @@ use super::values::VALUE_STEPS;
 /// Maximum nesting of arrays and objects.
 const DEPTH_MAX: usize = 128;
 /// An array with more elements must not be mostly empty.
-const SPARSE_FROM: usize = 10;
+const SPARSE_ARRAY_THRESHOLD: usize = 10;
 
 pub(super) fn library(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
-    let writing = Rc::clone(budget);
-    let reading = Rc::clone(budget);
+    let encode_budget = Rc::clone(budget);
+    let decode_budget = Rc::clone(budget);
     let encode = move |lua: &Lua, value: Value| {
-        let mut writer = Writer { json: Vec::new(), budget: &writing };
+        let mut writer = Writer { json: Vec::new(), budget: &encode_budget };
         writer.value(&value, 0)?;
         lua.create_string(writer.json)
     };
     cjson.set("encode", lua.create_function(encode)?)?;
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
-        reading.copy(text.len())?;
-        let mut reader = Reader { lua, budget: &reading, text: &text, at: 0 };
+        decode_budget.charge_copy(text.len())?;
+        let mut reader = Reader { lua, budget: &decode_budget, text: &text, offset: 0 };
         let value = reader.value(0)?;
         if reader.rest().is_empty() { Ok(value) } else { Err(reader.expected("the end")) }
     };
@@ -40,24 +40,27 @@ struct Reader<'a> {
     lua: &'a Lua,
     budget: &'a ScriptBudget,
     text: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
 impl<'a> Reader<'a> {
-    fn expected(&self, what: &str) -> mlua::Error {
-        mlua::Error::runtime(format!("invalid JSON: expected {what} at character {}", self.at + 1))
+    fn expected(&self, description: &str) -> mlua::Error {
+        mlua::Error::runtime(format!(
+            "invalid JSON: expected {description} at character {}",
+            self.offset + 1
+        ))
     }
 
     /// Skips blanks, and returns what follows them.
     fn rest(&mut self) -> &'a [u8] {
-        let rest = self.text[self.at..].trim_ascii_start();
-        self.at = self.text.len() - rest.len();
+        let rest = self.text[self.offset..].trim_ascii_start();
+        self.offset = self.text.len() - rest.len();
         rest
     }
 
     fn skip(&mut self, word: &str) -> bool {
         let is_next = self.rest().starts_with(word.as_bytes());
-        self.at += if is_next { word.len() } else { 0 };
+        self.offset += if is_next { word.len() } else { 0 };
         is_next
     }
 
@@ -82,7 +85,7 @@ impl<'a> Reader<'a> {
             word @ ("true" | "false") => Value::Boolean(word == "true"),
             number => Value::Number(number.parse().map_err(|_| self.expected("a value"))?),
         };
-        self.at += word.len();
+        self.offset += word.len();
         Ok(value)
     }
 
@@ -107,17 +110,17 @@ impl<'a> Reader<'a> {
     fn string(&mut self) -> mlua::Result<Value> {
         self.expect("\"")?;
         let mut text = Vec::new();
-        while let Some(plain) = memchr::memchr2(b'"', b'\\', &self.text[self.at..]) {
+        while let Some(plain) = memchr::memchr2(b'"', b'\\', &self.text[self.offset..]) {
             self.budget.spend(1)?;
-            text.extend_from_slice(&self.text[self.at..][..plain]);
-            self.at += plain + 1;
-            if self.text[self.at - 1] == b'"' {
+            text.extend_from_slice(&self.text[self.offset..][..plain]);
+            self.offset += plain + 1;
+            if self.text[self.offset - 1] == b'"' {
                 return self.lua.create_string(text).map(Value::String);
             }
-            let (letter, bytes) =
-                unescape(&self.text[self.at - 1..]).ok_or_else(|| self.expected("an escape"))?;
+            let (letter, bytes) = unescape(&self.text[self.offset - 1..])
+                .ok_or_else(|| self.expected("an escape"))?;
             text.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
-            self.at += bytes - 1;
+            self.offset += bytes - 1;
         }
         Err(self.expected("the end of a text"))
     }
@@ -129,7 +132,8 @@ fn unescape(text: &[u8]) -> Option<(char, usize)> {
         return Some((b"\"\\/\x08\x0c\n\r\t"[nth].into(), 2));
     }
     let units = text.chunks_exact(6).map_while(|escape| {
-        let mut digits = escape.strip_prefix(b"\\u")?.iter().map(|it| char::from(*it).to_digit(16));
+        let mut digits =
+            escape.strip_prefix(b"\\u")?.iter().map(|byte| char::from(*byte).to_digit(16));
         digits.try_fold(0, |unit, digit| Some(unit << 4 | digit? as u16))
     });
     char::decode_utf16(units).next()?.ok().map(|letter| (letter, 6 * letter.len_utf16()))
@@ -151,7 +155,7 @@ impl Writer<'_> {
         match value {
             Value::Nil => self.put(b"null"),
             value if value.is_null() => self.put(b"null"),
-            Value::Boolean(yes) => self.put(yes.to_string().as_bytes()),
+            Value::Boolean(flag) => self.put(flag.to_string().as_bytes()),
             Value::Integer(number) => self.put(number.to_string().as_bytes()),
             Value::Number(number) => self.number(*number),
             Value::String(text) => self.text(&text.as_bytes()),
@@ -161,8 +165,8 @@ impl Writer<'_> {
             },
             Value::Table(_) => Err(mlua::Error::runtime("Cannot serialise: too many levels")),
             other => {
-                let words = format!("Cannot serialise {}: type not supported", other.type_name());
-                Err(mlua::Error::runtime(words))
+                let message = format!("Cannot serialise {}: type not supported", other.type_name());
+                Err(mlua::Error::runtime(message))
             }
         }
     }
@@ -173,16 +177,16 @@ impl Writer<'_> {
         }
         // At most 14 digits, like the original, so that 0.1 + 0.2 is 0.3.
         let rounded = format!("{number:.13e}").parse().unwrap_or(number);
-        self.put(jeton_core::reply::float_text(rounded).as_bytes())
+        self.put(jeton_core::reply::format_float(rounded).as_bytes())
     }
 
     fn text(&mut self, mut rest: &[u8]) -> mlua::Result<()> {
         self.put(b"\"")?;
         let is_escaped = |byte: &u8| matches!(byte, b'"' | b'\\' | b'/' | 0..0x20 | 0x7f);
-        while let Some(at) = rest.iter().position(is_escaped) {
+        while let Some(offset) = rest.iter().position(is_escaped) {
             self.budget.spend(1)?;
-            self.put(&rest[..at])?;
-            match rest[at] {
+            self.put(&rest[..offset])?;
+            match rest[offset] {
                 byte @ (b'"' | b'\\' | b'/') => self.put(&[b'\\', byte]),
                 0x08 => self.put(b"\\b"),
                 0x0c => self.put(b"\\f"),
@@ -191,7 +195,7 @@ impl Writer<'_> {
                 b'\t' => self.put(b"\\t"),
                 byte => self.put(format!("\\u{byte:04x}").as_bytes()),
             }?;
-            rest = &rest[at + 1..];
+            rest = &rest[offset + 1..];
         }
         self.put(rest)?;
         self.put(b"\"")
@@ -205,32 +209,32 @@ impl Writer<'_> {
         for pair in table.pairs::<Value, Value>() {
             self.budget.spend(VALUE_STEPS)?;
             let index = match pair?.0 {
-                Value::Integer(at) if at > 0 => at as usize,
-                Value::Number(at) if at.fract() == 0.0 && at >= 1.0 => at as usize,
+                Value::Integer(key) if key > 0 => key as usize,
+                Value::Number(key) if key.fract() == 0.0 && key >= 1.0 => key as usize,
                 _ => return Ok(None),
             };
             length = length.max(index);
             count += 1;
         }
-        if length > SPARSE_FROM && length > count * 2 {
+        if length > SPARSE_ARRAY_THRESHOLD && length > count * 2 {
             return Err(mlua::Error::runtime("Cannot serialise table: excessively sparse array"));
         }
         Ok((count > 0).then_some(length))
     }
 
     fn array(&mut self, table: &Table, length: usize, depth: usize) -> mlua::Result<()> {
-        for at in 1..=length {
-            self.put(if at == 1 { b"[" } else { b"," })?;
-            self.value(&table.raw_get(at)?, depth + 1)?;
+        for index in 1..=length {
+            self.put(if index == 1 { b"[" } else { b"," })?;
+            self.value(&table.raw_get(index)?, depth + 1)?;
         }
         self.put(b"]")
     }
 
     fn object(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
         self.put(b"{")?;
-        for (at, pair) in table.pairs::<Value, Value>().enumerate() {
+        for (index, pair) in table.pairs::<Value, Value>().enumerate() {
             let (key, value) = pair?;
-            if at > 0 {
+            if index > 0 {
                 self.put(b",")?;
             }
             match key {
@@ -241,8 +245,8 @@ impl Writer<'_> {
                     self.put(b"\"")?;
                 }
                 _ => {
-                    let words = "Cannot serialise table: table key must be a number or string";
-                    return Err(mlua::Error::runtime(words));
+                    let message = "Cannot serialise table: table key must be a number or string";
+                    return Err(mlua::Error::runtime(message));
                 }
             }
             self.put(b":")?;

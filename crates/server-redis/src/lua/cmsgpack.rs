@@ -4,7 +4,7 @@ use mlua::{IntoLuaMulti as _, MultiValue, Table, Value};
 
 use super::arguments::{Arguments, LibraryFunction};
 use super::budget::ScriptBudget;
-use super::errors::at_caller;
+use super::errors::caller_error;
 use super::values::VALUE_STEPS;
 
 pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] = &[
@@ -18,11 +18,11 @@ const WRITTEN_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 64;
 
 fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
-    if call.left() == 0 {
-        return Err(call.wrong("MessagePack pack needs input."));
+    if call.remaining() == 0 {
+        return Err(call.argument_error("MessagePack pack needs input."));
     }
     let mut packer = Packer { bytes: Vec::new(), budget: call.budget };
-    while call.left() > 0 {
+    while call.remaining() > 0 {
         packer.value(&call.value()?, 0)?;
     }
     call.new_text(&packer.bytes)?.into_lua_multi(call.lua)
@@ -43,9 +43,14 @@ impl Packer<'_> {
 
     /// Writes a length inside the `short` marker if it is below `short_limit`, or else after
     /// `long`.
-    fn length(&mut self, len: usize, (short, below): (u8, usize), long: u8) -> mlua::Result<()> {
+    fn length(
+        &mut self,
+        len: usize,
+        (short, short_limit): (u8, usize),
+        long: u8,
+    ) -> mlua::Result<()> {
         match len {
-            _ if len < below => self.put(short | len as u8, 0, 0),
+            _ if len < short_limit => self.put(short | len as u8, 0, 0),
             ..=0xffff => self.put(long, len as u64, 2),
             _ => self.put(long + 1, len as u64, 4),
         }
@@ -54,7 +59,7 @@ impl Packer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         self.budget.spend(VALUE_STEPS)?;
         match value {
-            Value::Boolean(yes) => self.put(0xc2 + u8::from(*yes), 0, 0),
+            Value::Boolean(flag) => self.put(0xc2 + u8::from(*flag), 0, 0),
             Value::Integer(number) => self.number(*number as f64),
             Value::Number(number) => self.number(*number),
             Value::String(text) => {
@@ -70,18 +75,18 @@ impl Packer<'_> {
     }
 
     fn number(&mut self, number: f64) -> mlua::Result<()> {
-        let whole = i64::try_from(number as i128).ok().filter(|_| number.fract() == 0.0);
-        let (marker, whole, bits) = match whole {
-            Some(whole @ -32..=127) => return self.put(whole as u8, 0, 0),
-            Some(whole @ 0..) => (0xcc, whole, 64 - whole.leading_zeros()),
-            Some(whole) => (0xd0, whole, 65 - whole.leading_ones()),
+        let integer = i64::try_from(number as i128).ok().filter(|_| number.fract() == 0.0);
+        let (marker, integer, bits) = match integer {
+            Some(integer @ -32..=127) => return self.put(integer as u8, 0, 0),
+            Some(integer @ 0..) => (0xcc, integer, 64 - integer.leading_zeros()),
+            Some(integer) => (0xd0, integer, 65 - integer.leading_ones()),
             None if f64::from(number as f32) == number => {
                 return self.put(0xca, (number as f32).to_bits().into(), 4);
             }
             None => return self.put(0xcb, number.to_bits(), 8),
         };
         let bytes = bits.div_ceil(8).next_power_of_two();
-        self.put(marker + bytes.ilog2() as u8, whole.cast_unsigned(), bytes as usize)
+        self.put(marker + bytes.ilog2() as u8, integer.cast_unsigned(), bytes as usize)
     }
 
     /// Writes a table: as an array if its keys are `1..=n`, or else as a map.
@@ -96,7 +101,7 @@ impl Packer<'_> {
         }
         if count == highest {
             self.length(count, (0x90, 16), 0xdc)?;
-            return (1..=count).try_for_each(|at| self.value(&table.raw_get(at)?, depth));
+            return (1..=count).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
         }
         self.length(count, (0x80, 16), 0xde)?;
         table.pairs::<Value, Value>().try_for_each(|pair| {
@@ -108,13 +113,14 @@ impl Packer<'_> {
 /// Decodes values. `read_range` reads the count and offset arguments; `(0, 0)` means all values.
 fn unpack(
     call: &mut Arguments<'_>,
-    part: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,
+    read_range: fn(&mut Arguments<'_>) -> mlua::Result<(usize, usize)>,
 ) -> mlua::Result<MultiValue> {
     let data = call.text()?;
-    let (count, offset) = part(call)?;
+    let (count, offset) = read_range(call)?;
     let data = data.as_bytes();
     let is_all = (count, offset) == (0, 0);
-    let rest = data.get(offset..).ok_or_else(|| call.wrong("the offset is behind the input"))?;
+    let rest =
+        data.get(offset..).ok_or_else(|| call.argument_error("the offset is behind the input"))?;
     let mut unpacker = Unpacker { rest, call };
     let mut results = MultiValue::new();
     while !unpacker.rest.is_empty() && (is_all || results.len() < count) {
@@ -136,7 +142,7 @@ struct Unpacker<'a> {
 impl<'a> Unpacker<'a> {
     fn take(&mut self, bytes: u64) -> mlua::Result<&'a [u8]> {
         let taken = self.rest.split_off(..bytes as usize);
-        taken.ok_or_else(|| at_caller(self.call.lua, "Missing bytes in input."))
+        taken.ok_or_else(|| caller_error(self.call.lua, "Missing bytes in input."))
     }
 
     fn number(&mut self, bytes: u64) -> mlua::Result<u64> {
@@ -169,14 +175,14 @@ impl<'a> Unpacker<'a> {
             0x80..=0x9f | 0xdc..=0xdf if depth < READ_DEPTH_MAX => {
                 let table = self.call.lua.create_table()?;
                 let is_map = !(0x90..0xde).contains(&marker);
-                for at in 1..=number {
+                for index in 1..=number {
                     let key =
-                        if is_map { self.value(depth + 1)? } else { Value::Number(at as f64) };
+                        if is_map { self.value(depth + 1)? } else { Value::Number(index as f64) };
                     table.raw_set(key, self.value(depth + 1)?)?;
                 }
                 Value::Table(table)
             }
-            _ => return Err(at_caller(self.call.lua, "Bad data format in input.")),
+            _ => return Err(caller_error(self.call.lua, "Bad data format in input.")),
         })
     }
 }

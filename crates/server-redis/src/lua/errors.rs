@@ -24,20 +24,24 @@ struct Rethrown;
 
 /// Converts a caught error to the value that the script sees. Rust errors are not Lua values by
 /// themselves.
-pub(super) fn readable(lua: &Lua, budget: &ScriptBudget, raised: Value) -> mlua::Result<Value> {
+pub(super) fn to_script_error(
+    lua: &Lua,
+    budget: &ScriptBudget,
+    raised: Value,
+) -> mlua::Result<Value> {
     budget.spend(ERROR_STEPS)?;
     let error = match &raised {
         Value::Error(error) => error,
         Value::String(text) if *text == NO_MEMORY => return Err(budget.exceed_memory()),
         _ => return Ok(raised),
     };
-    if is_lack_of_memory(error) {
+    if is_out_of_memory(error) {
         return Err(budget.exceed_memory());
     }
     // Charge for the error: it stays outside Lua's memory until collected, and contains names from
     // the script.
     let text = error.to_string();
-    budget.copy(text.len())?;
+    budget.charge_copy(text.len())?;
     if error.downcast_ref::<Rethrown>().is_some() {
         return lua.named_registry_value(RETHROWN);
     }
@@ -48,11 +52,11 @@ pub(super) fn readable(lua: &Lua, budget: &ScriptBudget, raised: Value) -> mlua:
     Ok(Value::String(lua.create_string(text)?))
 }
 
-pub(super) fn is_lack_of_memory(error: &mlua::Error) -> bool {
+pub(super) fn is_out_of_memory(error: &mlua::Error) -> bool {
     match error {
         mlua::Error::MemoryError(_) => true,
         mlua::Error::CallbackError { cause, .. } | mlua::Error::BadArgument { cause, .. } => {
-            is_lack_of_memory(cause)
+            is_out_of_memory(cause)
         }
         _ => false,
     }
@@ -65,48 +69,48 @@ pub(super) fn catch(
     pcall: &Function,
     call: impl IntoLuaMulti,
 ) -> mlua::Result<Result<Value, Value>> {
-    let (is_done, value): (bool, Value) = pcall.call(call)?;
-    Ok(if is_done { Ok(value) } else { Err(readable(lua, budget, value)?) })
+    let (succeeded, value): (bool, Value) = pcall.call(call)?;
+    Ok(if succeeded { Ok(value) } else { Err(to_script_error(lua, budget, value)?) })
 }
 
 /// Raises again a value that [`catch`] has caught.
 pub(super) fn rethrow(lua: &Lua, raised: Value) -> mlua::Error {
-    let kept = lua.set_named_registry_value(RETHROWN, raised);
-    kept.err().unwrap_or_else(|| mlua::Error::external(Rethrown))
+    let stored = lua.set_named_registry_value(RETHROWN, raised);
+    stored.err().unwrap_or_else(|| mlua::Error::external(Rethrown))
 }
 
 /// Creates an error that names the calling line of the script, as Lua's own errors do.
-pub(super) fn at_caller(lua: &Lua, words: &str) -> mlua::Error {
-    let place_of = |caller: &mlua::debug::Debug<'_>| {
+pub(super) fn caller_error(lua: &Lua, message: &str) -> mlua::Error {
+    let locate = |caller: &mlua::debug::Debug<'_>| {
         let source = caller.source().short_src.filter(|source| source != LIBRARY)?;
         Some(caller.current_line().map(|line| format!("{source}:{line}: ")).unwrap_or_default())
     };
-    let place = (1..=2).find_map(|level| lua.inspect_stack(level, place_of)?);
-    mlua::Error::runtime(place.unwrap_or_default() + words)
+    let location = (1..=2).find_map(|level| lua.inspect_stack(level, locate)?);
+    mlua::Error::runtime(location.unwrap_or_default() + message)
 }
 
 /// Creates Lua's "bad argument" error for the running function.
-pub(super) fn bad_argument(lua: &Lua, number: usize, why: &str) -> mlua::Error {
+pub(super) fn bad_argument(lua: &Lua, number: usize, reason: &str) -> mlua::Error {
     let called = lua.inspect_stack(0, |function| {
         let names = function.names();
         (names.name.map(String::from), names.name_what == Some("method"))
     });
     let (name, is_method) = called.unwrap_or_default();
     let name = name.as_deref().unwrap_or("?");
-    let words = match number - usize::from(is_method) {
-        0 => format!("calling '{name}' on bad self ({why})"),
-        number => format!("bad argument #{number} to '{name}' ({why})"),
+    let message = match number - usize::from(is_method) {
+        0 => format!("calling '{name}' on bad self ({reason})"),
+        number => format!("bad argument #{number} to '{name}' ({reason})"),
     };
-    at_caller(lua, &words)
+    caller_error(lua, &message)
 }
 
 /// Builds the table that represents a Redis error in scripts.
 pub(super) fn error_table(lua: &Lua, text: &str) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    let rules = lua.create_table()?;
+    let metatable = lua.create_table()?;
     table.set("err", text)?;
-    let show = |_: &Lua, table: Table| table.raw_get::<LuaString>("err");
-    rules.set("__tostring", lua.create_function(show)?)?;
-    table.set_metatable(Some(rules))?;
+    let to_string = |_: &Lua, table: Table| table.raw_get::<LuaString>("err");
+    metatable.set("__tostring", lua.create_function(to_string)?)?;
+    table.set_metatable(Some(metatable))?;
     Ok(table)
 }

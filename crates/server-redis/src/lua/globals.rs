@@ -24,14 +24,14 @@ use std::sync::OnceLock;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
-use super::arguments::library_of;
+use super::arguments::create_library;
 use super::budget::ScriptBudget;
-use super::errors::{LIBRARY, readable};
+use super::errors::{LIBRARY, to_script_error};
 use super::patterns::Patterns;
 use super::{bit, cjson, cmsgpack, structs};
 
 /// Globals that could escape the sandbox.
-const REMOVED: [&str; 10] = [
+const REMOVED_GLOBALS: [&str; 10] = [
     "dofile",
     "loadfile",
     "loadstring",
@@ -50,31 +50,31 @@ const DIGITS_PER_STEP: usize = 4;
 
 /// Sandboxes Lua's globals, and returns the read-only view that scripts use. Later additions to
 /// `globals` appear in the view.
-pub(super) fn of_scripts(
+pub(super) fn create_environment(
     lua: &Lua,
     globals: &Table,
     budget: &Rc<ScriptBudget>,
 ) -> mlua::Result<Table> {
-    for name in REMOVED {
+    for name in REMOVED_GLOBALS {
         globals.set(name, Value::Nil)?;
     }
     let pcall = globals.get("pcall")?;
-    let (index, bind) = wrap(lua, budget)?;
+    let (index, bind) = install_wrappers(lua, budget)?;
     let patterns = Patterns { budget: Rc::clone(budget), pcall, index, bind };
     patterns.install(lua, &globals.get("string")?)?;
     let budget = Rc::clone(budget);
-    let unknown = move |lua: &Lua, (globals, name): (Table, LuaString)| {
+    let load_library = move |lua: &Lua, (globals, name): (Table, LuaString)| {
         let library = read_only(lua, &library(lua, &budget, &name.to_string_lossy())?)?;
         globals.raw_set(name, &library).map(|()| library)
     };
-    let rules = lua.create_table()?;
-    rules.set("__index", lua.create_function(unknown)?)?;
-    globals.set_metatable(Some(rules))?;
-    let shown = read_only(lua, globals)?;
-    globals.set("_G", &shown)?;
+    let metatable = lua.create_table()?;
+    metatable.set("__index", lua.create_function(load_library)?)?;
+    globals.set_metatable(Some(metatable))?;
+    let view = read_only(lua, globals)?;
+    globals.set("_G", &view)?;
     // Each traceback searches the tables in Lua's own globals, and scripts can fill `string`.
     lua.set_globals(lua.create_table()?)?;
-    Ok(shown)
+    Ok(view)
 }
 
 /// Creates a library on first use. Most scripts need none.
@@ -82,8 +82,8 @@ fn library(lua: &Lua, budget: &Rc<ScriptBudget>, name: &str) -> mlua::Result<Tab
     match name {
         "bit" => bit::library(lua, budget),
         "cjson" => cjson::library(lua, budget),
-        "cmsgpack" => library_of(lua, budget, cmsgpack::FUNCTIONS),
-        "struct" => library_of(lua, budget, structs::FUNCTIONS),
+        "cmsgpack" => create_library(lua, budget, cmsgpack::FUNCTIONS),
+        "struct" => create_library(lua, budget, structs::FUNCTIONS),
         _ => Err(mlua::Error::runtime(format!(
             "Script attempted to access nonexistent global variable '{name}'"
         ))),
@@ -95,17 +95,17 @@ pub(super) fn read_only(lua: &Lua, table: &Table) -> mlua::Result<Table> {
     let refuse = |_: &Lua, (): ()| -> mlua::Result<()> {
         Err(mlua::Error::runtime("Attempt to modify a readonly table"))
     };
-    let shown = lua.create_table()?;
-    let rules = lua.create_table()?;
-    rules.set("__index", table)?;
-    rules.set("__newindex", lua.create_function(refuse)?)?;
-    rules.set("__metatable", false)?;
-    shown.set_metatable(Some(rules))?;
-    Ok(shown)
+    let view = lua.create_table()?;
+    let metatable = lua.create_table()?;
+    metatable.set("__index", table)?;
+    metatable.set("__newindex", lua.create_function(refuse)?)?;
+    metatable.set("__metatable", false)?;
+    view.set_metatable(Some(metatable))?;
+    Ok(view)
 }
 
 /// Runs `globals.lua`, which is compiled once for the process.
-fn wrap(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Function)> {
+fn install_wrappers(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Function)> {
     static COMPILED: OnceLock<Vec<u8>> = OnceLock::new();
     let compiled = match COMPILED.get() {
         Some(compiled) => compiled,
@@ -117,18 +117,18 @@ fn wrap(lua: &Lua, budget: &Rc<ScriptBudget>) -> mlua::Result<(Function, Functio
             COMPILED.get_or_init(|| compiled)
         }
     };
-    let spending = Rc::clone(budget);
-    let weighing = Rc::clone(budget);
-    let reading = Rc::clone(budget);
-    let spend = move |_: &Lua, steps: f64| spending.spend(steps as usize);
+    let spend_budget = Rc::clone(budget);
+    let weigh_budget = Rc::clone(budget);
+    let error_budget = Rc::clone(budget);
+    let spend = move |_: &Lua, steps: f64| spend_budget.spend(steps as usize);
     let weigh = move |_: &Lua, values: MultiValue| {
         let texts = values.iter().filter_map(Value::as_string);
         let bytes: usize = texts.map(|text| text.as_bytes().len()).sum();
-        weighing.spend(values.len() + bytes / DIGITS_PER_STEP)
+        weigh_budget.spend(values.len() + bytes / DIGITS_PER_STEP)
     };
-    let readable = move |lua: &Lua, raised| readable(lua, &reading, raised);
+    let convert_error = move |lua: &Lua, raised| to_script_error(lua, &error_budget, raised);
     let spend = lua.create_function(spend)?;
     let weigh = lua.create_function(weigh)?;
-    let arguments = (spend, weigh, lua.create_function(readable)?);
+    let arguments = (spend, weigh, lua.create_function(convert_error)?);
     lua.load(&compiled[..]).set_mode(ChunkMode::Binary).call(arguments)
 }

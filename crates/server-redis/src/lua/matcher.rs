@@ -13,7 +13,7 @@ const CAPTURES_MAX: usize = 32;
 /// Maximum recursion depth. Each capture and repeated item takes stack space.
 const DEPTH_MAX: usize = 1_000;
 /// Steps that are charged at once.
-const CHARGE_EVERY: usize = 4_096;
+const CHARGE_BATCH_STEPS: usize = 4_096;
 /// Bytes that are compared or searched in one step.
 pub(super) const BYTES_PER_STEP: usize = 16;
 
@@ -35,12 +35,12 @@ pub(super) enum Capture {
 }
 
 /// The end offset of a match, or `None` if there is no match.
-type Matched = Result<Option<usize>, MatchError>;
+type MatchResult = Result<Option<usize>, MatchError>;
 
 /// An offset in the pattern, with the number of repeated items before it.
 #[derive(Clone, Copy)]
-struct Place {
-    at: usize,
+struct PatternCursor {
+    offset: usize,
     repeats: usize,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Matcher<'a> {
     /// For each repeated item, the text offsets from which matching is known to fail.
     failures: Vec<Range<usize>>,
     /// Off for patterns with a back reference, whose result also depends on the captures.
-    remembers: bool,
+    memoizes: bool,
     depth: usize,
     uncharged: usize,
 }
@@ -63,11 +63,11 @@ impl<'a> Matcher<'a> {
     /// Lua 5.1.
     pub(super) fn new(text: &'a [u8], pattern: &'a [u8], budget: &'a ScriptBudget) -> Self {
         let pattern = &pattern[..memchr::memchr(0, pattern).unwrap_or(pattern.len())];
-        let remembers = !pattern.windows(2).any(|two| matches!(two, [b'%', b'0'..=b'9']));
+        let memoizes = !pattern.windows(2).any(|pair| matches!(pair, [b'%', b'0'..=b'9']));
         let captures = Vec::new();
         let failures = Vec::new();
         let uncharged = pattern.len();
-        Self { text, pattern, budget, captures, failures, remembers, depth: 0, uncharged }
+        Self { text, pattern, budget, captures, failures, memoizes, depth: 0, uncharged }
     }
 
     /// Returns the first match that begins at `from`, or later unless the pattern is anchored.
@@ -80,7 +80,7 @@ impl<'a> Matcher<'a> {
         let last = if is_anchored { from } else { self.text.len() };
         for start in from..=last {
             self.captures.clear();
-            if let Some(end) = self.items(start, Place { at: 0, repeats: 0 })? {
+            if let Some(end) = self.match_items(start, PatternCursor { offset: 0, repeats: 0 })? {
                 found = Some(start..end);
                 break;
             }
@@ -96,7 +96,7 @@ impl<'a> Matcher<'a> {
 
     fn count(&mut self, steps: usize) -> Result<(), MatchError> {
         self.uncharged += steps;
-        if self.uncharged < CHARGE_EVERY { Ok(()) } else { self.charge() }
+        if self.uncharged < CHARGE_BATCH_STEPS { Ok(()) } else { self.charge() }
     }
 
     fn charge(&mut self) -> Result<(), MatchError> {
@@ -105,138 +105,143 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches the rest of the pattern recursively, so that the caller can backtrack.
-    fn rest(&mut self, at: usize, place: Place) -> Matched {
+    fn match_rest(&mut self, offset: usize, cursor: PatternCursor) -> MatchResult {
         if self.depth == DEPTH_MAX {
             return Err(MatchError::Pattern("pattern too complex"));
         }
         self.depth += 1;
-        let matched = self.items(at, place);
+        let matched = self.match_items(offset, cursor);
         self.depth -= 1;
         matched
     }
 
-    fn items(&mut self, mut at: usize, mut place: Place) -> Matched {
+    fn match_items(&mut self, mut offset: usize, mut cursor: PatternCursor) -> MatchResult {
         let pattern = self.pattern;
         loop {
             self.count(1)?;
-            let after = move |bytes: usize| Place { at: place.at + bytes, ..place };
-            let (end, bytes) = match &pattern[place.at..] {
-                [] => return Ok(Some(at)),
-                [b'$'] => return Ok((at == self.text.len()).then_some(at)),
-                [b'(', b')', ..] => return self.open(at, after(2), Capture::Position(at)),
-                [b'(', ..] => return self.open(at, after(1), Capture::Open(at)),
-                [b')', ..] => return self.close(at, after(1)),
-                [b'%', b'b', open, close, ..] => (self.balanced(at, *open, *close)?, 4),
+            let after =
+                move |bytes: usize| PatternCursor { offset: cursor.offset + bytes, ..cursor };
+            let (end, bytes) = match &pattern[cursor.offset..] {
+                [] => return Ok(Some(offset)),
+                [b'$'] => return Ok((offset == self.text.len()).then_some(offset)),
+                [b'(', b')', ..] => return self.open(offset, after(2), Capture::Position(offset)),
+                [b'(', ..] => return self.open(offset, after(1), Capture::Open(offset)),
+                [b')', ..] => return self.close(offset, after(1)),
+                [b'%', b'b', open, close, ..] => (self.balanced(offset, *open, *close)?, 4),
                 [b'%', b'b', ..] => return Err(MatchError::Pattern("unbalanced pattern")),
                 [b'%', b'f', rest @ ..] => {
                     if rest.first() != Some(&b'[') {
                         return Err(MatchError::Pattern("missing '[' after '%f' in pattern"));
                     }
                     let set = class_at(rest)?;
-                    (self.frontier(at, set)?, 2 + set.len())
+                    (self.frontier(offset, set)?, 2 + set.len())
                 }
-                [b'%', digit @ b'0'..=b'9', ..] => (self.reference(at, *digit)?, 2),
+                [b'%', digit @ b'0'..=b'9', ..] => (self.reference(offset, *digit)?, 2),
                 rest => {
                     let class = class_at(rest)?;
-                    let fits = self.fits(at, class)?;
+                    let matches_class = self.matches_class(offset, class)?;
                     let next = after(class.len() + 1);
                     match rest.get(class.len()) {
                         Some(b'?') => {
-                            if fits && let Some(end) = self.rest(at + 1, next)? {
+                            if matches_class && let Some(end) = self.match_rest(offset + 1, next)? {
                                 return Ok(Some(end));
                             }
-                            (Some(at), class.len() + 1)
+                            (Some(offset), class.len() + 1)
                         }
-                        Some(b'+') if !fits => return Ok(None),
-                        Some(b'+') => return self.longest(at + 1, class, next),
-                        Some(b'*') => return self.longest(at, class, next),
-                        Some(b'-') => return self.shortest(at, class, next),
-                        _ => (fits.then_some(at + 1), class.len()),
+                        Some(b'+') if !matches_class => return Ok(None),
+                        Some(b'+') => return self.match_greedy(offset + 1, class, next),
+                        Some(b'*') => return self.match_greedy(offset, class, next),
+                        Some(b'-') => return self.match_lazy(offset, class, next),
+                        _ => (matches_class.then_some(offset + 1), class.len()),
                     }
                 }
             };
             let Some(end) = end else { return Ok(None) };
-            at = end;
-            place = after(bytes);
+            offset = end;
+            cursor = after(bytes);
         }
     }
 
     /// Returns whether the byte at `offset` belongs to `class`.
-    fn fits(&mut self, at: usize, class: &[u8]) -> Result<bool, MatchError> {
+    fn matches_class(&mut self, offset: usize, class: &[u8]) -> Result<bool, MatchError> {
         self.count(1 + class.len() / 4)?;
-        Ok(at < self.text.len() && is_in(self.text[at], class))
+        Ok(offset < self.text.len() && is_in_class(self.text[offset], class))
     }
 
     /// Matches a greedy repetition (`*` or `+`).
-    fn longest(&mut self, from: usize, class: &[u8], next: Place) -> Matched {
-        let failed = self.failed(next);
+    fn match_greedy(&mut self, from: usize, class: &[u8], next: PatternCursor) -> MatchResult {
+        let failed = self.known_failures(next);
         let mut end = from;
         if failed.start <= from && from < failed.end {
             return Ok(None);
         }
         let mut known_end = 0;
-        while self.fits(end, class)? {
+        while self.matches_class(end, class)? {
             if end + 1 == failed.start {
                 known_end = failed.end;
                 break;
             }
             end += 1;
         }
-        for at in (from..end + 1).rev() {
-            if let Some(end) = self.rest(at, Place { repeats: next.repeats + 1, ..next })? {
+        for offset in (from..end + 1).rev() {
+            if let Some(end) =
+                self.match_rest(offset, PatternCursor { repeats: next.repeats + 1, ..next })?
+            {
                 return Ok(Some(end));
             }
         }
-        self.fail(next, from..known_end.max(end + 1))
+        self.record_failure(next, from..known_end.max(end + 1))
     }
 
     /// Matches a lazy repetition (`-`).
-    fn shortest(&mut self, from: usize, class: &[u8], next: Place) -> Matched {
-        let failed = self.failed(next);
-        let mut at = from;
-        while at < failed.start || failed.end <= at {
-            if let Some(end) = self.rest(at, Place { repeats: next.repeats + 1, ..next })? {
+    fn match_lazy(&mut self, from: usize, class: &[u8], next: PatternCursor) -> MatchResult {
+        let failed = self.known_failures(next);
+        let mut offset = from;
+        while offset < failed.start || failed.end <= offset {
+            if let Some(end) =
+                self.match_rest(offset, PatternCursor { repeats: next.repeats + 1, ..next })?
+            {
                 return Ok(Some(end));
             }
-            if !self.fits(at, class)? {
-                return self.fail(next, from..at + 1);
+            if !self.matches_class(offset, class)? {
+                return self.record_failure(next, from..offset + 1);
             }
-            at += 1;
+            offset += 1;
         }
-        self.fail(next, from.min(failed.start)..failed.end)
+        self.record_failure(next, from.min(failed.start)..failed.end)
     }
 
-    fn failed(&self, place: Place) -> Range<usize> {
-        self.failures.get(place.repeats).cloned().unwrap_or_default()
+    fn known_failures(&self, cursor: PatternCursor) -> Range<usize> {
+        self.failures.get(cursor.repeats).cloned().unwrap_or_default()
     }
 
-    fn fail(&mut self, place: Place, starts: Range<usize>) -> Matched {
-        if self.remembers {
-            if self.failures.len() <= place.repeats {
-                self.failures.resize(place.repeats + 1, 0..0);
+    fn record_failure(&mut self, cursor: PatternCursor, starts: Range<usize>) -> MatchResult {
+        if self.memoizes {
+            if self.failures.len() <= cursor.repeats {
+                self.failures.resize(cursor.repeats + 1, 0..0);
             }
-            self.failures[place.repeats] = starts;
+            self.failures[cursor.repeats] = starts;
         }
         Ok(None)
     }
 
-    fn open(&mut self, at: usize, next: Place, capture: Capture) -> Matched {
+    fn open(&mut self, offset: usize, next: PatternCursor, capture: Capture) -> MatchResult {
         if self.captures.len() == CAPTURES_MAX {
             return Err(MatchError::Pattern("too many captures"));
         }
         self.captures.push(capture);
-        let matched = self.rest(at, next)?;
+        let matched = self.match_rest(offset, next)?;
         if matched.is_none() {
             self.captures.pop();
         }
         Ok(matched)
     }
 
-    fn close(&mut self, at: usize, next: Place) -> Matched {
+    fn close(&mut self, offset: usize, next: PatternCursor) -> MatchResult {
         for index in (0..self.captures.len()).rev() {
             let Capture::Open(start) = self.captures[index] else { continue };
-            self.captures[index] = Capture::Text(start, at);
-            let matched = self.rest(at, next)?;
+            self.captures[index] = Capture::Text(start, offset);
+            let matched = self.match_rest(offset, next)?;
             if matched.is_none() {
                 self.captures[index] = Capture::Open(start);
             }
@@ -246,19 +251,19 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a balanced pair, `%bxy`.
-    fn balanced(&mut self, from: usize, open: u8, close: u8) -> Matched {
+    fn balanced(&mut self, from: usize, open: u8, close: u8) -> MatchResult {
         if self.text.get(from) != Some(&open) {
             return Ok(None);
         }
         let mut depth = 1_usize;
-        for at in from + 1..self.text.len() {
+        for offset in from + 1..self.text.len() {
             self.count(1)?;
-            if self.text[at] == close {
+            if self.text[offset] == close {
                 depth -= 1;
                 if depth == 0 {
-                    return Ok(Some(at + 1));
+                    return Ok(Some(offset + 1));
                 }
-            } else if self.text[at] == open {
+            } else if self.text[offset] == open {
                 depth += 1;
             }
         }
@@ -266,23 +271,23 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a frontier, `%f[set]`. The text is treated as surrounded by zero bytes.
-    fn frontier(&mut self, at: usize, set: &[u8]) -> Matched {
+    fn frontier(&mut self, offset: usize, set: &[u8]) -> MatchResult {
         self.count(set.len() / 2)?;
-        let before = at.checked_sub(1).map_or(0, |before| self.text[before]);
-        let here = self.text.get(at).copied().unwrap_or(0);
-        Ok((!is_in(before, set) && is_in(here, set)).then_some(at))
+        let before = offset.checked_sub(1).map_or(0, |before| self.text[before]);
+        let current = self.text.get(offset).copied().unwrap_or(0);
+        Ok((!is_in_class(before, set) && is_in_class(current, set)).then_some(offset))
     }
 
     /// Matches a back reference, `%1` to `%9`.
-    fn reference(&mut self, at: usize, digit: u8) -> Matched {
+    fn reference(&mut self, offset: usize, digit: u8) -> MatchResult {
         let index = digit.checked_sub(b'1').map(usize::from);
         match index.and_then(|index| self.captures.get(index).copied()) {
             None | Some(Capture::Open(_)) => Err(MatchError::Pattern("invalid capture index")),
             Some(Capture::Position(_)) => Ok(None),
             Some(Capture::Text(start, end)) => {
                 self.count((end - start) / BYTES_PER_STEP)?;
-                let is_same = self.text[at..].starts_with(&self.text[start..end]);
-                Ok(is_same.then_some(at + end - start))
+                let is_same = self.text[offset..].starts_with(&self.text[start..end]);
+                Ok(is_same.then_some(offset + end - start))
             }
         }
     }
@@ -295,11 +300,11 @@ fn class_at(pattern: &[u8]) -> Result<&[u8], MatchError> {
         [b'%', ..] => Ok(&pattern[..2]),
         [b'[', rest @ ..] => {
             // The first byte of a set never ends it.
-            let mut at = if rest.first() == Some(&b'^') { 2 } else { 1 };
-            while at < pattern.len() {
-                at += if pattern[at] == b'%' { 2 } else { 1 };
-                if at < pattern.len() && pattern[at] == b']' {
-                    return Ok(&pattern[..at + 1]);
+            let mut offset = if rest.first() == Some(&b'^') { 2 } else { 1 };
+            while offset < pattern.len() {
+                offset += if pattern[offset] == b'%' { 2 } else { 1 };
+                if offset < pattern.len() && pattern[offset] == b']' {
+                    return Ok(&pattern[..offset + 1]);
                 }
             }
             Err(MatchError::Pattern("malformed pattern (missing ']')"))
@@ -308,10 +313,10 @@ fn class_at(pattern: &[u8]) -> Result<&[u8], MatchError> {
     }
 }
 
-fn is_in(byte: u8, class: &[u8]) -> bool {
+fn is_in_class(byte: u8, class: &[u8]) -> bool {
     match class {
         [b'.'] => true,
-        [b'%', letter] => is_of_kind(byte, *letter),
+        [b'%', letter] => is_in_named_class(byte, *letter),
         [b'[', b'^', set @ ..] => !is_in_set(byte, set),
         [b'[', set @ ..] => is_in_set(byte, set),
         _ => class[0] == byte,
@@ -323,9 +328,9 @@ fn is_in_set(byte: u8, mut set: &[u8]) -> bool {
     loop {
         let (is_in, bytes) = match set {
             [] | [_] => return false,
-            [b'%', letter, ..] => (is_of_kind(byte, *letter), 2),
+            [b'%', letter, ..] => (is_in_named_class(byte, *letter), 2),
             [first, b'-', last, _, ..] => (*first <= byte && byte <= *last, 3),
-            [one, ..] => (*one == byte, 1),
+            [literal, ..] => (*literal == byte, 1),
         };
         if is_in {
             return true;
@@ -335,8 +340,8 @@ fn is_in_set(byte: u8, mut set: &[u8]) -> bool {
 }
 
 /// Returns whether `byte` is in a named class such as `%a`, in the C locale.
-fn is_of_kind(byte: u8, letter: u8) -> bool {
-    let is = match letter.to_ascii_lowercase() {
+fn is_in_named_class(byte: u8, letter: u8) -> bool {
+    let is_member = match letter.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
         b'c' => byte.is_ascii_control(),
         b'd' => byte.is_ascii_digit(),
@@ -349,5 +354,5 @@ fn is_of_kind(byte: u8, letter: u8) -> bool {
         b'z' => byte == 0,
         _ => return letter == byte,
     };
-    is == letter.is_ascii_lowercase()
+    is_member == letter.is_ascii_lowercase()
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use mlua::{Function, IntoLuaMulti as _, Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::ScriptBudget;
-use super::errors::{at_caller, bad_argument, catch, rethrow};
+use super::errors::{bad_argument, caller_error, catch, rethrow};
 use super::matcher::{BYTES_PER_STEP, Capture, MatchError, Matcher};
 
 /// `find` does a plain search if the pattern has none of these characters.
@@ -29,14 +29,14 @@ impl Patterns {
     /// Replaces Lua's functions in its table `string`.
     pub(super) fn install(self, lua: &Lua, strings: &Table) -> mlua::Result<()> {
         type Search = fn(&Patterns, &Lua, &Arguments<'_>) -> mlua::Result<MultiValue>;
-        let all: [(&str, Search); 4] = [
-            ("find", |it, lua, arguments| it.search(lua, arguments, true)),
-            ("match", |it, lua, arguments| it.search(lua, arguments, false)),
+        let functions: [(&str, Search); 4] = [
+            ("find", |this, lua, arguments| this.search(lua, arguments, true)),
+            ("match", |this, lua, arguments| this.search(lua, arguments, false)),
             ("gmatch", Self::gmatch),
             ("gsub", Self::gsub),
         ];
         let patterns = Rc::new(self);
-        for (name, search) in all {
+        for (name, search) in functions {
             let patterns = Rc::clone(&patterns);
             let call = move |lua: &Lua, values| search(&patterns, lua, &Arguments { lua, values });
             strings.set(name, lua.create_function(call)?)?;
@@ -55,14 +55,19 @@ impl Patterns {
         let from = if first < 0 { first + len } else { first - 1 }.clamp(0, len) as usize;
         let is_plain = || {
             args.values.get(3).is_some_and(is_true)
-                || !pattern.iter().take_while(|it| **it != 0).any(|it| SPECIALS.contains(it))
+                || !pattern
+                    .iter()
+                    .take_while(|byte| **byte != 0)
+                    .any(|byte| SPECIALS.contains(byte))
         };
         if is_find && is_plain() {
             let found = memchr::memmem::find(&text[from..], pattern);
             let searched = found.unwrap_or(text.len() - from);
             self.budget.spend(pattern.len() + searched / BYTES_PER_STEP)?;
             return match found {
-                Some(at) => (from + at + 1, from + at + pattern.len()).into_lua_multi(lua),
+                Some(offset) => {
+                    (from + offset + 1, from + offset + pattern.len()).into_lua_multi(lua)
+                }
                 None => Value::Nil.into_lua_multi(lua),
             };
         }
@@ -75,7 +80,7 @@ impl Patterns {
             return found.values(&self.budget, found.captures.len().max(1));
         }
         let captures = found.values(&self.budget, found.captures.len())?;
-        (found.whole.start + 1, found.whole.end, captures).into_lua_multi(lua)
+        (found.range.start + 1, found.range.end, captures).into_lua_multi(lua)
     }
 
     fn gmatch(&self, lua: &Lua, args: &Arguments<'_>) -> mlua::Result<MultiValue> {
@@ -92,7 +97,7 @@ impl Patterns {
             let Some(found) = Match::next(lua, &mut matcher, text, from.get(), false)? else {
                 return Ok(MultiValue::new());
             };
-            from.set(found.whole.end + usize::from(found.whole.is_empty()));
+            from.set(found.range.end + usize::from(found.range.is_empty()));
             found.values(&budget, found.captures.len().max(1))
         };
         self.bind.call((lua.create_function(next)?, text, pattern))
@@ -105,8 +110,8 @@ impl Patterns {
         let pattern = &*pattern.as_bytes();
         // Lua cuts the number to 32 bits.
         let count_max = args.integer(4)?.map_or(i32::MAX, |max| max as i32);
-        let with = match args.values.get(2) {
-            Some(with @ (Value::Function(_) | Value::Table(_))) => with.clone(),
+        let replacement = match args.values.get(2) {
+            Some(replacement @ (Value::Function(_) | Value::Table(_))) => replacement.clone(),
             Some(Value::String(_) | Value::Integer(_) | Value::Number(_)) => {
                 Value::String(args.text(3)?)
             }
@@ -122,52 +127,70 @@ impl Patterns {
             let Some(found) = Match::next(lua, &mut matcher, text, from, is_anchored)? else {
                 break;
             };
-            self.budget.append(&mut result, &text[copied..found.whole.start])?;
-            self.replace(&found, &with, &mut result)?;
+            self.budget.append(&mut result, &text[copied..found.range.start])?;
+            self.replace(&found, &replacement, &mut result)?;
             count += 1;
-            copied = found.whole.end;
-            from = copied + usize::from(found.whole.is_empty());
+            copied = found.range.end;
+            from = copied + usize::from(found.range.is_empty());
         }
         self.budget.append(&mut result, &text[copied..])?;
         (lua.create_string(result)?, count).into_lua_multi(lua)
     }
 
     /// Appends the replacement for a match.
-    fn replace(&self, found: &Match<'_>, with: &Value, result: &mut Vec<u8>) -> mlua::Result<()> {
+    fn replace(
+        &self,
+        found: &Match<'_>,
+        replacement: &Value,
+        result: &mut Vec<u8>,
+    ) -> mlua::Result<()> {
         let lua = found.lua;
         let budget = &*self.budget;
-        let call = match with {
-            Value::String(template) => return self.fill(found, &template.as_bytes(), result),
-            Value::Table(_) => (&self.index, with, found.values(budget, 1)?).into_lua_multi(lua),
-            _ => (with, found.values(budget, found.captures.len().max(1))?).into_lua_multi(lua),
+        let call = match replacement {
+            Value::String(template) => {
+                return self.expand_template(found, &template.as_bytes(), result);
+            }
+            Value::Table(_) => {
+                (&self.index, replacement, found.values(budget, 1)?).into_lua_multi(lua)
+            }
+            _ => (replacement, found.values(budget, found.captures.len().max(1))?)
+                .into_lua_multi(lua),
         };
-        let value = catch(lua, budget, &self.pcall, call?)?.map_err(|it| rethrow(lua, it))?;
+        let value =
+            catch(lua, budget, &self.pcall, call?)?.map_err(|raised| rethrow(lua, raised))?;
         if !is_true(&value) {
-            return budget.append(result, &found.text[found.whole.clone()]);
+            return budget.append(result, &found.text[found.range.clone()]);
         }
         let kind = type_name(Some(&value));
         match lua.coerce_string(value)? {
             Some(text) => budget.append(result, &text.as_bytes()),
-            None => Err(at_caller(lua, &format!("invalid replacement value (a {kind})"))),
+            None => Err(caller_error(lua, &format!("invalid replacement value (a {kind})"))),
         }
     }
 
     /// Appends a template in which `%0` to `%9` name captures.
-    fn fill(&self, found: &Match<'_>, mut rest: &[u8], result: &mut Vec<u8>) -> mlua::Result<()> {
+    fn expand_template(
+        &self,
+        found: &Match<'_>,
+        mut rest: &[u8],
+        result: &mut Vec<u8>,
+    ) -> mlua::Result<()> {
         let budget = &*self.budget;
-        while let Some(at) = memchr::memchr(b'%', rest) {
+        while let Some(offset) = memchr::memchr(b'%', rest) {
             budget.spend(1)?;
-            budget.append(result, &rest[..at])?;
+            budget.append(result, &rest[..offset])?;
             // After a last `%`, Lua reads the zero that ends its string.
-            match rest.get(at + 1).copied().unwrap_or(0) {
-                b'0' => budget.append(result, &found.text[found.whole.clone()]),
+            match rest.get(offset + 1).copied().unwrap_or(0) {
+                b'0' => budget.append(result, &found.text[found.range.clone()]),
                 digit @ b'1'..=b'9' => match found.capture(usize::from(digit - b'1'))? {
-                    Captured::Text(text) => budget.append(result, text),
-                    Captured::Position(at) => budget.append(result, at.to_string().as_bytes()),
+                    CaptureValue::Text(text) => budget.append(result, text),
+                    CaptureValue::Position(offset) => {
+                        budget.append(result, offset.to_string().as_bytes())
+                    }
                 },
                 other => budget.append(result, &[other]),
             }?;
-            rest = rest.get(at + 2..).unwrap_or_default();
+            rest = rest.get(offset + 2..).unwrap_or_default();
         }
         budget.append(result, rest)
     }
@@ -177,12 +200,12 @@ impl Patterns {
 struct Match<'a> {
     lua: &'a Lua,
     text: &'a [u8],
-    whole: Range<usize>,
+    range: Range<usize>,
     captures: &'a [Capture],
 }
 
 /// A capture as a script gets it.
-enum Captured<'a> {
+enum CaptureValue<'a> {
     Text(&'a [u8]),
     Position(usize),
 }
@@ -195,33 +218,33 @@ impl<'a> Match<'a> {
         from: usize,
         is_anchored: bool,
     ) -> mlua::Result<Option<Self>> {
-        let whole = matcher.find(from, is_anchored).map_err(|error| match error {
-            MatchError::Pattern(words) => at_caller(lua, words),
+        let range = matcher.find(from, is_anchored).map_err(|error| match error {
+            MatchError::Pattern(message) => caller_error(lua, message),
             MatchError::Budget(error) => *error,
         })?;
         let captures = matcher.captures();
-        Ok(whole.map(|whole| Self { lua, text, whole, captures }))
+        Ok(range.map(|range| Self { lua, text, range, captures }))
     }
 
     /// Returns a capture. Without captures, the whole match counts as the first.
-    fn capture(&self, index: usize) -> mlua::Result<Captured<'a>> {
+    fn capture(&self, index: usize) -> mlua::Result<CaptureValue<'a>> {
         match self.captures.get(index) {
-            Some(Capture::Text(start, end)) => Ok(Captured::Text(&self.text[*start..*end])),
-            Some(Capture::Position(at)) => Ok(Captured::Position(at + 1)),
-            Some(Capture::Open(_)) => Err(at_caller(self.lua, "unfinished capture")),
-            None if index == 0 => Ok(Captured::Text(&self.text[self.whole.clone()])),
-            None => Err(at_caller(self.lua, "invalid capture index")),
+            Some(Capture::Text(start, end)) => Ok(CaptureValue::Text(&self.text[*start..*end])),
+            Some(Capture::Position(offset)) => Ok(CaptureValue::Position(offset + 1)),
+            Some(Capture::Open(_)) => Err(caller_error(self.lua, "unfinished capture")),
+            None if index == 0 => Ok(CaptureValue::Text(&self.text[self.range.clone()])),
+            None => Err(caller_error(self.lua, "invalid capture index")),
         }
     }
 
     /// Returns the first `count` captures.
     fn values(&self, budget: &ScriptBudget, count: usize) -> mlua::Result<MultiValue> {
         let value = |index| match self.capture(index)? {
-            Captured::Text(text) => {
+            CaptureValue::Text(text) => {
                 budget.spend(1 + text.len() / BYTES_PER_STEP)?;
                 self.lua.create_string(text).map(Value::String)
             }
-            Captured::Position(at) => Ok(Value::Number(at as f64)),
+            CaptureValue::Position(offset) => Ok(Value::Number(offset as f64)),
         };
         (0..count).map(value).collect()
     }

@@ -4,7 +4,7 @@
 use mlua::{IntoLuaMulti as _, MultiValue, Value};
 
 use super::arguments::{Arguments, LibraryFunction};
-use super::errors::{at_caller, bad_argument};
+use super::errors::{bad_argument, caller_error};
 use super::values::VALUE_STEPS;
 
 pub(super) const FUNCTIONS: &[(&str, LibraryFunction)] =
@@ -36,14 +36,18 @@ impl<'a> Layout<'a> {
     fn number_or(&mut self, default: usize) -> Option<usize> {
         let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let digits = str::from_utf8(self.rest.split_off(..count)?).ok()?;
-        if count == 0 { Some(default) } else { digits.parse::<i32>().ok().map(|it| it as usize) }
+        if count == 0 {
+            Some(default)
+        } else {
+            digits.parse::<i32>().ok().map(|value| value as usize)
+        }
     }
 
     /// Parses the next item, aligned for the data offset `offset`.
     fn next(&mut self, offset: usize, call: &Arguments<'_>) -> mlua::Result<Option<LayoutItem>> {
         while let Some(&letter) = self.rest.split_off_first() {
-            let words = || format!("invalid format option '{}'", letter.escape_ascii());
-            let wrong = || bad_argument(call.lua, 1, &words());
+            let message = || format!("invalid format option '{}'", letter.escape_ascii());
+            let invalid_option = || bad_argument(call.lua, 1, &message());
             let bytes = match letter {
                 b' ' => continue,
                 b'<' | b'>' => {
@@ -51,8 +55,8 @@ impl<'a> Layout<'a> {
                     continue;
                 }
                 b'!' => {
-                    let alignment = self.number_or(8).filter(|it| it.is_power_of_two());
-                    self.alignment = alignment.ok_or_else(wrong)?;
+                    let alignment = self.number_or(8).filter(|value| value.is_power_of_two());
+                    self.alignment = alignment.ok_or_else(invalid_option)?;
                     continue;
                 }
                 b's' => Some(0),
@@ -60,11 +64,13 @@ impl<'a> Layout<'a> {
                 b'h' | b'H' => Some(2),
                 b'f' => Some(4),
                 b'l' | b'L' | b'T' | b'd' => Some(8),
-                b'i' | b'I' => self.number_or(4).filter(|it| (1..=INTEGER_BYTES_MAX).contains(it)),
+                b'i' | b'I' => {
+                    self.number_or(4).filter(|value| (1..=INTEGER_BYTES_MAX).contains(value))
+                }
                 b'c' => self.number_or(1),
                 _ => None,
             };
-            let bytes = bytes.ok_or_else(wrong)?;
+            let bytes = bytes.ok_or_else(invalid_option)?;
             let unit = if letter == b'c' { 1 } else { bytes.clamp(1, self.alignment) };
             let padding = (unit - (offset & (unit - 1))) & (unit - 1);
             return Ok(Some(LayoutItem { letter, bytes, padding }));
@@ -93,7 +99,7 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
             b'c' if bytes == 0 => call.text()?.as_bytes().to_vec(),
             b'c' => {
                 let start = call.text()?.as_bytes().get(..bytes).map(<[u8]>::to_vec);
-                start.ok_or_else(|| call.wrong("string too short"))?
+                start.ok_or_else(|| call.argument_error("string too short"))?
             }
             _ => {
                 let bits = match (letter, call.number()?) {
@@ -101,8 +107,8 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
                     (b'd', number) => number.to_bits(),
                     (_, number) => number as i128 as u64,
                 };
-                let lowest_first = bits.to_le_bytes().into_iter().chain(std::iter::repeat(0));
-                layout.ordered(lowest_first.take(bytes).collect())
+                let little_endian = bits.to_le_bytes().into_iter().chain(std::iter::repeat(0));
+                layout.ordered(little_endian.take(bytes).collect())
             }
         };
         call.budget.append(&mut packed, &part)?;
@@ -113,24 +119,24 @@ fn pack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
 fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let format = call.text()?;
     let data = call.text()?;
-    let mut at = call.count(1)? - 1;
+    let mut offset = call.count(1)? - 1;
     let format = format.as_bytes();
     let data = data.as_bytes();
     let mut results = MultiValue::new();
     let mut layout = Layout::new(&format, call)?;
     let too_short = || bad_argument(call.lua, 2, "data string too short");
-    while let Some(LayoutItem { letter, bytes, padding }) = layout.next(at, call)? {
-        let rest = data.get(at.saturating_add(padding)..).ok_or_else(too_short)?;
+    while let Some(LayoutItem { letter, bytes, padding }) = layout.next(offset, call)? {
+        let rest = data.get(offset.saturating_add(padding)..).ok_or_else(too_short)?;
         let bytes = match (letter, bytes) {
             (b's', _) => memchr::memchr(0, rest).map_or(usize::MAX, |end| end + 1),
             (b'c', 0) => match call.lua.coerce_number(results.pop_back().unwrap_or_default())? {
                 Some(size @ 0.0..) => size as usize,
-                _ => return Err(at_caller(call.lua, "format 'c0' needs a previous size")),
+                _ => return Err(caller_error(call.lua, "format 'c0' needs a previous size")),
             },
             _ => bytes,
         };
         let part = rest.get(..bytes).ok_or_else(too_short)?;
-        at += padding + bytes;
+        offset += padding + bytes;
         let value = match letter {
             b'x' => continue,
             b's' => call.new_text(&part[..bytes - 1])?,
@@ -139,13 +145,13 @@ fn unpack(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
         };
         call.add_result(&mut results, value)?;
     }
-    results.push_back(Value::Number(at as f64 + 1.0));
+    results.push_back(Value::Number(offset as f64 + 1.0));
     Ok(results)
 }
 
-fn number(letter: u8, lowest_first: &[u8]) -> f64 {
-    let bits = lowest_first.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
-    let unused = 64 - 8 * lowest_first.len().min(8);
+fn number(letter: u8, little_endian: &[u8]) -> f64 {
+    let bits = little_endian.iter().rev().fold(0, |bits, byte| bits << 8 | u64::from(*byte));
+    let unused = 64 - 8 * little_endian.len().min(8);
     match letter {
         b'f' => f32::from_bits(bits as u32).into(),
         b'd' => f64::from_bits(bits),
@@ -160,7 +166,7 @@ fn size(call: &mut Arguments<'_>) -> mlua::Result<MultiValue> {
     let mut layout = Layout::new(&format, call)?;
     while let Some(item) = layout.next(size, call)? {
         if item.bytes == 0 {
-            return Err(call.wrong("the options 's' and 'c0' have no fixed size"));
+            return Err(call.argument_error("the options 's' and 'c0' have no fixed size"));
         }
         size += item.padding + item.bytes;
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::*;
 
 /// Long enough that only counted work stops a script, even on a slow machine.
-const NO_HURRY: Duration = Duration::from_secs(600);
+const AMPLE_TIME: Duration = Duration::from_secs(600);
 
 fn interpreter(budget: &Rc<ScriptBudget>) -> Interpreter {
-    let last: Commands = Rc::new(|words| Ok(RedisAnswer::text(words.last())));
+    let last: CommandCallback = Rc::new(|words| Ok(RedisAnswer::text(words.last())));
     Interpreter::new(budget, &last).unwrap()
 }
 
@@ -17,8 +17,8 @@ fn script(text: &str) -> Script {
     Script { digest, text: text.to_owned().into(), ..Script::default() }
 }
 
-fn shown(answer: RedisAnswer) -> String {
-    match answer {
+fn format_reply(reply: RedisAnswer) -> String {
+    match reply {
         RedisAnswer::Text(text) => String::from_utf8_lossy(&text).into_owned(),
         RedisAnswer::Int(number) => number.to_string(),
         RedisAnswer::Error(error) => error.to_string(),
@@ -27,19 +27,21 @@ fn shown(answer: RedisAnswer) -> String {
 }
 
 /// Returns a script's reply, or the name of the limit that it exceeded.
-fn run_within(steps: usize, time: Duration, text: &str) -> String {
-    let budget = Rc::new(ScriptBudget::of(steps, time));
-    let answer = interpreter(&budget).run(&script(text));
-    budget.refusal().map_or_else(|| shown(answer), |it| it.limit().unwrap().to_owned())
+fn run_with_limits(steps: usize, time: Duration, text: &str) -> String {
+    let budget = Rc::new(ScriptBudget::with_limits(steps, time));
+    let reply = interpreter(&budget).run(&script(text));
+    budget
+        .refusal()
+        .map_or_else(|| format_reply(reply), |refusal| refusal.limit().unwrap().to_owned())
 }
 
 fn run(text: &str) -> String {
-    run_within(budget::SCRIPT_STEPS_MAX, NO_HURRY, text)
+    run_with_limits(budget::SCRIPT_STEPS_MAX, AMPLE_TIME, text)
 }
 
 #[test]
-fn scripts_change_no_global_and_the_wrapped_functions_work_as_in_lua() {
-    for (text, is) in [
+fn globals_are_read_only_and_wrappers_match_lua() {
+    for (text, expected) in [
         ("local t = {} for i = 1, 3 do table.insert(t, 1, i) end return table.concat(t)", "321"),
         ("local t = {1, 2, 3} return table.remove(t, 1) .. table.remove(t) .. #t", "131"),
         ("return select('#', table.remove({}))", "0"),
@@ -78,12 +80,12 @@ fn scripts_change_no_global_and_the_wrapped_functions_work_as_in_lua() {
         ("return ('a'):rep(2000):find(('a?'):rep(2000))", "pattern too complex"),
     ] {
         let found = run(text);
-        assert!(found.contains(is), "{text}: {found}");
+        assert!(found.contains(expected), "{text}: {found}");
     }
 }
 
 #[test]
-fn json_is_read_and_written_as_scripts_expect() {
+fn cjson_encodes_and_decodes() {
     for (text, json) in [
         ("return cjson.encode({1, 2.5, 'a/\"b\\0'})", r#"[1,2.5,"a\/\"b\u0000"]"#),
         ("return cjson.encode({})", "{}"),
@@ -99,14 +101,14 @@ fn json_is_read_and_written_as_scripts_expect() {
     ] {
         assert_eq!(run(text), json, "{text}");
     }
-    for (text, is) in [
+    for (text, expected) in [
         ("return cjson.decode('{')", "invalid JSON"),
         ("return cjson.decode('1 2')", "invalid JSON"),
         ("return cjson.decode(('['):rep(100000))", "invalid JSON"),
         ("local t = {} t[1000] = 1 return cjson.encode(t)", "sparse"),
         ("local t = {} t.t = t return cjson.encode(t)", "too many levels"),
     ] {
-        assert!(run(text).contains(is), "{text}");
+        assert!(run(text).contains(expected), "{text}");
     }
 }
 
@@ -115,12 +117,12 @@ const LARGE: &str = "local s, t = ('0'):rep(1024):rep(4096), {} for i = 1, 100 d
 
 /// Returns Lua code for a table with 30 elements and a length of half a billion.
 fn sparse() -> String {
-    let places: Vec<_> = (0..30).map(|power| format!("[{}] = 1", 1_u32 << power)).collect();
-    format!("local t = {{{}}} ", places.join(", "))
+    let entries: Vec<_> = (0..30).map(|power| format!("[{}] = 1", 1_u32 << power)).collect();
+    format!("local t = {{{}}} ", entries.join(", "))
 }
 
 #[test]
-fn counted_work_ends_a_script_whatever_it_catches() {
+fn step_limit_stops_script_despite_pcall() {
     for text in [
         "while true do end".to_owned(),
         "while true do pcall(function() while true do end end) end".to_owned(),
@@ -147,12 +149,12 @@ fn counted_work_ends_a_script_whatever_it_catches() {
         sparse() + "table.foreachi(t, redis.log)",
     ] {
         let start = &text[text.len().saturating_sub(100)..];
-        assert_eq!(run_within(200_000, NO_HURRY, &text), "SCRIPT_STEPS_MAX", "{start}");
+        assert_eq!(run_with_limits(200_000, AMPLE_TIME, &text), "SCRIPT_STEPS_MAX", "{start}");
     }
 }
 
 #[test]
-fn work_that_is_not_counted_ends_at_the_clock_within_a_few_instructions() {
+fn time_limit_promptly_stops_uncounted_work() {
     for (byte, work) in [
         (0, "if s < s then end"),
         (b'0', "n = s + 1"),
@@ -163,7 +165,7 @@ fn work_that_is_not_counted_ends_at_the_clock_within_a_few_instructions() {
         // Each takes milliseconds, and all together are fewer than a thousand instructions.
         let all = format!("{work}; ").repeat(150);
         let text = format!("local s, list, n = ARGV[1], table {all} list.is_done = true");
-        let budget = Rc::new(ScriptBudget::of(usize::MAX, Duration::from_millis(10)));
+        let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, Duration::from_millis(10)));
         let interpreter = interpreter(&budget);
         interpreter.run(&Script { args: vec![vec![byte; 3 << 20].into()], ..script(&text) });
         assert_eq!(budget.refusal().and_then(RedisError::limit), Some("SCRIPT_TIME_MAX"), "{work}");
@@ -174,7 +176,7 @@ fn work_that_is_not_counted_ends_at_the_clock_within_a_few_instructions() {
 }
 
 #[test]
-fn memory_and_what_leaves_lua_are_limited_whatever_a_script_catches() {
+fn byte_limits_stop_script_despite_pcall() {
     let name = "n".repeat(400_000);
     let tracebacks = format!(
         "local t = {{}} function t.{name}() redis.call() end \
@@ -198,8 +200,8 @@ fn memory_and_what_leaves_lua_are_limited_whatever_a_script_catches() {
 }
 
 #[test]
-fn scripts_of_one_interpreter_share_its_budget_and_a_text_is_compiled_once() {
-    let budget = Rc::new(ScriptBudget::of(200_000, NO_HURRY));
+fn interpreter_shares_budget_and_caches_compiled_scripts() {
+    let budget = Rc::new(ScriptBudget::with_limits(200_000, AMPLE_TIME));
     let interpreter = interpreter(&budget);
     let long = script(&format!("return 1 --{}", "-".repeat(100_000)));
     for _ in 0..100 {
@@ -212,24 +214,24 @@ fn scripts_of_one_interpreter_share_its_budget_and_a_text_is_compiled_once() {
 }
 
 #[test]
-fn a_budget_may_end_at_any_point() {
+fn budget_can_run_out_at_any_step() {
     let text = "local t = cjson.decode('{\"a\": [1, \"b\"]}') \
                 for word in ('a b'):gmatch('%a') do table.insert(t.a, 1, word) end \
                 xpcall(redis.call, tostring) pcall(string.find, 'a', '[') \
                 pcall(string.gsub, 'a', '.', error) redis.error_reply(redis.sha1hex('a')) \
                 return {(cjson.encode(t):gsub('%d', {})), redis.call('echo', 'a')}";
-    let whole = run(text);
+    let full_reply = run(text);
     let mut steps = 0;
-    while run_within(steps, NO_HURRY, text) == "SCRIPT_STEPS_MAX" {
-        steps += CHECK_EVERY as usize;
+    while run_with_limits(steps, AMPLE_TIME, text) == "SCRIPT_STEPS_MAX" {
+        steps += BUDGET_CHECK_INTERVAL as usize;
     }
-    assert!(whole.starts_with("List") && steps > 1_000, "{whole} after {steps}");
-    assert_eq!(run_within(steps, NO_HURRY, text), whole);
+    assert!(full_reply.starts_with("List") && steps > 1_000, "{full_reply} after {steps}");
+    assert_eq!(run_with_limits(steps, AMPLE_TIME, text), full_reply);
 }
 
 #[test]
 fn everyday_patterns_work_on_the_largest_values() {
-    for (text, is) in [
+    for (text, expected) in [
         ("#(' ' .. x .. ' '):match('^%s*(.-)%s*$')", "262000"),
         ("#('a' .. blanks .. 'b'):match('^%s*(.-)%s*$')", "262002"),
         ("#(blanks .. 'a'):gsub('%s+$', '')", "262001"),
@@ -242,20 +244,24 @@ fn everyday_patterns_work_on_the_largest_values() {
         ("tostring(x:find(x:sub(131000) .. 'y', 1, true))", "nil"),
     ] {
         let text = format!("local x, blanks = ('x'):rep(262000), (' '):rep(262000) return {text}");
-        assert_eq!(run_within(budget::SCRIPT_STEPS_MAX / 4, NO_HURRY, &text), is, "{text}");
+        assert_eq!(
+            run_with_limits(budget::SCRIPT_STEPS_MAX / 4, AMPLE_TIME, &text),
+            expected,
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn patterns_behave_as_those_of_lua() {
-    let seeds = std::env::var("JETON_PATTERN_SEEDS").map_or(3, |it| it.parse().unwrap());
+    let seeds = std::env::var("JETON_PATTERN_SEEDS").map_or(3, |count| count.parse().unwrap());
     for seed in 1..=seeds {
         let text = include_str!("random_patterns.lua").replace("SEED", &(seed * 7_919).to_string());
         let lua = Lua::new();
-        let expected: Vec<LuaString> = lua.load(&text).set_name(NAME).call(()).unwrap();
-        let budget = Rc::new(ScriptBudget::of(usize::MAX, NO_HURRY));
-        let answer = interpreter(&budget).run(&script(&text));
-        let RedisAnswer::List(found) = answer else { panic!("seed {seed}: {answer:?}") };
+        let expected: Vec<LuaString> = lua.load(&text).set_name(CHUNK_NAME).call(()).unwrap();
+        let budget = Rc::new(ScriptBudget::with_limits(usize::MAX, AMPLE_TIME));
+        let reply = interpreter(&budget).run(&script(&text));
+        let RedisAnswer::List(found) = reply else { panic!("seed {seed}: {reply:?}") };
         assert_eq!(found.len(), expected.len());
         for (found, expected) in found.iter().zip(expected) {
             let expected = RedisAnswer::Text(expected.as_bytes().to_vec().into());

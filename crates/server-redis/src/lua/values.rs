@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use jeton_core::command::RedisError;
-use jeton_core::reply::{RedisAnswer, float_text};
+use jeton_core::reply::{RedisAnswer, format_float};
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::ScriptBudget;
@@ -17,115 +17,111 @@ const SCRIPT_COMMAND_BYTES_MAX: usize = 2 << 20;
 const DEPTH_MAX: usize = 16;
 
 /// Converts Lua values to command arguments. Returns `None` if a value is not a string or number.
-pub(super) fn words_of(
+pub(super) fn to_arguments(
     budget: &ScriptBudget,
     values: &MultiValue,
 ) -> mlua::Result<Option<Vec<Bytes>>> {
     let texts = values.iter().filter_map(Value::as_string);
     let bytes = texts.map(|text| text.as_bytes().len()).sum();
     if bytes > SCRIPT_COMMAND_BYTES_MAX {
-        let what = format!("calls a command with more than {SCRIPT_COMMAND_BYTES_MAX} bytes");
-        return Err(budget.exceed("SCRIPT_COMMAND_BYTES_MAX", &what));
+        let detail = format!("calls a command with more than {SCRIPT_COMMAND_BYTES_MAX} bytes");
+        return Err(budget.exceed("SCRIPT_COMMAND_BYTES_MAX", &detail));
     }
-    budget.copy(bytes)?;
+    budget.charge_copy(bytes)?;
     budget.spend(values.len() * VALUE_STEPS)?;
     let word = |value: &Value| match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(float_text(*number).into()),
+        Value::Number(number) => Some(format_float(*number).into()),
         _ => None,
     };
     Ok(values.iter().map(word).collect())
 }
 
 /// Builds the `KEYS` or `ARGV` table.
-pub(super) fn table_of(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlua::Result<Table> {
+pub(super) fn to_table(lua: &Lua, budget: &ScriptBudget, texts: &[Bytes]) -> mlua::Result<Table> {
     let table = lua.create_table_with_capacity(texts.len(), 0)?;
     for text in texts {
         budget.spend(VALUE_STEPS)?;
-        budget.copy(text.len())?;
+        budget.charge_copy(text.len())?;
         table.raw_push(lua.create_string(text)?)?;
     }
     Ok(table)
 }
 
 /// Converts a command's reply to a Lua value.
-pub(super) fn value_of(
-    lua: &Lua,
-    budget: &ScriptBudget,
-    answer: &RedisAnswer,
-) -> mlua::Result<Value> {
+pub(super) fn to_lua(lua: &Lua, budget: &ScriptBudget, reply: &RedisAnswer) -> mlua::Result<Value> {
     budget.spend(VALUE_STEPS)?;
     let text = |text: &[u8]| {
-        budget.copy(text.len())?;
+        budget.charge_copy(text.len())?;
         lua.create_string(text).map(Value::String)
     };
     let status = |word: &str| lua.create_table_from([("ok", word)]).map(Value::Table);
-    let list = |answers: &mut dyn Iterator<Item = &RedisAnswer>| {
+    let list = |replies: &mut dyn Iterator<Item = &RedisAnswer>| {
         let table = lua.create_table()?;
-        for answer in answers {
-            table.raw_push(value_of(lua, budget, answer)?)?;
+        for reply in replies {
+            table.raw_push(to_lua(lua, budget, reply)?)?;
         }
         Ok(Value::Table(table))
     };
-    match answer {
+    match reply {
         RedisAnswer::Ok => status("OK"),
         RedisAnswer::Word(word) => status(word),
         RedisAnswer::Error(error) => error_table(lua, &error.to_string()).map(Value::Table),
         RedisAnswer::Nil | RedisAnswer::NilList => Ok(Value::Boolean(false)),
         RedisAnswer::Int(number) => Ok(Value::Number(*number as f64)),
         RedisAnswer::Text(bytes) => text(bytes),
-        RedisAnswer::Float(number) => text(float_text(*number).as_bytes()),
-        RedisAnswer::List(answers) | RedisAnswer::Set(answers) => list(&mut answers.iter()),
+        RedisAnswer::Float(number) => text(format_float(*number).as_bytes()),
+        RedisAnswer::List(replies) | RedisAnswer::Set(replies) => list(&mut replies.iter()),
         RedisAnswer::Map(pairs) | RedisAnswer::Pairs(pairs) => {
-            list(&mut pairs.iter().flat_map(|(one, other)| [one, other]))
+            list(&mut pairs.iter().flat_map(|(key, value)| [key, value]))
         }
     }
 }
 
 /// Converts a script's status or error text for its reply.
-pub(super) fn line_of(budget: &ScriptBudget, text: &LuaString) -> mlua::Result<String> {
+pub(super) fn to_reply_line(budget: &ScriptBudget, text: &LuaString) -> mlua::Result<String> {
     // Each invalid UTF-8 byte becomes a three-byte replacement character.
-    budget.answer(3 * text.as_bytes().len())?;
+    budget.charge_reply(3 * text.as_bytes().len())?;
     Ok(text.to_string_lossy())
 }
 
 /// Converts a script's return value to a reply.
-pub(super) fn answer_of(
+pub(super) fn to_reply(
     budget: &ScriptBudget,
     value: &Value,
     depth: usize,
 ) -> mlua::Result<RedisAnswer> {
     budget.spend(VALUE_STEPS)?;
-    budget.answer(size_of::<RedisAnswer>())?;
+    budget.charge_reply(size_of::<RedisAnswer>())?;
     Ok(match value {
         Value::Integer(number) => RedisAnswer::Int(*number),
         // Fractions are cut off, as in Redis.
         Value::Number(number) => RedisAnswer::Int(*number as i64),
         Value::String(text) => {
-            budget.answer(text.as_bytes().len())?;
+            budget.charge_reply(text.as_bytes().len())?;
             RedisAnswer::Text(Bytes::copy_from_slice(&text.as_bytes()))
         }
         Value::Boolean(true) => RedisAnswer::Int(1),
         Value::Table(table) if depth < DEPTH_MAX => {
             if let Some(text) = table.raw_get::<Option<LuaString>>("err")? {
-                return Ok(RedisError::new(&line_of(budget, &text)?).into());
+                return Ok(RedisError::new(&to_reply_line(budget, &text)?).into());
             }
             if let Some(text) = table.raw_get::<Option<LuaString>>("ok")? {
-                return Ok(RedisAnswer::Word(line_of(budget, &text)?.into()));
+                return Ok(RedisAnswer::Word(to_reply_line(budget, &text)?.into()));
             }
-            if let Some(typed) = typed_answer(budget, table, depth + 1)? {
+            if let Some(typed) = typed_reply(budget, table, depth + 1)? {
                 return Ok(typed);
             }
-            let mut answers = Vec::new();
+            let mut replies = Vec::new();
             // Up to the first hole.
-            for at in 1.. {
-                match table.raw_get::<Value>(at)? {
+            for index in 1.. {
+                match table.raw_get::<Value>(index)? {
                     Value::Nil => break,
-                    value => answers.push(answer_of(budget, &value, depth + 1)?),
+                    value => replies.push(to_reply(budget, &value, depth + 1)?),
                 }
             }
-            RedisAnswer::List(answers)
+            RedisAnswer::List(replies)
         }
         Value::Table(_) => RedisError::new("ERR reached lua stack limit").into(),
         _ => RedisAnswer::Nil,
@@ -133,22 +129,23 @@ pub(super) fn answer_of(
 }
 
 /// Converts a table that names a RESP 3 type: `{double = …}`, `{map = …}` or `{set = …}`.
-fn typed_answer(
+fn typed_reply(
     budget: &ScriptBudget,
     table: &Table,
     depth: usize,
 ) -> mlua::Result<Option<RedisAnswer>> {
-    let of = |value: Value| answer_of(budget, &value, depth);
+    let convert = |value: Value| to_reply(budget, &value, depth);
     Ok(Some(match (table.raw_get("double")?, table.raw_get("map")?, table.raw_get("set")?) {
         (Value::Number(number), ..) => RedisAnswer::Float(number),
         (Value::Integer(number), ..) => RedisAnswer::Float(number as f64),
         (_, Value::Table(map), _) => {
-            let pairs =
-                map.pairs().map(|it| it.and_then(|(key, value)| Ok((of(key)?, of(value)?))));
+            let pairs = map
+                .pairs()
+                .map(|pair| pair.and_then(|(key, value)| Ok((convert(key)?, convert(value)?))));
             RedisAnswer::Map(pairs.collect::<mlua::Result<_>>()?)
         }
         (.., Value::Table(set)) => {
-            let members = set.pairs::<Value, Value>().map(|pair| of(pair?.0));
+            let members = set.pairs::<Value, Value>().map(|pair| convert(pair?.0));
             RedisAnswer::Set(members.collect::<mlua::Result<_>>()?)
         }
         _ => return Ok(None),

@@ -20,31 +20,31 @@ use jeton_core::limits::KEY_ANSWER_BYTES_MAX;
 use jeton_core::redis::Draft;
 use jeton_core::reply::RedisAnswer;
 use jeton_core::tables::TablesError;
-use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::failures::state_unreadable;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
 use super::{Item, Job};
 use crate::command_table;
-use crate::errors::error_of;
-use crate::lua::{Commands, Interpreter, SLOW, ScriptBudget, thread_time};
+use crate::errors::failure_to_error;
+use crate::lua::{CommandCallback, Interpreter, SLOW_SCRIPT_THRESHOLD, ScriptBudget, thread_time};
 use crate::proposal::{GuardedResult, random};
-use crate::time::{time_answer, unique_micros};
+use crate::time::{time_reply, unique_micros};
 
 /// Bytes of the commands by which scripts change keys. A command of the largest size fits.
 const SCRIPT_WRITTEN_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
 /// Size limit of a small batch: for its steps with its guards, and for its steps' replies.
-const SMALL_BYTES: usize = 64 * 1024;
+const SMALL_BATCH_BYTES: usize = 64 * 1024;
 /// With this many bytes of replies, a batch takes no more jobs.
-const ANSWER_BYTES: usize = 1 << 20;
+const BATCH_REPLY_BYTES_MAX: usize = 1 << 20;
 /// CPU time per job that is not charged to the tenant, as for any other request.
-const FREE_TIME: Duration = Duration::from_millis(1);
+const FREE_CPU_TIME: Duration = Duration::from_millis(1);
 
 /// The outcome of running a batch.
 #[derive(Default)]
 pub(super) struct Batch {
     /// The results of the first jobs, at least one. The remaining jobs go into the next batch.
-    pub(super) answers: Vec<GuardedResult>,
-    pub(super) answer_bytes: usize,
+    pub(super) replies: Vec<GuardedResult>,
+    pub(super) reply_bytes: usize,
     pub(super) guards: Vec<RedisKeyGuard>,
     pub(super) steps: Vec<RedisCommand>,
     /// Processor time that the tenant is charged for.
@@ -56,15 +56,15 @@ pub(super) struct Batch {
 }
 
 /// The draft and counters that the scripts of a batch share.
-struct State {
+struct BatchState {
     draft: Draft<'static>,
     steps: Vec<RedisCommand>,
     /// The encoded size of `steps`. `reply_bytes` is the size of their replies.
-    written: usize,
-    answered: usize,
+    written_bytes: usize,
+    reply_bytes: usize,
     /// Whether a limit of the draft or of the entry was reached.
     is_full: bool,
-    only_reads: bool,
+    read_only: bool,
     /// The `TIME` that the current script has received, in microseconds.
     time: Option<u64>,
     /// The last size refusal that the current script has received.
@@ -76,21 +76,21 @@ struct State {
 impl Batch {
     /// Runs jobs in order.
     pub(super) fn run(draft: Draft<'static>, jobs: &[Arc<Job>]) -> Self {
-        let state = Rc::new(RefCell::new(State::new(draft)));
+        let state = Rc::new(RefCell::new(BatchState::new(draft)));
         let mut batch = Self::default();
         let mut step_count = 0;
-        let begun = thread_time();
+        let started = thread_time();
         for job in jobs {
-            let budget = Rc::new(ScriptBudget::new(job.departure.clone()));
-            let ran = run_job(&state, job, &budget);
-            batch.time += budget.time().saturating_sub(FREE_TIME);
+            let budget = Rc::new(ScriptBudget::new(job.disconnect.clone()));
+            let result = run_job(&state, job, &budget);
+            batch.time += budget.time().saturating_sub(FREE_CPU_TIME);
             let mut state = state.borrow_mut();
-            let is_first = batch.answers.is_empty();
-            let answers = match (budget.refusal(), ran) {
-                (None, Ok(answers)) => answers,
+            let is_first = batch.replies.is_empty();
+            let replies = match (budget.refusal(), result) {
+                (None, Ok(replies)) => replies,
                 _ if state.is_full && !is_first => break,
                 (refusal, _) => {
-                    batch.answers.push(Err(refusal.cloned().unwrap_or_else(super::not_run)));
+                    batch.replies.push(Err(refusal.cloned().unwrap_or_else(super::not_run_error)));
                     break;
                 }
             };
@@ -99,8 +99,8 @@ impl Batch {
             if !is_small && !is_first {
                 break;
             }
-            batch.answers.push(Ok(answers));
-            batch.answer_bytes += budget.answer_bytes();
+            batch.replies.push(Ok(replies));
+            batch.reply_bytes += budget.reply_bytes();
             batch.guards = guards;
             batch.swallowed.append(&mut state.swallowed);
             // Callers that wait for a lock try to create it again and again.
@@ -109,7 +109,10 @@ impl Batch {
             if state.draft.may_close_a_name() {
                 break;
             }
-            if !is_small || batch.answer_bytes >= ANSWER_BYTES || thread_time() >= begun + SLOW {
+            if !is_small
+                || batch.reply_bytes >= BATCH_REPLY_BYTES_MAX
+                || thread_time() >= started + SLOW_SCRIPT_THRESHOLD
+            {
                 break;
             }
         }
@@ -121,72 +124,73 @@ impl Batch {
 
 /// Runs one job, and returns its replies, or `None` if a guard failed.
 fn run_job(
-    state: &Rc<RefCell<State>>,
+    state: &Rc<RefCell<BatchState>>,
     job: &Job,
     budget: &Rc<ScriptBudget>,
 ) -> mlua::Result<Option<Vec<RedisAnswer>>> {
-    if !state.borrow_mut().holds(&job.guards, budget)? {
+    if !state.borrow_mut().guards_hold(&job.guards, budget)? {
         return Ok(None);
     }
-    let called = Rc::clone(state);
-    let charged = Rc::clone(budget);
-    let commands: Commands = Rc::new(move |words| called.borrow_mut().call(words, &charged));
+    let callback_state = Rc::clone(state);
+    let callback_budget = Rc::clone(budget);
+    let commands: CommandCallback =
+        Rc::new(move |words| callback_state.borrow_mut().call(words, &callback_budget));
     let interpreter = Interpreter::new(budget, &commands)?;
-    let mut answers = Vec::with_capacity(job.items.len());
+    let mut replies = Vec::with_capacity(job.items.len());
     for item in &job.items {
         budget.spend(1)?;
-        answers.push(match item {
-            Item::Answer(answer) => answer.clone(),
+        replies.push(match item {
+            Item::Answer(reply) => reply.clone(),
             Item::Step { command, writes } => {
-                let answer = state.borrow_mut().run(command, *writes, budget)?;
-                budget.answer(answer.bytes())?;
-                answer
+                let reply = state.borrow_mut().run(command, *writes, budget)?;
+                budget.charge_reply(reply.estimated_size())?;
+                reply
             }
             Item::Script(script) => {
                 state.borrow_mut().begin(script.only_reads);
-                let answer = interpreter.run(script);
+                let reply = interpreter.run(script);
                 // Restore the limit's name, which a refusal loses when a script returns it.
                 let mut state = state.borrow_mut();
-                match (answer, state.refusal.take()) {
-                    (RedisAnswer::Error(RedisError::Said(words)), Some(refusal))
-                        if *words == refusal.to_string() =>
+                match (reply, state.refusal.take()) {
+                    (RedisAnswer::Error(RedisError::Said(message)), Some(refusal))
+                        if *message == refusal.to_string() =>
                     {
                         refusal.into()
                     }
-                    (answer, refusal) => {
+                    (reply, refusal) => {
                         state.swallowed.extend(refusal);
-                        answer
+                        reply
                     }
                 }
             }
         });
     }
-    Ok(Some(answers))
+    Ok(Some(replies))
 }
 
-impl State {
+impl BatchState {
     fn new(draft: Draft<'static>) -> Self {
         let steps = Vec::new();
         let time = None;
         let refusal = None;
         let is_full = false;
-        let only_reads = false;
+        let read_only = false;
         let swallowed = Vec::new();
         Self {
             draft,
             steps,
-            written: 0,
-            answered: 0,
+            written_bytes: 0,
+            reply_bytes: 0,
             is_full,
-            only_reads,
+            read_only,
             time,
             refusal,
             swallowed,
         }
     }
 
-    fn begin(&mut self, only_reads: bool) {
-        self.only_reads = only_reads;
+    fn begin(&mut self, read_only: bool) {
+        self.read_only = read_only;
         self.time = None;
         self.refusal = None;
     }
@@ -194,15 +198,20 @@ impl State {
     /// Whether an entry with all steps so far is far from every limit.
     fn is_small(&self, guards: &[RedisKeyGuard]) -> bool {
         let guard_bytes: usize = guards.iter().map(|guard| guard.name.len() + 16).sum();
-        (self.written + guard_bytes).max(self.answered) <= SMALL_BYTES
+        (self.written_bytes + guard_bytes).max(self.reply_bytes) <= SMALL_BATCH_BYTES
             && self.draft.budget().spent() <= Work::STEP
     }
 
-    fn holds(&mut self, guards: &[RedisKeyGuard], budget: &ScriptBudget) -> mlua::Result<bool> {
-        let holds = self.draft.holds(guards).map_err(|error| failed(budget, &error))?;
+    fn guards_hold(
+        &mut self,
+        guards: &[RedisKeyGuard],
+        budget: &ScriptBudget,
+    ) -> mlua::Result<bool> {
+        let guards_hold =
+            self.draft.guards_hold(guards).map_err(|error| abort_job(budget, &error))?;
         // With a spent budget, the draft has not checked all guards.
         self.is_full = self.draft.budget().is_spent();
-        if self.is_full { Err(budget.refuse(RedisError::TooCostly)) } else { Ok(holds) }
+        if self.is_full { Err(budget.refuse(RedisError::TooCostly)) } else { Ok(guards_hold) }
     }
 
     /// Runs a key command, and records it as a step if it writes.
@@ -212,36 +221,36 @@ impl State {
         writes: bool,
         budget: &ScriptBudget,
     ) -> mlua::Result<RedisAnswer> {
-        let answer = self.draft.run(command).map_err(|error| failed(budget, &error))?;
-        match &answer {
+        let reply = self.draft.run(command).map_err(|error| abort_job(budget, &error))?;
+        match &reply {
             RedisAnswer::Error(error @ (RedisError::TooCostly | RedisError::TooMuch)) => {
                 self.is_full = true;
                 return Err(budget.refuse(error.clone()));
             }
-            RedisAnswer::Error(error) => self.note(error),
-            _ if writes => self.keep(command, &answer, budget)?,
+            RedisAnswer::Error(error) => self.record_refusal(error),
+            _ if writes => self.record_step(command, &reply, budget)?,
             _ => {}
         }
-        Ok(answer)
+        Ok(reply)
     }
 
-    fn keep(
+    fn record_step(
         &mut self,
         command: &RedisCommand,
-        answer: &RedisAnswer,
+        reply: &RedisAnswer,
         budget: &ScriptBudget,
     ) -> mlua::Result<()> {
-        self.written += encode(command).len();
-        self.answered += answer.bytes();
-        if self.answered > KEY_ANSWER_BYTES_MAX {
+        self.written_bytes += encode(command).len();
+        self.reply_bytes += reply.estimated_size();
+        if self.reply_bytes > KEY_ANSWER_BYTES_MAX {
             self.is_full = true;
-            let what = format!("gets more than {KEY_ANSWER_BYTES_MAX} bytes from its changes");
-            return Err(budget.exceed("KEY_ANSWER_BYTES_MAX", &what));
+            let detail = format!("gets more than {KEY_ANSWER_BYTES_MAX} bytes from its changes");
+            return Err(budget.exceed("KEY_ANSWER_BYTES_MAX", &detail));
         }
-        if self.written > SCRIPT_WRITTEN_BYTES_MAX {
+        if self.written_bytes > SCRIPT_WRITTEN_BYTES_MAX {
             self.is_full = true;
-            let what = format!("changes keys by more than {SCRIPT_WRITTEN_BYTES_MAX} bytes");
-            return Err(budget.exceed("SCRIPT_WRITTEN_BYTES_MAX", &what));
+            let detail = format!("changes keys by more than {SCRIPT_WRITTEN_BYTES_MAX} bytes");
+            return Err(budget.exceed("SCRIPT_WRITTEN_BYTES_MAX", &detail));
         }
         self.steps.push(command.clone());
         Ok(())
@@ -250,55 +259,59 @@ impl State {
     /// Runs a command that a script calls.
     fn call(&mut self, words: &[Bytes], budget: &ScriptBudget) -> mlua::Result<RedisAnswer> {
         let name = command_table::lower(&words[0][..words[0].len().min(128)]);
-        let Some(spoken) = RedisCommandSpec::find(&name) else {
+        let Some(spec) = RedisCommandSpec::find(&name) else {
             return Ok(match (&*name, &words[1..]) {
                 ("time", []) => {
                     let now = self.draft.now();
-                    time_answer(*self.time.get_or_insert_with(|| unique_micros(now)))
+                    time_reply(*self.time.get_or_insert_with(|| unique_micros(now)))
                 }
                 ("ping", []) => RedisAnswer::Word("PONG".into()),
-                ("echo" | "ping", [it]) => RedisAnswer::Text(it.clone()),
-                _ if command_table::is_of_redis(&name) => command_table::in_script(&name).into(),
+                ("echo" | "ping", [message]) => RedisAnswer::Text(message.clone()),
+                _ if command_table::is_redis_command(&name) => {
+                    command_table::not_allowed_in_script(&name).into()
+                }
                 _ => {
-                    let words = format!("ERR Unknown Redis command called from script: '{name}'");
-                    RedisError::new(&words).into()
+                    let message = format!("ERR Unknown Redis command called from script: '{name}'");
+                    RedisError::new(&message).into()
                 }
             });
         };
-        if !spoken.takes(words.len()) {
-            let words = format!(
+        if !spec.accepts_arity(words.len()) {
+            let message = format!(
                 "ERR Wrong number of args calling Redis command from script: '{name}' had {}",
                 words.len() - 1
             );
-            return Ok(RedisError::new(&words).into());
+            return Ok(RedisError::new(&message).into());
         }
-        if spoken.writes && self.only_reads {
-            let words = "ERR Write commands are not allowed from read-only scripts.";
-            return Ok(RedisError::new(words).into());
+        if spec.writes && self.read_only {
+            let message = "ERR Write commands are not allowed from read-only scripts.";
+            return Ok(RedisError::new(message).into());
         }
-        match spoken.parse(&words[1..], random()) {
+        match spec.parse(&words[1..], random()) {
             // A flush must be audited with its caller, so scripts can't run one.
-            Ok(command) if command.flushes() => Ok(command_table::in_script(&name).into()),
-            Ok(command) => self.run(&command, spoken.writes, budget),
+            Ok(command) if command.flushes() => {
+                Ok(command_table::not_allowed_in_script(&name).into())
+            }
+            Ok(command) => self.run(&command, spec.writes, budget),
             Err(error) => {
-                self.note(&error);
+                self.record_refusal(&error);
                 Ok(error.into())
             }
         }
     }
 
     /// Remembers an error that the current script receives, if it is a refusal for size.
-    fn note(&mut self, error: &RedisError) {
+    fn record_refusal(&mut self, error: &RedisError) {
         if error.limit().is_some() {
             self.refusal = Some(error.clone());
         }
     }
 }
 
-fn failed(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
+fn abort_job(budget: &ScriptBudget, error: &TablesError) -> mlua::Error {
     budget.refuse(match error.0.downcast_ref::<RedisError>() {
         Some(refusal) => refusal.clone(),
-        None => error_of(unreadable(error)),
+        None => failure_to_error(state_unreadable(error)),
     })
 }
 
@@ -329,14 +342,14 @@ mod tests {
             let text = text.to_string().into();
             let items = vec![Item::Script(Script { digest, text, ..Script::default() })];
             let guards = Vec::new();
-            let departure = Default::default();
+            let disconnect = Default::default();
             Arc::new(Job {
                 items,
                 guards,
-                departure,
-                permit: jeton_server_base::admission::Permit::of_node(),
-                until: Instant::now(),
-                relayed_in: None,
+                disconnect,
+                permit: jeton_server_base::admission::Permit::internal(),
+                deadline: Instant::now(),
+                relay_term: None,
             })
         };
         let jobs: Vec<_> = texts.iter().map(job).collect();
@@ -344,13 +357,17 @@ mod tests {
     }
 
     fn limits(batch: &Batch) -> Vec<Option<&str>> {
-        batch.answers.iter().map(|it| it.as_ref().err().and_then(RedisError::limit)).collect()
+        batch
+            .replies
+            .iter()
+            .map(|result| result.as_ref().err().and_then(RedisError::limit))
+            .collect()
     }
 
     const SMALL: &str = "return redis.call('INCR', 'hits')";
 
     #[test]
-    fn a_job_that_needs_much_of_an_entry_gets_one_for_itself() {
+    fn large_job_runs_in_its_own_batch() {
         for large in [
             "redis.call('SET', 'a', ('x'):rep(100000))",
             "redis.call('SETRANGE', 'a', 100000, 'x') redis.call('GETDEL', 'a') \
@@ -366,14 +383,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_job_is_refused_for_a_limit_of_the_batch_and_it_leaves_nothing() {
+    fn batch_limit_refuses_only_first_job_and_discards_its_writes() {
         let copies = "redis.call('SETRANGE', 0, 250000, 'x') \
                       for i = 1, 99 do pcall(redis.pcall, 'COPY', 0, i) end";
-        let answers = "redis.call('SETRANGE', 0, 250000, 'x') \
+        let replies = "redis.call('SETRANGE', 0, 250000, 'x') \
                        for i = 1, 2 do redis.pcall('GETEX', 0, 'EX', i) end";
         for (costly, limit) in [
             (copies, "WORK_MAX"),
-            (answers, "KEY_ANSWER_BYTES_MAX"),
+            (replies, "KEY_ANSWER_BYTES_MAX"),
             (
                 "for i = 1, 9 do redis.pcall('SET', i, ('x'):rep(100000)) end",
                 "SCRIPT_WRITTEN_BYTES_MAX",
@@ -388,11 +405,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_that_a_script_passes_on_keeps_the_name_of_its_limit() {
+    fn refusal_returned_by_script_keeps_limit_name() {
         for call in ["call", "pcall"] {
             let batch = run(&[&format!("return redis.{call}('SETRANGE', 'a', 300000, 'x')")]);
-            let Ok(Some(answers)) = &batch.answers[0] else { panic!("{call} has no answer") };
-            let RedisAnswer::Error(error) = &answers[0] else { panic!("{answers:?}") };
+            let Ok(Some(replies)) = &batch.replies[0] else { panic!("{call} has no answer") };
+            let RedisAnswer::Error(error) = &replies[0] else { panic!("{replies:?}") };
             assert_eq!(error.limit(), Some("KEY_VALUE_BYTES_MAX"));
         }
     }

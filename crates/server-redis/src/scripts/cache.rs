@@ -21,76 +21,76 @@ const ENTRY_BYTES: usize = 256;
 /// The texts of each tenant's scripts, by their digest.
 #[derive(Default)]
 pub(crate) struct ScriptCache {
-    tenants: HashMap<TenantId, Texts>,
+    tenants: HashMap<TenantId, TenantScripts>,
     /// Tenants ordered by cached bytes.
     by_bytes: BTreeSet<(usize, TenantId)>,
     bytes: usize,
-    uses: u64,
+    use_counter: u64,
 }
 
 /// The scripts of one tenant.
 #[derive(Default)]
-struct Texts {
+struct TenantScripts {
     /// Each script's source, with the sequence number of its last use.
     by_digest: HashMap<Arc<str>, (u64, Bytes)>,
     by_use: BTreeMap<u64, Arc<str>>,
     bytes: usize,
 }
 
-impl Texts {
-    fn drop_oldest(&mut self) {
-        let oldest = self.by_use.pop_first().and_then(|(_, it)| self.by_digest.remove(&it));
+impl TenantScripts {
+    fn evict_oldest(&mut self) {
+        let oldest = self.by_use.pop_first().and_then(|(_, digest)| self.by_digest.remove(&digest));
         self.bytes -= oldest.map_or(0, |(_, text)| text.len() + ENTRY_BYTES);
     }
 }
 
 impl ScriptCache {
     pub(crate) fn get(&mut self, tenant: &TenantId, digest: &str) -> Option<Bytes> {
-        let texts = self.tenants.get_mut(tenant)?;
-        let (used, text) = texts.by_digest.get_mut(digest)?;
-        self.uses += 1;
-        let digest = texts.by_use.remove(&std::mem::replace(used, self.uses))?;
-        texts.by_use.insert(self.uses, digest);
+        let scripts = self.tenants.get_mut(tenant)?;
+        let (last_use, text) = scripts.by_digest.get_mut(digest)?;
+        self.use_counter += 1;
+        let digest = scripts.by_use.remove(&std::mem::replace(last_use, self.use_counter))?;
+        scripts.by_use.insert(self.use_counter, digest);
         Some(text.clone())
     }
 
     /// Caches a script, and returns the cached copy.
     pub(crate) fn put(&mut self, tenant: &TenantId, digest: &Arc<str>, text: &[u8]) -> Bytes {
-        if let Some(known) = self.get(tenant, digest) {
-            return known;
+        if let Some(cached) = self.get(tenant, digest) {
+            return cached;
         }
-        self.uses += 1;
-        let used = self.uses;
+        self.use_counter += 1;
+        let last_use = self.use_counter;
         let text = Bytes::copy_from_slice(text);
-        self.change(tenant, |texts| {
-            texts.by_digest.insert(Arc::clone(digest), (used, text.clone()));
-            texts.by_use.insert(used, Arc::clone(digest));
-            texts.bytes += text.len() + ENTRY_BYTES;
-            while texts.by_use.len() > TENANT_SCRIPTS_MAX || texts.bytes > TENANT_BYTES_MAX {
-                texts.drop_oldest();
+        self.change(tenant, |scripts| {
+            scripts.by_digest.insert(Arc::clone(digest), (last_use, text.clone()));
+            scripts.by_use.insert(last_use, Arc::clone(digest));
+            scripts.bytes += text.len() + ENTRY_BYTES;
+            while scripts.by_use.len() > TENANT_SCRIPTS_MAX || scripts.bytes > TENANT_BYTES_MAX {
+                scripts.evict_oldest();
             }
         });
         while self.bytes > BYTES_MAX
             && let Some((_, largest)) = self.by_bytes.last().cloned()
         {
-            self.change(&largest, Texts::drop_oldest);
+            self.change(&largest, TenantScripts::evict_oldest);
         }
         text
     }
 
     pub(crate) fn flush(&mut self, tenant: &TenantId) {
-        self.change(tenant, |texts| *texts = Texts::default());
+        self.change(tenant, |scripts| *scripts = TenantScripts::default());
     }
 
-    fn change(&mut self, tenant: &TenantId, change: impl FnOnce(&mut Texts)) {
-        let mut texts = self.tenants.remove(tenant).unwrap_or_default();
-        self.by_bytes.remove(&(texts.bytes, tenant.clone()));
-        self.bytes -= texts.bytes;
-        change(&mut texts);
-        if texts.bytes > 0 {
-            self.bytes += texts.bytes;
-            self.by_bytes.insert((texts.bytes, tenant.clone()));
-            self.tenants.insert(tenant.clone(), texts);
+    fn change(&mut self, tenant: &TenantId, change: impl FnOnce(&mut TenantScripts)) {
+        let mut scripts = self.tenants.remove(tenant).unwrap_or_default();
+        self.by_bytes.remove(&(scripts.bytes, tenant.clone()));
+        self.bytes -= scripts.bytes;
+        change(&mut scripts);
+        if scripts.bytes > 0 {
+            self.bytes += scripts.bytes;
+            self.by_bytes.insert((scripts.bytes, tenant.clone()));
+            self.tenants.insert(tenant.clone(), scripts);
         }
     }
 }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_tenants_with_large_scripts_leave_small_ones_alone() {
+    fn eviction_spares_tenants_with_small_scripts() {
         let mut cache = ScriptCache::default();
         let large = vec![b' '; 100_000];
         cache.put(&tenant(0), &"lock".into(), b"return 1");
@@ -112,13 +112,13 @@ mod tests {
             cache.put(&tenant(number), &"large".into(), &large);
             assert!(cache.bytes <= BYTES_MAX);
         }
-        assert_eq!(cache.bytes, cache.tenants.values().map(|texts| texts.bytes).sum::<usize>());
+        assert_eq!(cache.bytes, cache.tenants.values().map(|scripts| scripts.bytes).sum::<usize>());
         assert_eq!(cache.get(&tenant(0), "lock").unwrap(), "return 1");
         assert_eq!(cache.get(&tenant(1), "lock"), None);
     }
 
     #[test]
-    fn a_tenant_with_too_many_scripts_loses_those_that_it_does_not_call() {
+    fn least_recently_used_script_is_evicted() {
         let mut cache = ScriptCache::default();
         for number in 0..=TENANT_SCRIPTS_MAX {
             cache.put(&tenant(0), &number.to_string().into(), b"return 1");

@@ -11,7 +11,7 @@ use jeton_core::redis::{self, Draft, FoundKey, KeySource, PagesOrigin};
 use jeton_core::tables::TablesError;
 use jeton_raft::{Consistency, Node};
 use jeton_server_base::admission::Permit;
-use jeton_server_base::calls::failures::unreadable;
+use jeton_server_base::calls::failures::state_unreadable;
 use jeton_server_base::calls::local_state::catch_up;
 use jeton_server_base::services::Services;
 use jeton_storage::background;
@@ -20,19 +20,19 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::batch::Batch;
 use super::threads::ThreadPermit;
-use super::{Job, SCRIPT_WAIT_MAX, Scripts, Turn, not_run};
+use super::{Job, QueueKey, SCRIPT_WAIT_MAX, Scripts, not_run_error};
 use crate::channels::Channels;
-use crate::errors::{by_state, count_refusal, error_of};
-use crate::proposal::{GuardedResult, PATIENCE, level, propose};
+use crate::errors::{count_refusal, failure_to_error, refusal_to_error};
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, level, propose};
 
 /// Wall-clock timeout for a script thread, which may get little CPU time on a busy machine.
-const THREAD_TIME_MAX: Duration = Duration::from_secs(10);
+const THREAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Stack size for nested calls through Lua's C code, up to Lua's own limit of 200.
 const STACK_BYTES: usize = 16 * 1024 * 1024;
 /// Maximum jobs per log entry.
-const TOGETHER_MAX: usize = 256;
+const BATCH_JOBS_MAX: usize = 256;
 /// A node that has not caught up for longer may not know the cluster's time.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
+const TIME_STALENESS_MAX: Duration = Duration::from_secs(2);
 
 /// This node's rows, for a draft.
 struct NodeKeys {
@@ -47,7 +47,7 @@ struct NodeKeys {
 
 impl KeySource for NodeKeys {
     fn find(&self, name: &[u8]) -> Result<Option<FoundKey>, TablesError> {
-        let found = self.node.ask(|rows, meta| {
+        let found = self.node.query(|rows, meta| {
             redis::find(rows, self.now.max(meta.clock), &self.tenant, self.db, name)
         })?;
         // Without the tenant, the entry is refused.
@@ -59,7 +59,7 @@ impl KeySource for NodeKeys {
             .node
             .view(|rows, _| redis::find_page(rows, &self.tenant, self.db, origin, number))?;
         self.is_torn.fetch_or(page.is_none(), Ordering::Relaxed);
-        page.map(Some).ok_or_else(|| TablesError(Box::new(not_run())))
+        page.map(Some).ok_or_else(|| TablesError(Box::new(not_run_error())))
     }
 
     fn receivers(&self, message: &ChannelMessage) -> usize {
@@ -71,22 +71,23 @@ impl KeySource for NodeKeys {
 pub(super) struct KeyWorker {
     pub(super) scripts: Arc<Scripts>,
     pub(super) services: Arc<Services>,
-    pub(super) turn: Turn,
+    pub(super) queue_key: QueueKey,
 }
 
 impl KeyWorker {
-    pub(super) async fn work_off(self) {
-        while let Some((jobs, may_move)) = self.next_jobs() {
-            let ran = self.run_batch(&jobs, may_move).await;
-            let mut ran = ran.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
+    pub(super) async fn drain_queue(self) {
+        while let Some((jobs, may_relay)) = self.next_jobs() {
+            let results = self.run_batch(&jobs, may_relay).await;
+            let mut results =
+                results.unwrap_or_else(|error| vec![Err(error); jobs.len()]).into_iter();
             let mut waiting = self.scripts.waiting.lock();
-            let Some(waiting) = waiting.get_mut(&self.turn) else { return };
-            let sends_all_back = ran.len() == 0;
-            while (sends_all_back || ran.len() > 0)
+            let Some(waiting) = waiting.get_mut(&self.queue_key) else { return };
+            let reschedules_all = results.len() == 0;
+            while (reschedules_all || results.len() > 0)
                 && let Some(next) = waiting.pop_front()
             {
                 // The client may have gone.
-                let _ = next.results.send(ran.by_ref().take(next.jobs.len()).collect());
+                let _ = next.results.send(results.by_ref().take(next.jobs.len()).collect());
             }
         }
     }
@@ -94,20 +95,20 @@ impl KeyWorker {
     /// Returns the next queued jobs, and whether they may be relayed. They stay queued until they
     /// have results.
     fn next_jobs(&self) -> Option<(Arc<[Arc<Job>]>, bool)> {
-        let mut all = self.scripts.waiting.lock();
-        let waiting = all.get_mut(&self.turn)?;
+        let mut queues = self.scripts.waiting.lock();
+        let waiting = queues.get_mut(&self.queue_key)?;
         let now = Instant::now();
-        while let Some(late) = waiting.pop_front_if(|first| first.jobs[0].until <= now) {
-            let _ = late.results.send(vec![Err(waited_too_long())]);
+        while let Some(expired) = waiting.pop_front_if(|first| first.jobs[0].deadline <= now) {
+            let _ = expired.results.send(vec![Err(queue_timeout_error())]);
         }
         let Some(first) = waiting.front() else {
-            all.remove(&self.turn);
+            queues.remove(&self.queue_key);
             return None;
         };
-        let jobs = || waiting.iter().flat_map(|it| &it.jobs).take(TOGETHER_MAX);
+        let jobs = || waiting.iter().flat_map(|queued| &queued.jobs).take(BATCH_JOBS_MAX);
         // The permit of the first job proposes the entry. So a job for the audit log runs alone.
-        let together = jobs().take_while(|job| !job.permit.is_audited()).count();
-        Some((jobs().take(together.max(1)).cloned().collect(), first.may_move))
+        let batch_size = jobs().take_while(|job| !job.permit.is_audited()).count();
+        Some((jobs().take(batch_size.max(1)).cloned().collect(), first.may_relay))
     }
 
     /// Runs jobs over one draft, and writes their changes as one entry. If a key changes meanwhile,
@@ -117,39 +118,39 @@ impl KeyWorker {
     async fn run_batch(
         &self,
         jobs: &Arc<[Arc<Job>]>,
-        may_move: bool,
+        may_relay: bool,
     ) -> Result<Vec<GuardedResult>, RedisError> {
-        let tenant = &self.turn.0;
+        let tenant = &self.queue_key.0;
         let first = &jobs[0];
         let mut jobs = Arc::clone(jobs);
-        let mut unconfirmed = self.time_without_asking().await;
+        let mut unconfirmed = self.estimated_time().await;
         loop {
             let is_confirmed = unconfirmed.is_none();
             let now = match unconfirmed.take() {
                 Some(now) => now,
-                None => catch_up(&self.services.node, Instant::now() + PATIENCE)
+                None => catch_up(&self.services.node, Instant::now() + COMMAND_TIMEOUT)
                     .await
-                    .map_err(error_of)?,
+                    .map_err(failure_to_error)?,
             };
-            let asked = Instant::now();
+            let wait_started = Instant::now();
             let permit = self.scripts.threads.acquire(tenant);
-            let Ok(permit) = timeout_at(first.until, permit).await else {
-                return Ok(vec![Err(waited_too_long())]);
+            let Ok(permit) = timeout_at(first.deadline, permit).await else {
+                return Ok(vec![Err(queue_timeout_error())]);
             };
             if jobs.iter().any(|job| job.is_outdated(&self.services.node)) {
                 return Ok(Vec::new());
             }
-            let now = now.plus(DurationMs(asked.elapsed().as_millis() as u64));
-            let Batch { answers, answer_bytes, guards, steps, swallowed, is_torn, .. } =
-                self.on_thread(permit, now, Arc::clone(&jobs)).await?;
+            let now = now.plus(DurationMs(wait_started.elapsed().as_millis() as u64));
+            let Batch { replies, reply_bytes, guards, steps, swallowed, is_torn, .. } =
+                self.run_on_thread(permit, now, Arc::clone(&jobs)).await?;
             // Reads are only validated by writing an entry, and never for a failed job.
             let is_checked =
-                !steps.is_empty() && answers.iter().all(|it| matches!(it, Ok(Some(_))));
+                !steps.is_empty() && replies.iter().all(|result| matches!(result, Ok(Some(_))));
             if !is_confirmed && !is_checked {
                 continue;
             }
             let mut memory = self.scripts.pinned.claim(Some(tenant));
-            let written = match memory.add(answer_bytes) {
+            let written = match memory.add(reply_bytes) {
                 Ok(()) if is_torn => Ok(false),
                 Ok(()) => self.write(&first.permit, now, guards, steps).await,
                 Err(error) => Err(error),
@@ -158,17 +159,17 @@ impl KeyWorker {
                 Ok(true) => {
                     let metrics = &self.services.metrics;
                     swallowed.iter().for_each(|error| count_refusal(metrics, Some(tenant), error));
-                    return Ok(answers);
+                    return Ok(replies);
                 }
-                Ok(false) if Instant::now() >= first.until => {
-                    let words = "TRYAGAIN other clients keep changing the keys of this script";
-                    return Ok(vec![Err(RedisError::new(words))]);
+                Ok(false) if Instant::now() >= first.deadline => {
+                    let message = "TRYAGAIN other clients keep changing the keys of this script";
+                    return Ok(vec![Err(RedisError::new(message))]);
                 }
-                Ok(false) if jobs.iter().any(|job| job.key() != self.turn.2) => {
+                Ok(false) if jobs.iter().any(|job| job.key() != self.queue_key.2) => {
                     return Ok(Vec::new());
                 }
-                Ok(false) if may_move => {
-                    self.scripts.contended.note(&self.turn);
+                Ok(false) if may_relay => {
+                    self.scripts.contended.record(&self.queue_key);
                     return Ok(Vec::new());
                 }
                 Ok(false) => continue,
@@ -178,32 +179,32 @@ impl KeyWorker {
                     | RedisError::OwnerRevoked
                     | RedisError::TooCostly
                     | RedisError::ValueTooLarge { .. },
-                ) if answers.len() > 1 => {
-                    jobs = jobs[..answers.len() / 2].into();
+                ) if replies.len() > 1 => {
+                    jobs = jobs[..replies.len() / 2].into();
                     continue;
                 }
                 Err(error) => error,
             };
-            return Ok(answers.into_iter().map(|it| it.and(Err(error.clone()))).collect());
+            return Ok(replies.into_iter().map(|result| result.and(Err(error.clone()))).collect());
         }
     }
 
     /// Returns the local estimate of the cluster's time, if a read barrier would take a long round
     /// trip.
-    async fn time_without_asking(&self) -> Option<UnixMs> {
+    async fn estimated_time(&self) -> Option<UnixMs> {
         let node = Some(&self.services.node).filter(|node| node.is_far())?;
-        let as_it_is = Consistency::AtLeast(Position::default());
-        let point = node.read_point(as_it_is, Instant::now()).await.ok()?;
-        point.age.is_some_and(|age| age <= UNCONFIRMED_MAX).then_some(point.now)
+        let local_read = Consistency::AtLeast(Position::default());
+        let point = node.read_point(local_read, Instant::now()).await.ok()?;
+        point.age.is_some_and(|age| age <= TIME_STALENESS_MAX).then_some(point.now)
     }
 
-    async fn on_thread(
+    async fn run_on_thread(
         &self,
         permit: ThreadPermit,
         now: UnixMs,
         jobs: Arc<[Arc<Job>]>,
     ) -> Result<Batch, RedisError> {
-        let (tenant, db, _) = self.turn.clone();
+        let (tenant, db, _) = self.queue_key.clone();
         let node = self.services.node.clone();
         let channels = Arc::clone(&self.scripts.channels);
         let level = level(&node);
@@ -211,25 +212,25 @@ impl KeyWorker {
         let keys = NodeKeys { node, tenant, db, now, channels, is_torn: Arc::clone(&is_torn) };
         let (sender, done) = oneshot::channel();
         let run = move || {
-            background::let_others_first();
+            background::lower_priority();
             let batch =
                 Batch::run(Draft::new(keys, now, Position::default()).at_level(level), &jobs);
             permit.release(batch.time);
             // The task may have stopped waiting.
             let _ = sender.send(Batch { is_torn: is_torn.load(Ordering::Relaxed), ..batch });
         };
-        background::start_deep("jeton-script", STACK_BYTES, run).map_err(|error| {
+        background::start_with_stack("jeton-script", STACK_BYTES, run).map_err(|error| {
             RedisError::new(&format!("ERR the node can't start a thread for the script: {error}"))
         })?;
-        let done = timeout(THREAD_TIME_MAX, done).await.map_err(|_| {
-            let words = format!(
+        let done = timeout(THREAD_TIMEOUT, done).await.map_err(|_| {
+            let message = format!(
                 "ERR this script, or another one on its first key, has not ended after {} s \
                  (SCRIPT_TIME_MAX). Nothing was changed: divide the work among several calls",
-                THREAD_TIME_MAX.as_secs()
+                THREAD_TIMEOUT.as_secs()
             );
-            RedisError::over_limit("SCRIPT_TIME_MAX", &words)
+            RedisError::over_limit("SCRIPT_TIME_MAX", &message)
         })?;
-        done.map_err(|_| not_run())
+        done.map_err(|_| not_run_error())
     }
 
     /// Writes the steps of a batch, if it has any. Returns whether its guards have held.
@@ -241,27 +242,29 @@ impl KeyWorker {
         steps: Vec<RedisCommand>,
     ) -> Result<bool, RedisError> {
         let node = &self.services.node;
-        let (tenant, db, _) = &self.turn;
+        let (tenant, db, _) = &self.queue_key;
         if steps.is_empty() {
-            let held = node
-                .ask(|rows, meta| redis::holds(rows, now.max(meta.clock), tenant, *db, &guards));
-            let held = held.map_err(|error| error_of(unreadable(&error)))?;
-            return held.map_err(|refusal| by_state(tenant, &refusal));
+            let guards_hold = node.query(|rows, meta| {
+                redis::guards_hold(rows, now.max(meta.clock), tenant, *db, &guards)
+            });
+            let guards_hold =
+                guards_hold.map_err(|error| failure_to_error(state_unreadable(&error)))?;
+            return guards_hold.map_err(|refusal| refusal_to_error(tenant, &refusal));
         }
         let count = steps.len();
         let run = RunKeys { db: *db, guards, steps, whole: true, ..RunKeys::default() };
         match propose(permit, &self.services, &self.scripts.subjects, tenant, run).await? {
-            Some(ran) if ran.len() < count => Err(RedisError::TooMuch),
-            ran => Ok(ran.is_some()),
+            Some(results) if results.len() < count => Err(RedisError::TooMuch),
+            results => Ok(results.is_some()),
         }
     }
 }
 
-fn waited_too_long() -> RedisError {
-    let words = format!(
+fn queue_timeout_error() -> RedisError {
+    let message = format!(
         "TRYAGAIN the script has waited {} s for other scripts, and was not run (SCRIPT_WAIT_MAX): \
          send this tenant's slow scripts less often, or use another node",
         SCRIPT_WAIT_MAX.as_secs()
     );
-    RedisError::over_limit("SCRIPT_WAIT_MAX", &words)
+    RedisError::over_limit("SCRIPT_WAIT_MAX", &message)
 }

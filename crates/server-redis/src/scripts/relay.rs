@@ -15,20 +15,20 @@ use jeton_core::reply::RedisAnswer;
 use jeton_raft::ProposeError;
 use jeton_raft::peer::MESSAGE_BYTES_MAX;
 use jeton_server_base::access::Caller;
-use jeton_server_base::admission::{Action, Counting};
+use jeton_server_base::admission::{Action, LimitPolicy};
 use jeton_server_base::calls::failures;
 use jeton_server_base::services::Services;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Item, Job, SCRIPT_WAIT_MAX, Scripts, Turn};
-use crate::errors::error_of;
-use crate::lua::Departure;
-use crate::proposal::{GuardedResult, METHOD, PATIENCE, check_in_time};
+use super::{Item, Job, QueueKey, SCRIPT_WAIT_MAX, Scripts};
+use crate::errors::failure_to_error;
+use crate::lua::DisconnectFlag;
+use crate::proposal::{COMMAND_TIMEOUT, GuardedResult, METHOD, check_not_stalled};
 
 /// The header of a relayed call, in the format of [`jeton_server_base::calls::relay`]. A leader
 /// that doesn't know the header runs nothing. Any change to [`Call`] needs a new header.
-const HEAD: &[u8] = b"\0\x0a/scripts/1";
+const CALL_HEADER: &[u8] = b"\0\x0a/scripts/1";
 /// Larger calls are not relayed.
 const CALL_BYTES_MAX: usize = 1 << 20;
 
@@ -44,61 +44,63 @@ struct Call {
 
 /// Sends jobs to the leader. Returns the results of the first jobs (at least one), or `None` if the
 /// leader ran none.
-pub(super) async fn ask(
+pub(super) async fn send_to_leader(
     scripts: &Scripts,
     services: &Services,
-    (tenant, db, _): &Turn,
+    (tenant, db, _): &QueueKey,
     jobs: &[Arc<Job>],
 ) -> Option<Vec<GuardedResult>> {
     let call = Call {
         tenant: tenant.clone(),
         db: *db,
-        subjects: scripts.subjects.entries_of(tenant),
+        subjects: scripts.subjects.subjects_reply(tenant),
         jobs: jobs.iter().map(|job| (job.items.clone(), job.guards.clone())).collect(),
     };
     let call = Some(codec::encode(&call)).filter(|call| call.len() <= CALL_BYTES_MAX)?;
-    let until = Instant::now() + SCRIPT_WAIT_MAX + PATIENCE;
-    let answer = services.node.run_at_leader([HEAD, &call].concat().into(), until).await;
-    let results = answer.transpose()?.and_then(|answer| {
-        let results = codec::decode::<Vec<GuardedResult>>(&answer, MESSAGE_BYTES_MAX).ok();
+    let deadline = Instant::now() + SCRIPT_WAIT_MAX + COMMAND_TIMEOUT;
+    let response =
+        services.node.run_at_leader([CALL_HEADER, &call].concat().into(), deadline).await;
+    let results = response.transpose()?.and_then(|response| {
+        let results = codec::decode::<Vec<GuardedResult>>(&response, MESSAGE_BYTES_MAX).ok();
         let results = results.filter(|results| (1..=jobs.len()).contains(&results.len()));
         results.ok_or(ProposeError::Unknown { why: "the leader's answer can't be read" })
     });
-    let failed = |error| vec![Err(error_of(failures::of_proposal(&error, None))); jobs.len()];
+    let failed =
+        |error| vec![Err(failure_to_error(failures::from_propose_error(&error, None))); jobs.len()];
     Some(results.unwrap_or_else(failed))
 }
 
 /// Returns whether a relayed call is meant for [`handle_call`].
 pub(crate) fn is_call(call: &[u8]) -> bool {
-    call.starts_with(HEAD)
+    call.starts_with(CALL_HEADER)
 }
 
 /// Runs another node's jobs, and returns their encoded results. `None`: none of them has run.
-pub(crate) async fn answer(
+pub(crate) async fn handle_call(
     scripts: &Arc<Scripts>,
     services: &Arc<Services>,
     call: &[u8],
 ) -> Option<Bytes> {
     let Call { tenant, db, subjects, jobs } =
-        codec::decode(call.strip_prefix(HEAD)?, CALL_BYTES_MAX).ok()?;
-    let relayed_in = Some(services.node.leads_in()?);
-    check_in_time(&services.node, Instant::now()).ok()?;
+        codec::decode(call.strip_prefix(CALL_HEADER)?, CALL_BYTES_MAX).ok()?;
+    let relay_term = Some(services.node.leader_term()?);
+    check_not_stalled(&services.node, Instant::now()).ok()?;
     // With other rules, a logout might miss the keys that these scripts write.
-    if subjects != scripts.subjects.entries_of(&tenant) {
+    if subjects != scripts.subjects.subjects_reply(&tenant) {
         return None;
     }
     let mut memory = scripts.pinned.claim(Some(&tenant));
     memory.add(call.len()).ok()?;
     // The other node has checked its caller, and has counted the jobs towards all limits.
     let requester = services.admission.requester(&Arc::new(Caller::relay()));
-    let action = Action::method(METHOD).counted(Counting::Never);
+    let action = Action::method(METHOD).with_limit_policy(LimitPolicy::Never);
     let permit = services.admission.admit(&requester, Some(tenant.as_str()), action).ok()?;
-    let _begun = services.begin(jobs.len());
+    let _in_flight = services.track_operations(jobs.len());
     let job = |(items, guards)| Job {
-        relayed_in,
-        ..Job::new(items, guards, Departure::default(), permit.clone())
+        relay_term,
+        ..Job::new(items, guards, DisconnectFlag::default(), permit.clone())
     };
     let jobs = jobs.into_iter().map(job).collect();
-    let results = scripts.run_unless_moved(services, (&tenant, db), jobs, false).await;
+    let results = scripts.run_or_relay(services, (&tenant, db), jobs, false).await;
     (!results.is_empty()).then(|| codec::encode(&results).into())
 }

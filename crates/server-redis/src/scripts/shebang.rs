@@ -4,14 +4,15 @@ use bytes::Bytes;
 use jeton_core::command::RedisError;
 
 /// Flags that change nothing here: they are about memory, replicas and slots.
-const FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+const IGNORED_FLAGS: [&str; 4] =
+    ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 /// Maximum length of the shebang, which is parsed on every call.
 const LINE_BYTES_MAX: usize = 1_024;
 
 /// Returns the script without its shebang, and whether the script is declared read-only.
 pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
     let Some(line) = script.strip_prefix(b"#!") else { return Ok((script.clone(), false)) };
-    let refuse = |words: &str, what: &str| RedisError::new(&format!("ERR {words}: {what}"));
+    let refuse = |message: &str, value: &str| RedisError::new(&format!("ERR {message}: {value}"));
     let end = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n');
     let end = end.ok_or_else(|| RedisError::new("ERR Invalid script shebang"))?;
     let head = String::from_utf8_lossy(&line[..end]);
@@ -20,20 +21,20 @@ pub(crate) fn parse(script: &Bytes) -> Result<(Bytes, bool), RedisError> {
     if engine != "lua" {
         return Err(refuse("Unexpected engine in script shebang", engine));
     }
-    let mut only_reads = false;
+    let mut read_only = false;
     for part in parts {
         let flags = part.strip_prefix("flags=");
         let flags = flags.ok_or_else(|| refuse("Unknown lua shebang option", part))?;
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
             match flag {
-                "no-writes" => only_reads = true,
-                flag if FLAGS.contains(&flag) => {}
+                "no-writes" => read_only = true,
+                flag if IGNORED_FLAGS.contains(&flag) => {}
                 flag => return Err(refuse("Unexpected flag in script shebang", flag)),
             }
         }
     }
     // The line end stays, so that errors name the right line.
-    Ok((script.slice(end + 2..), only_reads))
+    Ok((script.slice(end + 2..), read_only))
 }
 
 #[cfg(test)]
@@ -41,8 +42,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_may_say_that_a_script_only_reads() {
-        for (script, is) in [
+    fn shebang_flags_are_parsed_and_validated() {
+        for (script, expected) in [
             ("return 1", Ok(("return 1", false))),
             ("#!lua\nreturn 1", Ok(("\nreturn 1", false))),
             ("#!lua flags=no-writes,allow-oom\r\nreturn 1", Ok(("\nreturn 1", true))),
@@ -52,8 +53,11 @@ mod tests {
             ("#!lua flags=x\n", Err("Unexpected flag in script shebang: x")),
         ] {
             let found = parse(&Bytes::from(script));
-            let is = is.map(|(text, reads)| (Bytes::from(text), reads));
-            assert_eq!(found, is.map_err(|words| RedisError::new(&format!("ERR {words}"))));
+            let expected = expected.map(|(text, reads)| (Bytes::from(text), reads));
+            assert_eq!(
+                found,
+                expected.map_err(|message| RedisError::new(&format!("ERR {message}")))
+            );
         }
     }
 }

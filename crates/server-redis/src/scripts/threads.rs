@@ -20,26 +20,26 @@ const THREADS: usize = 4;
 /// Maximum threads per tenant.
 const TENANT_THREADS: usize = 2;
 /// A tenant's slow scripts get one core divided by this number.
-const PARTS_OF_CORE: u32 = 3;
+const CPU_SHARE_DIVISOR: u32 = 3;
 /// The burst allowance: a tenant's first second of slow scripts is not throttled.
-const CREDIT: Duration = Duration::from_secs(3);
+const BURST_ALLOWANCE: Duration = Duration::from_secs(3);
 
 /// The threads that run scripts, and each tenant's share of them.
 pub(super) struct ScriptThreads {
     free: Arc<Semaphore>,
-    shares: Mutex<HashMap<TenantId, Arc<Share>>>,
+    shares: Mutex<HashMap<TenantId, Arc<TenantShare>>>,
 }
 
 /// One tenant's thread permits and CPU debt.
-struct Share {
+struct TenantShare {
     free: Arc<Semaphore>,
     /// The time at which the tenant's CPU debt is repaid.
-    earned: Mutex<Instant>,
+    repaid_at: Mutex<Instant>,
 }
 
 /// The right to run one thread, until this is dropped.
 pub(super) struct ThreadPermit {
-    share: Arc<Share>,
+    share: Arc<TenantShare>,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
@@ -53,27 +53,28 @@ impl ScriptThreads {
     /// Waits until the tenant may start a thread.
     pub(super) async fn acquire(&self, tenant: &TenantId) -> ThreadPermit {
         let share = self.share(tenant);
-        let own = Arc::clone(&share.free).acquire_owned().await.expect("it is never closed");
+        let tenant_permit =
+            Arc::clone(&share.free).acquire_owned().await.expect("it is never closed");
         loop {
-            let earned = *share.earned.lock();
-            if earned <= Instant::now() + CREDIT {
+            let repaid_at = *share.repaid_at.lock();
+            if repaid_at <= Instant::now() + BURST_ALLOWANCE {
                 break;
             }
-            sleep_until(earned - CREDIT).await;
+            sleep_until(repaid_at - BURST_ALLOWANCE).await;
         }
         let thread = Arc::clone(&self.free).acquire_owned().await.expect("it is never closed");
-        ThreadPermit { share, _permits: [own, thread] }
+        ThreadPermit { share, _permits: [tenant_permit, thread] }
     }
 
-    fn share(&self, tenant: &TenantId) -> Arc<Share> {
+    fn share(&self, tenant: &TenantId) -> Arc<TenantShare> {
         let mut shares = self.shares.lock();
         if let Some(share) = shares.get(tenant) {
             return Arc::clone(share);
         }
         let now = Instant::now();
-        shares.retain(|_, share| Arc::strong_count(share) > 1 || *share.earned.lock() > now);
+        shares.retain(|_, share| Arc::strong_count(share) > 1 || *share.repaid_at.lock() > now);
         let free = Arc::new(Semaphore::new(TENANT_THREADS));
-        let share = Arc::new(Share { free, earned: Mutex::new(now) });
+        let share = Arc::new(TenantShare { free, repaid_at: Mutex::new(now) });
         shares.insert(tenant.clone(), Arc::clone(&share));
         share
     }
@@ -82,8 +83,8 @@ impl ScriptThreads {
 impl ThreadPermit {
     /// Gives the thread back, and charges its tenant for processor time.
     pub(super) fn release(self, time: Duration) {
-        let mut earned = self.share.earned.lock();
-        *earned = Instant::now().max(*earned) + time * PARTS_OF_CORE;
+        let mut repaid_at = self.share.repaid_at.lock();
+        *repaid_at = Instant::now().max(*repaid_at) + time * CPU_SHARE_DIVISOR;
     }
 }
 
@@ -94,9 +95,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_tenant_never_has_all_threads_and_tenants_take_turns() {
+    async fn threads_are_shared_fairly_among_tenants() {
         let threads = ScriptThreads::default();
-        let [one, two, three] = ["one", "two", "three"].map(|it| TenantId::new(it).unwrap());
+        let [one, two, three] = ["one", "two", "three"].map(|name| TenantId::new(name).unwrap());
         let first = [threads.acquire(&one).await, threads.acquire(&one).await];
         let mut more: Vec<_> = (0..10).map(|_| Box::pin(threads.acquire(&one))).collect();
         assert!(more.iter_mut().all(|waiting| waiting.now_or_never().is_none()));
@@ -110,13 +111,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_scripts_in_a_loop_get_a_third_of_a_core_and_delay_no_other_tenant() {
+    async fn slow_tenant_is_throttled_without_delaying_others() {
         let threads = ScriptThreads::default();
         let budget = Duration::from_millis(500);
-        let [slow, quick] = ["slow", "quick"].map(|it| TenantId::new(it).unwrap());
-        let begun = Instant::now();
+        let [slow, quick] = ["slow", "quick"].map(|name| TenantId::new(name).unwrap());
+        let started = Instant::now();
         let mut used = Duration::ZERO;
-        while begun.elapsed() < Duration::from_secs(60) {
+        while started.elapsed() < Duration::from_secs(60) {
             let permit = threads.acquire(&slow).await;
             tokio::time::sleep(budget).await;
             permit.release(budget);

@@ -20,7 +20,7 @@ fn main() -> ExitCode {
     let page = match std::env::args().nth(1).as_deref() {
         Some("metrics") => jeton_server::metrics::list::reference(),
         Some("openapi") => jeton_server::openapi(),
-        Some("operations") => return write(),
+        Some("operations") => return write_operations(),
         Some("monitoring") => return write_monitoring(),
         _ => {
             eprintln!("say which: metrics, openapi, operations or monitoring");
@@ -49,8 +49,8 @@ fn write_monitoring() -> ExitCode {
 }
 
 /// Writes a page for each operation, and deletes the pages of removed operations.
-fn write() -> ExitCode {
-    let faults = operations::faults();
+fn write_operations() -> ExitCode {
+    let faults = operations::validation_errors();
     if !faults.is_empty() {
         eprintln!("{}", faults.join("\n"));
         return ExitCode::FAILURE;
@@ -70,9 +70,9 @@ fn write() -> ExitCode {
 #[allow(clippy::disallowed_methods)] // a tool for developers has no seams
 fn write_pages() -> io::Result<usize> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let answers = root.join(operations::FOLDER).join("answers");
+    let responses_dir = root.join(operations::FOLDER).join("answers");
     let pages = operations::pages(&|name| {
-        std::fs::read_to_string(answers.join(format!("{name}.json"))).ok()
+        std::fs::read_to_string(responses_dir.join(format!("{name}.json"))).ok()
     });
     let folder = root.join("docs/reference/operations");
     std::fs::create_dir_all(&folder)?;

@@ -11,11 +11,11 @@ pub const ALERTS_PAGE: &str = "docs/reference/alerts.md";
 
 /// Panels per row, and their size on Grafana's 24-column grid.
 const COLUMNS: usize = 3;
-const WIDTH: usize = 24 / COLUMNS;
-const HEIGHT: usize = 7;
+const PANEL_WIDTH: usize = 24 / COLUMNS;
+const PANEL_HEIGHT: usize = 7;
 
 /// Selects the nodes of the cluster that the dashboard shows.
-const CLUSTER: &str = "{job=\"$cluster\"}";
+const CLUSTER_SELECTOR: &str = "{job=\"$cluster\"}";
 
 /// The overview panels: title, type, unit, query and legend. In a query, `@` is a placeholder for
 /// the cluster selector.
@@ -28,7 +28,7 @@ const OVERVIEW: [[&str; 5]; 9] = [
         "max by (severity, problem) (jeton_problems@)",
         "{{severity}}: {{problem}}",
     ],
-    ["Newest backup", "stat", FROM_NOW, "max(jeton_backup_time_seconds@) * 1000", ""],
+    ["Newest backup", "stat", RELATIVE_TIME_UNIT, "max(jeton_backup_time_seconds@) * 1000", ""],
     [
         "Operations a second",
         "timeseries",
@@ -57,7 +57,7 @@ const OVERVIEW: [[&str; 5]; 9] = [
 ];
 
 /// Grafana's unit for a time, in milliseconds since 1970, as "2 hours ago".
-const FROM_NOW: &str = "dateTimeFromNow";
+const RELATIVE_TIME_UNIT: &str = "dateTimeFromNow";
 
 /// The dashboard rows: a title, and the name prefixes of the row's metrics without `jeton_`.
 const ROWS: [(&str, &[&str]); 6] = [
@@ -214,39 +214,49 @@ const ALERTS: [Alert; 16] = [
     ),
 ];
 
-fn row_of(metric: &Metric) -> usize {
-    let rest = metric.name.trim_start_matches("jeton_");
-    let row = ROWS.iter().position(|(_, begins)| begins.iter().any(|it| rest.starts_with(it)));
+fn row_index(metric: &Metric) -> usize {
+    let short_name = metric.name.trim_start_matches("jeton_");
+    let row = ROWS
+        .iter()
+        .position(|(_, prefixes)| prefixes.iter().any(|prefix| short_name.starts_with(prefix)));
     row.unwrap_or_else(|| panic!("{} is in no row of the dashboard: add it", metric.name))
 }
 
 /// Returns the queries of a metric's panel, each with its legend.
-fn questions(metric: &Metric) -> Vec<(String, String)> {
+fn metric_queries(metric: &Metric) -> Vec<(String, String)> {
     let Metric { name, labels, .. } = metric;
-    let shown = |labels: &[&str]| -> String {
+    let format_legend = |labels: &[&str]| -> String {
         labels.iter().map(|label| format!("{{{{{label}}}}} ")).collect::<String>().trim().to_owned()
     };
     match metric.kind {
         Type::Gauge => {
             // Grafana wants times in milliseconds.
-            let scale = if is_time(metric) { " * 1000" } else { "" };
-            vec![(format!("{name}{CLUSTER}{scale}"), shown(&[&["instance"], *labels].concat()))]
+            let scale = if is_timestamp(metric) { " * 1000" } else { "" };
+            vec![(
+                format!("{name}{CLUSTER_SELECTOR}{scale}"),
+                format_legend(&[&["instance"], *labels].concat()),
+            )]
         }
         Type::Counter => {
             // Some counters count the same events on every node, and must not be summed.
-            let all = metric.sentence().contains("take the largest over the nodes");
-            let sum = if all { "max" } else { "sum" };
+            let is_replicated = metric.help_text().contains("take the largest over the nodes");
+            let aggregate = if is_replicated { "max" } else { "sum" };
             let by = labels.join(", ");
-            let legend = if labels.is_empty() { "all nodes".to_owned() } else { shown(labels) };
-            vec![(format!("{sum} by ({by}) (rate({name}{CLUSTER}[$__rate_interval]))"), legend)]
+            let legend =
+                if labels.is_empty() { "all nodes".to_owned() } else { format_legend(labels) };
+            vec![(
+                format!("{aggregate} by ({by}) (rate({name}{CLUSTER_SELECTOR}[$__rate_interval]))"),
+                legend,
+            )]
         }
         Type::Histogram => {
             let by = [&["le"], *labels].concat().join(", ");
-            let rates = format!("sum by ({by}) (rate({name}_bucket{CLUSTER}[$__rate_interval]))");
-            let quantile = |part: &str, words: &str| {
+            let rates =
+                format!("sum by ({by}) (rate({name}_bucket{CLUSTER_SELECTOR}[$__rate_interval]))");
+            let quantile = |fraction: &str, label: &str| {
                 (
-                    format!("histogram_quantile({part}, {rates})"),
-                    format!("{} {words}", shown(labels)),
+                    format!("histogram_quantile({fraction}, {rates})"),
+                    format!("{} {label}", format_legend(labels)),
                 )
             };
             vec![quantile("0.5", "p50"), quantile("0.99", "p99")]
@@ -255,13 +265,13 @@ fn questions(metric: &Metric) -> Vec<(String, String)> {
 }
 
 /// Returns whether the metric is a timestamp.
-fn is_time(metric: &Metric) -> bool {
+fn is_timestamp(metric: &Metric) -> bool {
     metric.unit == "seconds since 1970"
 }
 
 /// Builds a panel without an id or grid position.
-fn panel(title: &str, kind: &str, unit: &str, questions: Vec<(String, String)>) -> Value {
-    let targets: Vec<_> = questions
+fn panel(title: &str, kind: &str, unit: &str, queries: Vec<(String, String)>) -> Value {
+    let targets: Vec<_> = queries
         .into_iter()
         .zip(["A", "B"])
         .map(
@@ -277,26 +287,26 @@ fn panel(title: &str, kind: &str, unit: &str, questions: Vec<(String, String)>) 
     })
 }
 
-fn panel_of(metric: &Metric) -> Value {
+fn metric_panel(metric: &Metric) -> Value {
     let (kind, unit) = match metric.unit {
         "bytes" => ("timeseries", "bytes"),
         "seconds" => ("timeseries", "s"),
-        _ if is_time(metric) => ("stat", FROM_NOW),
+        _ if is_timestamp(metric) => ("stat", RELATIVE_TIME_UNIT),
         _ => ("timeseries", "short"),
     };
     let title = metric.name.trim_start_matches("jeton_").trim_end_matches("_total");
-    let mut panel = panel(&title.replace('_', " "), kind, unit, questions(metric));
-    panel["description"] = json!(metric.sentence());
+    let mut panel = panel(&title.replace('_', " "), kind, unit, metric_queries(metric));
+    panel["description"] = json!(metric.help_text());
     panel
 }
 
 /// Assigns ids and grid positions to the panels.
-fn place(panels: &mut [Value], first: usize, top: usize) {
-    for (place, panel) in panels.iter_mut().enumerate() {
-        panel["id"] = json!(first + place);
+fn lay_out_panels(panels: &mut [Value], first_id: usize, top: usize) {
+    for (index, panel) in panels.iter_mut().enumerate() {
+        panel["id"] = json!(first_id + index);
         panel["gridPos"] = json!({
-            "h": HEIGHT, "w": WIDTH,
-            "x": place % COLUMNS * WIDTH, "y": top + place / COLUMNS * HEIGHT,
+            "h": PANEL_HEIGHT, "w": PANEL_WIDTH,
+            "x": index % COLUMNS * PANEL_WIDTH, "y": top + index / COLUMNS * PANEL_HEIGHT,
         });
     }
 }
@@ -306,20 +316,25 @@ pub fn dashboard() -> String {
     let mut panels: Vec<_> = OVERVIEW
         .iter()
         .map(|[title, kind, unit, expr, legend]| {
-            panel(title, kind, unit, vec![(expr.replace('@', CLUSTER), (*legend).to_owned())])
+            panel(
+                title,
+                kind,
+                unit,
+                vec![(expr.replace('@', CLUSTER_SELECTOR), (*legend).to_owned())],
+            )
         })
         .collect();
-    place(&mut panels, 1, 0);
+    lay_out_panels(&mut panels, 1, 0);
     let mut id = panels.len() + 1;
-    let mut top = panels.len().div_ceil(COLUMNS) * HEIGHT;
+    let mut top = panels.len().div_ceil(COLUMNS) * PANEL_HEIGHT;
     for (row, (title, _)) in ROWS.iter().enumerate() {
-        let metrics = METRICS.iter().filter(|metric| row_of(metric) == row);
-        let mut inside: Vec<_> = metrics.map(panel_of).collect();
-        place(&mut inside, id + 1, top + 1);
-        let next = id + 1 + inside.len();
+        let metrics = METRICS.iter().filter(|metric| row_index(metric) == row);
+        let mut row_panels: Vec<_> = metrics.map(metric_panel).collect();
+        lay_out_panels(&mut row_panels, id + 1, top + 1);
+        let next = id + 1 + row_panels.len();
         // Grafana runs no queries for a collapsed row until a user expands it.
         panels.push(json!({
-            "id": id, "type": "row", "title": title, "collapsed": true, "panels": inside,
+            "id": id, "type": "row", "title": title, "collapsed": true, "panels": row_panels,
             "gridPos": { "h": 1, "w": 24, "x": 0, "y": top },
         }));
         (id, top) = (next, top + 1);
@@ -346,15 +361,15 @@ pub fn rules() -> String {
     let mut page = "# Made by `cargo run --example reference -- monitoring`.\n\
                     groups:\n  - name: jeton\n    rules:\n"
         .to_owned();
-    for (name, expr, time, severity, words) in ALERTS {
+    for (name, expr, duration, severity, summary) in ALERTS {
         // A JSON string is also a valid YAML string.
         let expr = json!(expr);
-        let words = json!(words);
+        let summary = json!(summary);
         page.push_str(&format!(
-            "      - alert: {name}\n        expr: {expr}\n        for: {time}\n"
+            "      - alert: {name}\n        expr: {expr}\n        for: {duration}\n"
         ));
         page.push_str(&format!("        labels:\n          severity: {severity}\n"));
-        page.push_str(&format!("        annotations:\n          summary: {words}\n"));
+        page.push_str(&format!("        annotations:\n          summary: {summary}\n"));
     }
     page
 }
@@ -366,23 +381,24 @@ pub fn alerts() -> String {
          `job` are one cluster.\n\n\
          | alert | says | when |\n|---|---|---|\n"
     );
-    for (name, expr, time, severity, words) in ALERTS {
-        let words = words.replace("{{ $labels.", "`").replace(" }}", "`");
-        let time = if time == "0m" { String::new() } else { format!(", for {time}") };
+    for (name, expr, duration, severity, summary) in ALERTS {
+        let summary = summary.replace("{{ $labels.", "`").replace(" }}", "`");
+        let duration = if duration == "0m" { String::new() } else { format!(", for {duration}") };
         let expr = expr.replace('|', "\\|");
-        page.push_str(&format!("| `{name}`, {severity} | {words} | `{expr}`{time} |\n"));
+        page.push_str(&format!("| `{name}`, {severity} | {summary} | `{expr}`{duration} |\n"));
     }
     page
 }
 
 /// Returns the metric names that the rules use but that don't exist.
 pub fn unknown_names() -> Vec<String> {
-    let words = |text: &'static str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-    let names = ALERTS.iter().flat_map(|alert| words(alert.1));
+    let identifiers =
+        |text: &'static str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let names = ALERTS.iter().flat_map(|alert| identifiers(alert.1));
     let names = names.filter(|word| word.starts_with("jeton_"));
     let unknown = names.filter(|word| {
-        let whole = word.trim_end_matches("_bucket");
-        !METRICS.iter().any(|metric| metric.name == whole)
+        let base_name = word.trim_end_matches("_bucket");
+        !METRICS.iter().any(|metric| metric.name == base_name)
     });
     unknown.map(str::to_owned).collect()
 }

@@ -11,11 +11,11 @@
 //! is in the service's TOML file. One test sends every example request to a real node and records
 //! the responses. Other tests check that the committed pages are up to date.
 
+pub mod coverage;
 mod entry;
 mod fields;
 mod first;
 mod page;
-pub mod shown;
 
 use std::collections::BTreeMap;
 
@@ -47,40 +47,40 @@ pub struct Operation {
 #[must_use]
 pub fn operations() -> Vec<Operation> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build wrote these descriptors");
-    let mut entries = entry::all();
+    let mut entries = entry::parse_all();
     let mut operations = Vec::new();
     for service in pool.services() {
         let Some(package) = service.package_name().strip_prefix("jeton.") else { continue };
         for method in service.methods() {
             let name = format!("{}.{}", service.name(), method.name());
-            let streams = method.is_client_streaming() || method.is_server_streaming();
+            let is_streaming = method.is_client_streaming() || method.is_server_streaming();
             let folder = package.replace('.', "/");
-            let path = (!streams).then(|| format!("/{folder}/{}", name.replace('.', "/")));
+            let path = (!is_streaming).then(|| format!("/{folder}/{}", name.replace('.', "/")));
             let entry = entries.remove(&name);
             operations.push(Operation { name, path, entry, method });
         }
     }
-    let left: Vec<&String> = entries.keys().collect();
-    assert!(left.is_empty(), "{FOLDER} describes what no .proto file declares: {left:?}");
+    let unused: Vec<&String> = entries.keys().collect();
+    assert!(unused.is_empty(), "{FOLDER} describes what no .proto file declares: {unused:?}");
     operations
 }
 
 /// Validates the page sources. Each returned error names the file to edit.
 #[must_use]
-pub fn faults() -> Vec<String> {
-    operations().iter().flat_map(entry::faults).collect()
+pub fn validation_errors() -> Vec<String> {
+    operations().iter().flat_map(entry::validate).collect()
 }
 
 /// Renders all pages, keyed by file name. `read_response` loads `answers/NAME.json`.
 #[must_use]
-pub fn pages(answer: &dyn Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
+pub fn pages(read_response: &dyn Fn(&str) -> Option<String>) -> BTreeMap<String, String> {
     let operations = operations();
     let mut pages = BTreeMap::new();
     for operation in &operations {
-        let answer = answer(&operation.name);
+        let response = read_response(&operation.name);
         pages.insert(
             format!("{}.md", operation.name),
-            page::of(operation, answer.as_deref(), &operations),
+            page::render(operation, response.as_deref(), &operations),
         );
     }
     pages.insert("README.md".to_owned(), page::index(&operations));

@@ -15,11 +15,11 @@ use jeton_server_base::traces::collector::Collector;
 use jeton_server_base::traces::otlp::SpanExporter;
 use jeton_server_oauth::jwt::verify::TokenVerifier;
 use jeton_storage::disk::Disk;
-use jeton_tls::waiting::{Wait, aside};
+use jeton_tls::waiting::{Wait, run_detached};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{App, Parts};
+use super::{App, Components};
 use crate::backups::Backups;
 use crate::certificates::Certificates;
 use crate::config::{self, Config};
@@ -41,25 +41,25 @@ impl App {
             // Read on another thread, so that the node can be stopped while file I/O hangs.
             None => {
                 let config = config.clone();
-                let read = aside("the start", move || read_keys(&config)).await;
+                let read = run_detached("the start", move || read_keys(&config)).await;
                 read.map_err(jeton_raft::StartError::Thread)??
             }
         };
-        let client = |error| StartError::listen(config.client_listen, "client_listen", error);
-        let peer = |error| StartError::listen(config.peer_listen, "peer_listen", error);
+        let client_error = |error| StartError::listen(config.client_listen, "client_listen", error);
+        let peer_error = |error| StartError::listen(config.peer_listen, "peer_listen", error);
         // A port in use is reported before anything is opened.
         let mut client_addr = config.client_listen;
         let mut peer_addr = config.peer_listen;
         let mut socket = None;
         let mut peers = None;
         if simulated.is_none() {
-            let bound = accept::bind(client_addr).map_err(client)?;
-            client_addr = bound.local_addr().map_err(client)?;
+            let bound = accept::bind(client_addr).map_err(client_error)?;
+            client_addr = bound.local_addr().map_err(client_error)?;
             socket = Some(bound);
-            let listening = accept::bind(peer_addr).and_then(accept::listen);
-            let listening = listening.map_err(peer)?;
-            peer_addr = listening.local_addr().map_err(peer)?;
-            peers = Some(listening);
+            let listener = accept::bind(peer_addr).and_then(accept::listen);
+            let listener = listener.map_err(peer_error)?;
+            peer_addr = listener.local_addr().map_err(peer_error)?;
+            peers = Some(listener);
         }
         let mut node_config = config.node(client_addr, peer_addr);
         if !config.encryption_keys.is_empty() {
@@ -68,7 +68,7 @@ impl App {
         }
         node_config.encryption_keys.required = config.encryption_required;
         let collector = trace_collector(&config);
-        node_config.keeps_times = collector.is_some();
+        node_config.records_entry_times = collector.is_some();
 
         let metrics = Arc::new(Metrics { started: clock.wall(), ..Metrics::default() });
         let keys = node_config.encryption_keys.clone();
@@ -77,7 +77,7 @@ impl App {
                 faults: vec![config::Fault { key, problem }],
             },
         )?;
-        metrics.events.begin(&["integrity", "reuse"]);
+        metrics.events.register(&["integrity", "reuse"]);
         let log = EventLog(metrics.events.clone());
         // The login history needs a thread, which simulations don't have.
         let days = Some(config.login_history_days).filter(|days| *days > 0 && simulated.is_none());
@@ -96,40 +96,40 @@ impl App {
         let starting = Node::begin(node_config, seams).await?;
         // From here on this process owns the data directory.
         if simulated.is_none() {
-            Backups::tidy_up(&config.data_dir);
+            Backups::remove_temporary_files(&config.data_dir);
             if config.login_history_days == 0 {
                 History::remove(&config.data_dir);
             }
         }
-        let audit = audit_log(&config, starting.disk().as_ref(), &metrics, &clock)?;
+        let audit = open_audit_log(&config, starting.disk().as_ref(), &metrics, &clock)?;
         let lost = Arc::clone(&metrics.spans_lost);
-        let spans = collector.map(|it| SpanExporter::new(it, Arc::clone(&clock), lost));
+        let spans = collector.map(|target| SpanExporter::new(target, Arc::clone(&clock), lost));
         let operators = config.access_control.then(|| config.access_operators.clone());
         let access = Access::new(operators, Arc::clone(&clock), audit);
         let incoming = match (simulated, socket) {
             (Some(connections), _) => accept::Incoming::Simulated(connections),
             (None, socket) => {
                 let socket = socket.expect("it was bound above");
-                accept::Incoming::Tcp(accept::listen(socket).map_err(client)?)
+                accept::Incoming::Tcp(accept::listen(socket).map_err(client_error)?)
             }
         };
         info!(client = %client_addr, peer = %peer_addr, "starting");
-        for impatient in config.impatient_timers() {
-            warn!("{impatient}");
+        for warning in config.short_timer_warnings() {
+            warn!("{warning}");
         }
         let missing = config::missing_protections::unprotected(&config);
-        for (what, words) in &missing {
-            warn!(what, "not protected: {words}");
+        for (what, message) in &missing {
+            warn!(what, "not protected: {message}");
         }
-        let shown = certificates.clone();
-        let served = Box::new(move || shown.served().collect());
+        let monitored = certificates.clone();
+        let served_certificates = Box::new(move || monitored.in_use().collect());
         // Neither `set` can fail: this is the only writer.
-        let _ = metrics.protection.set(Protection { missing, served });
+        let _ = metrics.protection.set(Protection { missing, served_certificates });
         let _ = metrics.settings.set(config.without_secrets());
         let limited = Arc::clone(&metrics.limited);
         let near = Arc::clone(&metrics.near_limit);
         let limits = Arc::new(Limits::new(&config.limits, limited, near));
-        let parts = Parts {
+        let parts = Components {
             config,
             clock,
             backups,
@@ -142,8 +142,8 @@ impl App {
             events,
             spans,
         };
-        let why_not = watch::Sender::new(Some("this node starts".to_owned()));
-        Ok(Self { parts, starting, incoming, client_addr, why_not })
+        let not_ready_reason = watch::Sender::new(Some("this node starts".to_owned()));
+        Ok(Self { parts, starting, incoming, client_addr, not_ready_reason })
     }
 }
 
@@ -152,7 +152,8 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
     let certificates = Certificates::open(config.tls())
         .map_err(|(key, source)| StartError::Tls { key, source })?;
     let token_keys = TokenVerifier::open(&config.access_token_keys)?;
-    let keys: Vec<_> = config.gateway_clients.iter().filter_map(|it| it.token_keys()).collect();
+    let keys: Vec<_> =
+        config.gateway_clients.iter().filter_map(|client| client.token_keys()).collect();
     Ok((certificates, token_keys, TokenVerifier::open(&keys)?))
 }
 
@@ -161,11 +162,11 @@ fn read_keys(config: &Config) -> Result<(Certificates, TokenVerifier, TokenVerif
 fn trace_collector(config: &Config) -> Option<Collector> {
     let url = &config.trace_collector;
     let authorities = &config.outgoing_tls_authorities;
-    let found = Collector::find(url, authorities, &|name| std::env::var(name).ok());
-    found.inspect_err(|why| warn!("this node exports no traces: {why}")).ok().flatten()
+    let found = Collector::from_settings(url, authorities, &|name| std::env::var(name).ok());
+    found.inspect_err(|reason| warn!("this node exports no traces: {reason}")).ok().flatten()
 }
 
-fn audit_log(
+fn open_audit_log(
     config: &Config,
     data_disk: &dyn Disk,
     metrics: &Metrics,
@@ -174,7 +175,7 @@ fn audit_log(
     let file = &config.audit_log;
     let clock = Arc::clone(clock);
     if file.as_os_str().is_empty() {
-        return Ok(Audit::off(clock));
+        return Ok(Audit::disabled(clock));
     }
     let required = config.audit_log_required;
     let limits = audit::FileLimits {
@@ -182,8 +183,8 @@ fn audit_log(
         files: config.audit_log_files,
         encrypt: config.audit_log_encrypted,
     };
-    let counted = Arc::clone(&metrics.audit);
+    let counters = Arc::clone(&metrics.audit);
     let _wait = Wait::for_file(file);
-    Audit::open(file, data_disk, &config.data_dir, limits, required, counted, clock)
+    Audit::open(file, data_disk, &config.data_dir, limits, required, counters, clock)
         .map_err(|source| StartError::Audit { file: file.clone(), source })
 }

@@ -9,7 +9,7 @@ use jeton_server_api::grpc::pipeline::Pipelines;
 use jeton_server_api::grpc::routes::GrpcRoutes;
 use jeton_server_api::grpc::watch::Watches;
 use jeton_server_api::http::{HttpRouter, JsonApi};
-use jeton_server_api::request_room::{RequestRoom, SMALL_BYTES};
+use jeton_server_api::request_memory::{RequestMemory, SMALL_REQUEST_BYTES};
 use jeton_server_base::resources::memory;
 use jeton_server_oauth::endpoints::{self, Endpoints};
 use jeton_server_oauth::signals::{self, Transmitter};
@@ -33,43 +33,43 @@ pub(super) fn open(
     let cluster = services.node.cluster();
     let bytes_max = config.message_bytes_max;
     let outstanding_max = config.pipeline_outstanding_max;
-    let room = Arc::new(RequestRoom::new(memory::for_state() / 2, bytes_max));
+    let memory_budget = Arc::new(RequestMemory::new(memory::state_budget() / 2, bytes_max));
     let pipelines = Pipelines {
         dispatcher: dispatcher.clone(),
         outstanding_max,
         message_bytes_max: bytes_max,
-        room: room.clone(),
+        memory_budget: memory_budget.clone(),
     };
-    let sized = MethodTable::new(services, Some(bytes_max))
-        .of(grpc::wait_for_all::methods)
-        .of(grpc::admin::tenants::methods);
+    let size_limited = MethodTable::new(services, Some(bytes_max))
+        .register(grpc::wait_for_all::methods)
+        .register(grpc::admin::tenants::methods);
     let others = MethodTable::new(services, None)
-        .of(grpc::admin::access::methods)
-        .of(grpc::admin::audit::methods)
-        .of(grpc::admin::backup::methods)
-        .of(|table| grpc::admin::cluster::methods(table, logging::newest))
-        .of(endpoints::admin::methods)
-        .of(|table| signals::admin::methods(table, Arc::clone(transmitter)))
-        .of(grpc::browse::methods)
-        .of(grpc::subjects::methods);
+        .register(grpc::admin::access::methods)
+        .register(grpc::admin::audit::methods)
+        .register(grpc::admin::backup::methods)
+        .register(|table| grpc::admin::cluster::methods(table, logging::recent_warnings))
+        .register(endpoints::admin::methods)
+        .register(|table| signals::admin::methods(table, Arc::clone(transmitter)))
+        .register(grpc::browse::methods)
+        .register(grpc::subjects::methods);
     let watches = WatchServiceServer::new(Watches(services.clone()));
     let streams = [
         LocalService::named(health),
-        pipelines.named(),
-        LocalService::named(watches.max_decoding_message_size(SMALL_BYTES)),
+        pipelines.into_service(),
+        LocalService::named(watches.max_decoding_message_size(SMALL_REQUEST_BYTES)),
     ];
-    let grpc = GrpcRoutes::new(dispatcher, bytes_max, &room)
-        .with(streams)
-        .with(config.reflection.then(grpc::reflection::reflection))
-        .with(sized.services())
-        .with(others.services());
-    let own = grpc.clone();
-    let in_process = LocalService::from_fn(move |request| own.answer(request));
+    let grpc = GrpcRoutes::new(dispatcher, bytes_max, &memory_budget)
+        .with_services(streams)
+        .with_services(config.reflection.then(grpc::reflection::reflection))
+        .with_services(size_limited.services())
+        .with_services(others.services());
+    let local_routes = grpc.clone();
+    let in_process = LocalService::from_fn(move |request| local_routes.handle(request));
     let api = JsonApi {
         dispatcher: dispatcher.clone(),
         grpc: in_process,
         json_bytes_max: bytes_max,
-        room,
+        memory_budget,
     };
     let others = endpoints::routes(endpoints).merge(signals::http::routes(Arc::clone(transmitter)));
     Port {

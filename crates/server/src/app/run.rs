@@ -13,7 +13,7 @@ use jeton_server_api::grpc::in_process::LocalService;
 use jeton_server_base::admission::Admission;
 use jeton_server_base::connections::accept::{self, ClientPort};
 use jeton_server_base::connections::limit::{ConnectionLimit, ConnectionSizes};
-use jeton_server_base::connections::proxies::Proxies;
+use jeton_server_base::connections::proxies::TrustedProxies;
 use jeton_server_base::http_client::HttpClient;
 use jeton_server_base::logins::counts::LoginCounts;
 use jeton_server_base::metrics::traffic::Traffic;
@@ -34,30 +34,30 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
 use tracing::{error, info, warn};
 
-use super::{App, Parts, RunError, routes};
+use super::{App, Components, RunError, routes};
 use crate::config::Config;
 use crate::health::{self, HealthChecks};
 use crate::port::Port;
 use crate::port::gate::Gate;
 use crate::port::http_server::serve;
 use crate::port::relayed_calls::RelayedCalls;
-use crate::port::web_pages::WebPages;
+use crate::port::web_pages::OriginPolicy;
 use crate::process::open_files;
 use crate::start_error::StartError;
 
 /// Total bytes that unauthenticated callers may send.
 const UNIDENTIFIED_BYTES_MAX: usize = 32 << 20;
 /// Timeout for closing connections after all calls have ended.
-const CLOSE_TIME: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval for polling startup progress. A faster startup logs no progress.
-const WAITING_LOOK_EVERY: Duration = Duration::from_secs(1);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a draining server checks whether it is done.
-const DRAIN_LOOK_EVERY: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl App {
     pub(super) async fn serve(self, mut stop: BoxFuture<'_, ()>) -> Result<(), RunError> {
-        let Self { starting, incoming, why_not, parts, .. } = self;
-        let Parts { config, metrics, access, certificates, .. } = &parts;
+        let Self { starting, incoming, not_ready_reason, parts, .. } = self;
+        let Components { config, metrics, access, certificates, .. } = &parts;
         let (close, closing) = watch::channel(false);
         let reporter = HealthReporter::new();
         let health_service = HealthService::from_health_reporter(reporter.clone());
@@ -67,21 +67,24 @@ impl App {
         let disk = Arc::clone(starting.disk());
         let gate = Gate {
             health: LocalService::named(health_service.clone()).1,
-            waiting: grpc::before_start::service(starting.progress(), metrics.started),
+            startup_service: grpc::before_start::service(starting.progress(), metrics.started),
             progress: starting.progress(),
             access: Arc::clone(access),
-            proxies: Proxies::new(&config.trusted_proxies),
-            pages: Arc::new(WebPages::new(&config.client_advertise, &config.web_origins)),
-            open: Arc::default(),
+            proxies: TrustedProxies::new(&config.trusted_proxies),
+            origin_policy: Arc::new(OriginPolicy::new(
+                &config.client_advertise,
+                &config.web_origins,
+            )),
+            routes: Arc::default(),
         };
-        let open = Arc::clone(&gate.open);
+        let open = Arc::clone(&gate.routes);
         let limit = Arc::new(connection_limit(config));
         // `set` can't fail: this is the only writer.
         let _ = metrics.limit.set(Arc::clone(&limit));
         let account = Arc::clone(&limit.node);
         let connections = match incoming {
             accept::Incoming::Tcp(listener) => {
-                let proxies = Proxies::new(&config.trusted_proxies);
+                let proxies = TrustedProxies::new(&config.trusted_proxies);
                 let port = ClientPort { listener, limit, tls: certificates.client(), proxies };
                 accept::accept(port).left_stream()
             }
@@ -94,53 +97,53 @@ impl App {
             RedisServer::new(starting.progress(), Arc::clone(access), closing.clone(), subjects);
         parts.events.subscribers.get_or_init(|| redis.subscribers());
         let connections = detect_protocol(connections, Arc::clone(&redis));
-        certificates.follow();
-        parts.token_keys.follow();
-        parts.client_keys.follow();
-        let serving =
+        certificates.start_reloading();
+        parts.token_keys.reload_periodically();
+        parts.client_keys.reload_periodically();
+        let server_task =
             serve(config.calls_per_connection_max, connections, gate.service(), closing.clone());
-        let mut serving = tokio::spawn(serving);
+        let mut server_task = tokio::spawn(server_task);
         let node = tokio::select! {
             biased;
             () = &mut stop => {
                 info!("the node was asked to stop before it had started");
-                close_port(&close, &mut serving).await;
+                close_port(&close, &mut server_task).await;
                 return Ok(());
             }
             node = starting.started() => node.map_err(StartError::from)?,
-            served = &mut serving => return Err(port_closed(served)),
-            never = log_why_it_waits(&progress, &why_not) => match never {},
+            result = &mut server_task => return Err(port_closed(result)),
+            never = log_startup_progress(&progress, &not_ready_reason) => match never {},
         };
         info!(node = node.id(), cluster = %node.cluster(), "started");
-        let drain_time = Duration::from_millis(config.drain_ms);
+        let drain_timeout = Duration::from_millis(config.drain_ms);
         let events = Arc::clone(&parts.events);
         let services = parts.services(node, account, closing);
         let mut tasks = JoinSet::new();
         // Start the audit log before any call can arrive.
-        tasks.spawn(Arc::clone(&access.audit).follow(services.node.clone()));
+        tasks.spawn(Arc::clone(&access.audit).run_reporter(services.node.clone()));
         let transmitter = parts.open_port(&services, &open, &redis, health_service);
         redis.open(Arc::clone(&services));
         let mut healthy = services.node.health();
-        tasks.spawn(health::follow(
+        tasks.spawn(health::monitor(
             Arc::clone(&services),
             Arc::clone(&transmitter),
             reporter.clone(),
-            why_not,
+            not_ready_reason,
         ));
         parts.start_tasks(&mut tasks, &services, transmitter, disk);
 
-        let failed = tokio::select! {
+        let failure = tokio::select! {
             biased;
             () = &mut stop => None,
-            served = &mut serving => Some(port_closed(served)),
-            why = failed(&mut healthy) => {
-                error!(%why, "the node failed: this server stops");
-                Some(RunError::Node { why })
+            result = &mut server_task => Some(port_closed(result)),
+            reason = wait_for_failure(&mut healthy) => {
+                error!(why = %reason, "the node failed: this server stops");
+                Some(RunError::Node { reason })
             }
         };
         tasks.abort_all();
         health::report(&reporter, false).await;
-        if let Some(error) = failed {
+        if let Some(error) = failure {
             services.access.audit.close(&services.node).await;
             services.node.shutdown().await;
             return Err(error);
@@ -148,14 +151,14 @@ impl App {
         info!("stopping: new requests are refused");
         services.admission.drain();
         events.lock_waiters.close();
-        let left = drained(&services, drain_time).await;
+        let left = wait_for_drain(&services, drain_timeout).await;
         if left > 0 {
             warn!(left, "some requests did not finish in time: their outcome is unknown");
         }
-        close_port(&close, &mut serving).await;
+        close_port(&close, &mut server_task).await;
         services.access.audit.close(&services.node).await;
         if let Some(history) = &services.history
-            && timeout(CLOSE_TIME, history.close()).await.is_err()
+            && timeout(CLOSE_TIMEOUT, history.close()).await.is_err()
         {
             warn!("the newest events are missing in the history of logins");
         }
@@ -165,7 +168,7 @@ impl App {
     }
 }
 
-impl Parts {
+impl Components {
     /// Builds the services that all protocols share.
     fn services(
         &self,
@@ -173,7 +176,7 @@ impl Parts {
         account: Arc<Account>,
         closing: watch::Receiver<bool>,
     ) -> Arc<Services> {
-        self.access.open(node.clone());
+        self.access.attach_node(node.clone());
         let access = Arc::clone(&self.access);
         Arc::new(Services {
             admission: Admission::new(node.clone(), Arc::clone(&access), Arc::clone(&self.limits)),
@@ -205,7 +208,7 @@ impl Parts {
         let ttl = Duration::from_secs(config.status_list_ttl_s);
         let transmitter =
             Transmitter::new(Arc::clone(&dispatcher), token_keys.clone(), http_client, ttl);
-        services.node.answer_others(Box::new(RelayedCalls {
+        services.node.set_relay_handler(Box::new(RelayedCalls {
             dispatcher: Arc::downgrade(&dispatcher),
             transmitter: Arc::downgrade(&transmitter),
             port: Arc::downgrade(port),
@@ -248,81 +251,81 @@ impl Parts {
 
 /// Builds the configured connection limit, capped by the process's open file limit.
 fn connection_limit(config: &Config) -> ConnectionLimit {
-    let wanted = config.connections_max;
-    let files = open_files::raise();
-    let connections_max = open_files::connections(wanted, files);
-    if connections_max < wanted {
+    let configured = config.connections_max;
+    let files = open_files::raise_limit();
+    let connections_max = open_files::connections_max(configured, files);
+    if connections_max < configured {
         warn!(
             connections_max,
-            "fewer than {wanted} clients can connect, because this process may open only {files} \
-             files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
+            "fewer than {configured} clients can connect, because this process may open only \
+             {files} files: raise its hard limit (ulimit -Hn, LimitNOFILE)"
         );
     }
     // Without access control, a first request of the largest size must fit.
     let first_bytes = config.message_bytes_max.saturating_mul(2);
     ConnectionLimit::new(&ConnectionSizes {
         connections_max,
-        excess_max: open_files::excess(files),
+        excess_max: open_files::excess_connections_max(files),
         unidentified_bytes_max: first_bytes.max(UNIDENTIFIED_BYTES_MAX),
-        unread_bytes_max: memory::for_state() / 4,
+        unread_bytes_max: memory::state_budget() / 4,
     })
 }
 
 /// Logs what a slow startup is waiting for, whenever that changes.
-async fn log_why_it_waits(
+async fn log_startup_progress(
     progress: &StartProgress,
-    why_not: &watch::Sender<Option<String>>,
+    not_ready_reason: &watch::Sender<Option<String>>,
 ) -> Infallible {
     let mut logged = String::new();
     loop {
-        sleep(WAITING_LOOK_EVERY).await;
-        let why = progress.why();
+        sleep(STARTUP_POLL_INTERVAL).await;
+        let why = progress.not_ready_reason();
         if why != logged {
             info!(%why, "this node is not ready yet");
-            why_not.send_replace(Some(why.clone()));
+            not_ready_reason.send_replace(Some(why.clone()));
             logged = why;
         }
     }
 }
 
-type Served = Result<Result<(), tonic::transport::Error>, tokio::task::JoinError>;
+type ServeResult = Result<Result<(), tonic::transport::Error>, tokio::task::JoinError>;
 
-fn port_closed(served: Served) -> RunError {
-    match served {
+fn port_closed(result: ServeResult) -> RunError {
+    match result {
         Ok(Err(error)) => RunError::Serve(error),
-        Ok(Ok(())) | Err(_) => RunError::Node { why: "the client port closed".into() },
+        Ok(Ok(())) | Err(_) => RunError::Node { reason: "the client port closed".into() },
     }
 }
 
 /// Closes all connections, which ends the server.
 async fn close_port(
     close: &watch::Sender<bool>,
-    serving: &mut JoinHandle<Result<(), tonic::transport::Error>>,
+    server_task: &mut JoinHandle<Result<(), tonic::transport::Error>>,
 ) {
     close.send_replace(true);
-    if timeout(CLOSE_TIME, &mut *serving).await.is_err() {
-        serving.abort();
+    if timeout(CLOSE_TIMEOUT, &mut *server_task).await.is_err() {
+        server_task.abort();
     }
 }
 
 /// Waits until the node has failed.
-async fn failed(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> {
+async fn wait_for_failure(health: &mut watch::Receiver<NodeHealth>) -> Arc<str> {
     let failed = health.wait_for(|health| matches!(health, NodeHealth::Failed(_))).await;
     match failed.map(|health| health.clone()) {
-        Ok(NodeHealth::Failed(why)) => why,
+        Ok(NodeHealth::Failed(reason)) => reason,
         // The node is gone without a reason. This does not happen, since `run` holds the node.
         _ => std::future::pending().await,
     }
 }
 
 /// Waits for outstanding operations, up to `drain_timeout`. Returns how many remain.
-async fn drained(services: &Services, time: Duration) -> usize {
-    let until = Instant::now() + time;
+async fn wait_for_drain(services: &Services, drain_timeout: Duration) -> usize {
+    let deadline = Instant::now() + drain_timeout;
     loop {
         let left = services.outstanding();
-        if left == 0 || Instant::now() >= until {
+        if left == 0 || Instant::now() >= deadline {
             return left;
         }
-        tokio::time::sleep(DRAIN_LOOK_EVERY).await;
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use jeton_raft::pieces;
+use jeton_raft::stream_file;
 use jeton_storage::disk::{Disk as _, RealDisk};
 use object_store::list::PaginatedListOptions;
 use object_store::path::Path as Key;
@@ -24,7 +24,7 @@ use super::BackupSettings;
 use clouds::{Environment, Store};
 
 /// Timeout for a response from the storage, excluding the time to upload the request body.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(25);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
 /// Minimum throughput. Slower transfers time out.
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// Part size of multipart uploads. Only one part is in memory at a time.
@@ -47,16 +47,17 @@ impl Bucket {
     /// Opens `location`, which is `bucket` or `bucket/folder`. An error names the invalid setting.
     pub(super) fn new(
         scheme: &str,
-        to: &str,
+        location: &str,
         settings: &BackupSettings,
     ) -> Result<Self, (&'static str, String)> {
-        let (name, folder) = to.split_once('/').unwrap_or((to, ""));
+        let (name, folder) = location.split_once('/').unwrap_or((location, ""));
         let folder = folder.trim_matches('/');
-        let is_name = name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_:".contains(&it));
-        if name.is_empty() || !is_name || Key::parse(folder).is_err() {
-            return Err(("backup_to", clouds::NO_BUCKET.to_owned()));
+        let is_valid_name =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte));
+        if name.is_empty() || !is_valid_name || Key::parse(folder).is_err() {
+            return Err(("backup_to", clouds::INVALID_BUCKET_MESSAGE.to_owned()));
         }
-        let store = Environment::of_process().open(scheme, name, settings)?;
+        let store = Environment::from_process().open(scheme, name, settings)?;
         let folder = if folder.is_empty() { String::new() } else { format!("{folder}/") };
         Ok(Self { store, address: format!("{scheme}://{name}"), folder })
     }
@@ -70,7 +71,7 @@ impl Bucket {
         for _ in 0..PAGES_MAX {
             let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
             let page = self.store.list_paginated(Some(&prefix), options).await;
-            let page = page.map_err(|error| self.failed("list", "", &error))?;
+            let page = page.map_err(|error| self.wrap_error("list", "", &error))?;
             names.extend(page.result.objects.iter().filter_map(|object| {
                 let name = object.location.as_ref().strip_prefix(&self.folder)?.to_owned();
                 Some((name, format!("{:?}", (object.size, object.last_modified, &object.e_tag))))
@@ -80,36 +81,38 @@ impl Bucket {
                 return Ok(names);
             }
         }
-        Err(self.failed("list", "", &format!("the listing has more than {PAGES_MAX} pages")))
+        Err(self.wrap_error("list", "", &format!("the listing has more than {PAGES_MAX} pages")))
     }
 
     /// Uploads a file as the object `name`.
     pub(super) async fn put(&self, name: &str, file: &Path) -> io::Result<()> {
-        self.upload(&self.key(name)?, file).await.map_err(|it| self.failed("upload", name, &it))
+        self.upload(&self.key(name)?, file)
+            .await
+            .map_err(|error| self.wrap_error("upload", name, &error))
     }
 
     async fn upload(&self, key: &Key, file: &Path) -> io::Result<()> {
         let file = RealDisk.open_to_read(file)?;
         let bytes = file.len()?;
-        let mut pieces = pieces(file, bytes)?;
+        let mut chunks = stream_file(file, bytes)?;
         let part_bytes = PART_BYTES.max(bytes / PARTS_MAX + 1);
         if bytes <= part_bytes {
-            self.store.put(key, next_part(&mut pieces, bytes).await?.unwrap_or_default()).await?;
+            self.store.put(key, next_part(&mut chunks, bytes).await?.unwrap_or_default()).await?;
             return Ok(());
         }
         let mut upload = self.store.put_multipart(key).await?;
-        let stored = async {
-            while let Some(part) = next_part(&mut pieces, part_bytes).await? {
+        let result = async {
+            while let Some(part) = next_part(&mut chunks, part_bytes).await? {
                 upload.put_part(part).await?;
             }
             io::Result::Ok(upload.complete().await?)
         };
-        let stored = stored.await;
-        if stored.is_err() {
+        let result = result.await;
+        if result.is_err() {
             // The first error is the one to report.
             let _ = upload.abort().await;
         }
-        stored.map(drop)
+        result.map(drop)
     }
 
     /// Starts a download. Returns the object's size and a stream of its content.
@@ -117,33 +120,34 @@ impl Bucket {
         &'a self,
         name: &'a str,
     ) -> io::Result<(u64, BoxStream<'a, io::Result<Bytes>>)> {
-        let failed = move |error: &dyn Display| self.failed("download", name, error);
-        let object = self.store.get(&self.key(name)?).await.map_err(|error| failed(&error))?;
+        let download_error = move |error: &dyn Display| self.wrap_error("download", name, error);
+        let object =
+            self.store.get(&self.key(name)?).await.map_err(|error| download_error(&error))?;
         let bytes = object.meta.size;
-        let pieces = tokio_stream::StreamExt::timeout(object.into_stream(), ANSWERED_WITHIN);
-        let pieces = pieces.map(move |piece| match piece {
-            Ok(piece) => piece.map_err(|error| failed(&error)),
-            Err(_) => Err(failed(&"the storage has stopped sending")),
+        let chunks = tokio_stream::StreamExt::timeout(object.into_stream(), RESPONSE_TIMEOUT);
+        let chunks = chunks.map(move |chunk| match chunk {
+            Ok(chunk) => chunk.map_err(|error| download_error(&error)),
+            Err(_) => Err(download_error(&"the storage has stopped sending")),
         });
-        Ok((bytes, pieces.boxed()))
+        Ok((bytes, chunks.boxed()))
     }
 
     /// Reads at least the first `bytes` of an object, or all of a shorter one.
-    pub(super) async fn beginning(&self, name: &str, bytes: usize) -> io::Result<Vec<u8>> {
-        let (_, mut pieces) = self.get(name).await?;
-        let mut begin = Vec::new();
-        while begin.len() < bytes
-            && let Some(piece) = pieces.try_next().await?
+    pub(super) async fn read_prefix(&self, name: &str, bytes: usize) -> io::Result<Vec<u8>> {
+        let (_, mut chunks) = self.get(name).await?;
+        let mut prefix = Vec::new();
+        while prefix.len() < bytes
+            && let Some(chunk) = chunks.try_next().await?
         {
-            begin.extend_from_slice(&piece);
+            prefix.extend_from_slice(&chunk);
         }
-        Ok(begin)
+        Ok(prefix)
     }
 
     pub(super) async fn remove(&self, name: &str) -> io::Result<()> {
         match self.store.delete(&self.key(name)?).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete", name, &error)),
+            Err(error) => Err(self.wrap_error("delete", name, &error)),
         }
     }
 
@@ -151,11 +155,11 @@ impl Bucket {
         Key::parse(format!("{}{name}", self.folder)).map_err(io::Error::other)
     }
 
-    fn failed(&self, action: &str, name: &str, error: &dyn Display) -> io::Error {
+    fn wrap_error(&self, action: &str, name: &str, error: &dyn Display) -> io::Error {
         let Self { address, folder, .. } = self;
         let error = error.to_string();
-        let why = connector::own_words(&error).replace(char::is_control, " ");
-        io::Error::other(format!("can't {action} {address}/{folder}{name}: {why}"))
+        let reason = connector::inner_message(&error).replace(char::is_control, " ");
+        io::Error::other(format!("can't {action} {address}/{folder}{name}: {reason}"))
     }
 }
 
@@ -167,16 +171,16 @@ pub(super) fn is_missing(error: &str) -> bool {
 
 /// Collects chunks until the part reaches `bytes`. Returns `None` at the end of the file.
 async fn next_part(
-    pieces: &mut mpsc::Receiver<io::Result<Bytes>>,
+    chunks: &mut mpsc::Receiver<io::Result<Bytes>>,
     bytes: u64,
 ) -> io::Result<Option<PutPayload>> {
     let mut part = Vec::new();
     let mut collected = 0;
     while collected < bytes
-        && let Some(piece) = pieces.recv().await.transpose()?
+        && let Some(chunk) = chunks.recv().await.transpose()?
     {
-        collected += piece.len() as u64;
-        part.push(piece);
+        collected += chunk.len() as u64;
+        part.push(chunk);
     }
     Ok((collected > 0).then(|| part.into_iter().collect()))
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jeton_storage::encrypted_backup::KeyId;
 use tokio::time::Instant;
 
-use super::name::Name;
+use super::name::BackupName;
 
 /// The result of verifying a stored backup.
 #[derive(Debug, Clone)]
@@ -18,23 +18,23 @@ pub(super) enum Finding {
     HasKey,
     NeedsKey(Option<KeyId>),
     Damaged {
-        at: Instant,
-        why: String,
+        checked_at: Instant,
+        reason: String,
     },
     /// Every row was read.
-    Opens {
-        at: Instant,
+    Intact {
+        checked_at: Instant,
         with_current_key: bool,
     },
 }
 
 impl Finding {
-    pub(super) fn damaged(why: String) -> Self {
-        Self::Damaged { at: Instant::now(), why }
+    pub(super) fn damaged(reason: String) -> Self {
+        Self::Damaged { checked_at: Instant::now(), reason }
     }
 
     pub(super) fn opens_with_current_key(&self) -> bool {
-        matches!(self, Self::Opens { with_current_key: true, .. })
+        matches!(self, Self::Intact { with_current_key: true, .. })
     }
 
     pub(super) fn may_open(&self) -> bool {
@@ -42,11 +42,13 @@ impl Finding {
     }
 
     /// Returns whether this result can be reused instead of reading the backup again.
-    pub(super) fn holds_for(&self, time: Duration) -> bool {
+    pub(super) fn is_fresh(&self, max_age: Duration) -> bool {
         match self {
             Self::Unread(_) | Self::HasKey => false,
             Self::NeedsKey(_) => true,
-            Self::Damaged { at, .. } | Self::Opens { at, .. } => at.elapsed() < time,
+            Self::Damaged { checked_at, .. } | Self::Intact { checked_at, .. } => {
+                checked_at.elapsed() < max_age
+            }
         }
     }
 }
@@ -57,93 +59,96 @@ impl fmt::Display for Finding {
             Self::Unread(_) | Self::HasKey => f.write_str("was not read"),
             Self::NeedsKey(Some(key)) => write!(f, "needs the key with the id {key}"),
             Self::NeedsKey(None) => f.write_str("needs another key or passphrase"),
-            Self::Damaged { why, .. } => write!(f, "doesn't open: {why}"),
-            Self::Opens { .. } => f.write_str("opens"),
+            Self::Damaged { reason, .. } => write!(f, "doesn't open: {reason}"),
+            Self::Intact { .. } => f.write_str("opens"),
         }
     }
 }
 
 /// The stored backups, each with a version that changes when the backup is overwritten.
-pub(super) type Listing = BTreeMap<Name, String>;
+pub(super) type Listing = BTreeMap<BackupName, String>;
 
 /// The backups of the last listing.
 #[derive(Default)]
 pub(super) struct Inventory {
-    findings: BTreeMap<Name, Finding>,
-    listed: Listing,
+    findings: BTreeMap<BackupName, Finding>,
+    listing: Listing,
 }
 
 impl Inventory {
     /// Replaces the listing, keeping the findings of unchanged backups.
-    pub(super) fn update(&mut self, listed: Listing) {
-        let known = |(name, version): (&Name, &String)| {
-            let is_same = self.listed.get(name) == Some(version);
+    pub(super) fn update(&mut self, listing: Listing) {
+        let carry_over = |(name, version): (&BackupName, &String)| {
+            let is_same = self.listing.get(name) == Some(version);
             (*name, self.findings.remove(name).filter(|_| is_same).unwrap_or(Finding::Unread(None)))
         };
-        self.findings = listed.iter().map(known).collect();
-        self.listed = listed;
+        self.findings = listing.iter().map(carry_over).collect();
+        self.listing = listing;
     }
 
     pub(super) fn forget_findings(&mut self) {
         self.findings.values_mut().for_each(|finding| *finding = Finding::Unread(None));
     }
 
-    pub(super) fn note(&mut self, name: Name, finding: Finding) {
+    pub(super) fn record(&mut self, name: BackupName, finding: Finding) {
         if matches!(finding, Finding::Damaged { .. }) {
             // The same cause may have damaged older backups, so they must be verified again.
             let opened = self.findings.range_mut(..name).map(|(_, older)| older);
             opened
-                .filter(|it| matches!(it, Finding::Opens { .. }))
-                .for_each(|it| *it = Finding::HasKey);
+                .filter(|status| matches!(status, Finding::Intact { .. }))
+                .for_each(|status| *status = Finding::HasKey);
         }
         self.findings.insert(name, finding);
     }
 
-    pub(super) fn remove(&mut self, name: Name) {
+    pub(super) fn remove(&mut self, name: BackupName) {
         self.findings.remove(&name);
     }
 
-    pub(super) fn finding(&self, name: Name) -> Option<&Finding> {
+    pub(super) fn finding(&self, name: BackupName) -> Option<&Finding> {
         self.findings.get(&name)
     }
 
-    pub(super) fn newest_first(&self) -> Vec<Name> {
+    pub(super) fn newest_first(&self) -> Vec<BackupName> {
         self.findings.keys().rev().copied().collect()
     }
 
     /// Returns the unread backups, oldest first, since those most likely need an old key. Backups
     /// whose last read failed come last.
-    pub(super) fn unread(&self) -> Vec<Name> {
+    pub(super) fn unread(&self) -> Vec<BackupName> {
         let unread = self.findings.iter().filter_map(|(name, finding)| match finding {
-            Finding::Unread(tried) => Some((*tried, *name)),
+            Finding::Unread(last_attempt) => Some((*last_attempt, *name)),
             _ => None,
         });
         BTreeSet::from_iter(unread).into_iter().map(|(_, name)| name).collect()
     }
 
     /// Returns the newest backup that passed verification within `max_age`.
-    pub(super) fn newest_that_opened(&self, within: Duration) -> Option<Name> {
-        let opened = |it: &Finding| matches!(it, Finding::Opens { .. }) && it.holds_for(within);
-        self.findings.iter().rfind(|(_, finding)| opened(finding)).map(|(name, _)| *name)
+    pub(super) fn newest_verified(&self, max_age: Duration) -> Option<BackupName> {
+        let is_verified =
+            |status: &Finding| matches!(status, Finding::Intact { .. }) && status.is_fresh(max_age);
+        self.findings.iter().rfind(|(_, finding)| is_verified(finding)).map(|(name, _)| *name)
     }
 
     /// Returns the backups that may be deleted now that `verified` is known to be intact, oldest
     /// first. Damaged backups don't count towards `keep`. They are retained as long as their
     /// neighbours, since the damage may have happened during the download.
-    pub(super) fn superseded(&self, opened: Name, keep: usize) -> Vec<Name> {
-        let older = self.findings.range(..=opened).rev();
-        let mut whole = older.filter(|(_, finding)| !matches!(finding, Finding::Damaged { .. }));
-        let oldest_kept = keep.checked_sub(1).and_then(|nth| whole.nth(nth));
+    pub(super) fn superseded(&self, verified: BackupName, keep: usize) -> Vec<BackupName> {
+        let older = self.findings.range(..=verified).rev();
+        let mut undamaged =
+            older.filter(|(_, finding)| !matches!(finding, Finding::Damaged { .. }));
+        let oldest_kept = keep.checked_sub(1).and_then(|nth| undamaged.nth(nth));
         oldest_kept
             .iter()
-            .flat_map(|(it, _)| self.findings.range(..**it))
+            .flat_map(|(oldest, _)| self.findings.range(..**oldest))
             .map(|(name, _)| *name)
             .collect()
     }
 
     /// Describes the backups that none of this node's keys opens.
     pub(super) fn missing_keys(&self) -> Option<String> {
-        let mut locked = self.findings.iter().filter(|(_, it)| matches!(it, Finding::NeedsKey(_)));
+        let mut locked =
+            self.findings.iter().filter(|(_, status)| matches!(status, Finding::NeedsKey(_)));
         let count = locked.clone().count();
         let (name, finding) = locked.next_back()?;
         Some(format!("it lacks the key for {count} of the backups: {name} {finding}"))
@@ -157,25 +162,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_that_was_overwritten_or_read_too_long_ago_no_longer_counts() {
-        let name = Name::new(ClusterId([7; 16]), UnixMs(0));
+    fn verification_is_invalidated_by_overwrite_or_age() {
+        let name = BackupName::new(ClusterId([7; 16]), UnixMs(0));
         let mut inventory = Inventory::default();
         inventory.update([(name, "first".to_owned())].into());
-        inventory.note(name, Finding::Opens { at: Instant::now(), with_current_key: true });
-        assert_eq!(inventory.newest_that_opened(Duration::ZERO), None);
+        inventory
+            .record(name, Finding::Intact { checked_at: Instant::now(), with_current_key: true });
+        assert_eq!(inventory.newest_verified(Duration::ZERO), None);
         for (version, opens) in [("first", Some(name)), ("second", None)] {
             inventory.update([(name, version.to_owned())].into());
-            assert_eq!(inventory.newest_that_opened(Duration::MAX), opens);
+            assert_eq!(inventory.newest_verified(Duration::MAX), opens);
         }
     }
 
     #[test]
-    fn neither_damaged_backups_nor_later_ones_push_out_whole_ones() {
-        let name = |second: u64| Name::new(ClusterId([7; 16]), UnixMs(second * 1_000));
+    fn damaged_and_newer_backups_do_not_count_towards_retention() {
+        let name = |second: u64| BackupName::new(ClusterId([7; 16]), UnixMs(second * 1_000));
         let mut inventory = Inventory::default();
         inventory.update((1..=7).map(|second| (name(second), String::new())).collect());
         for second in [3, 4] {
-            inventory.note(name(second), Finding::damaged(String::new()));
+            inventory.record(name(second), Finding::damaged(String::new()));
         }
         assert_eq!(inventory.superseded(name(5), 1), [1, 2, 3, 4].map(name));
         assert_eq!(inventory.superseded(name(5), 2), [name(1)]);

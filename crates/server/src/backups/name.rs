@@ -7,20 +7,20 @@ use chrono::{DateTime, NaiveDateTime};
 use jeton_core::ids::{ClusterId, UnixMs};
 use jeton_core::text::hex;
 
-const TIME: &str = "%Y%m%dT%H%M%SZ";
+const TIMESTAMP_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// The name of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name {
+pub(super) struct BackupName {
     pub(super) cluster: ClusterId,
     /// The start time of the backup, by the clock of the node that made it.
-    pub(super) at: UnixMs,
+    pub(super) started_at: UnixMs,
 }
 
-impl Name {
+impl BackupName {
     /// Creates a name, truncating `now` to whole seconds.
     pub(super) fn new(cluster: ClusterId, now: UnixMs) -> Self {
-        Self { cluster, at: UnixMs(now.0 / 1_000 * 1_000) }
+        Self { cluster, started_at: UnixMs(now.0 / 1_000 * 1_000) }
     }
 
     /// Returns the prefix that all backup names of a cluster share.
@@ -32,18 +32,27 @@ impl Name {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let (cluster, time) =
             name.strip_prefix("jeton-")?.strip_suffix(".backup")?.split_once('-')?;
-        let at = NaiveDateTime::parse_from_str(time, TIME).ok()?.and_utc().timestamp_millis();
+        let started_at = NaiveDateTime::parse_from_str(time, TIMESTAMP_FORMAT)
+            .ok()?
+            .and_utc()
+            .timestamp_millis();
         Some(Self {
             cluster: hex::decode_array(cluster).map(ClusterId)?,
-            at: UnixMs(at.try_into().ok()?),
+            started_at: UnixMs(started_at.try_into().ok()?),
         })
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for BackupName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = i64::try_from(self.at.0).ok().and_then(DateTime::from_timestamp_millis);
-        write!(f, "{}{}.backup", Self::prefix(self.cluster), at.unwrap_or_default().format(TIME))
+        let started_at =
+            i64::try_from(self.started_at.0).ok().and_then(DateTime::from_timestamp_millis);
+        write!(
+            f,
+            "{}{}.backup",
+            Self::prefix(self.cluster),
+            started_at.unwrap_or_default().format(TIMESTAMP_FORMAT)
+        )
     }
 }
 
@@ -52,15 +61,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_written_and_other_files_are_left_alone() {
-        let name = Name { cluster: ClusterId([7; 16]), at: UnixMs(1_798_000_000_000) };
+    fn backup_names_round_trip_and_other_names_are_ignored() {
+        let name =
+            BackupName { cluster: ClusterId([7; 16]), started_at: UnixMs(1_798_000_000_000) };
         let text = name.to_string();
         assert_eq!(text, "jeton-07070707070707070707070707070707-20261223T042640Z.backup");
-        assert_eq!(Name::parse(&text), Some(name));
+        assert_eq!(BackupName::parse(&text), Some(name));
         for other in
             ["monday.backup", "jeton-x-20261223T042640Z.backup", &format!("{text}.partial")]
         {
-            assert_eq!(Name::parse(other), None, "{other}");
+            assert_eq!(BackupName::parse(other), None, "{other}");
         }
     }
 }

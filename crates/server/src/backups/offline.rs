@@ -4,8 +4,8 @@
 //! for programs that depend only on the server.
 
 pub use jeton_raft::offline::{
-    Incoming, OfflineError, OperatorKeys, Outgoing, Passphrase, Recovered, Restore, Restored,
-    TenantRecords, Verified, recover, restore, verify, with_keys,
+    BackupDownload, BackupPipe, OfflineError, OperatorKeys, Passphrase, RecoveryReport, Restore,
+    RestoreReport, TenantRecords, VerifiedBackup, recover, restore, verify, with_keys,
 };
 
 /// Reads the contents of a node's directory.

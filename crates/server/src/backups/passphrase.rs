@@ -4,16 +4,16 @@ use jeton_raft::offline::{OfflineError, OperatorKeys, Passphrase, with_keys};
 use jeton_server_base::files::text;
 
 /// Length of the longest passphrase in bytes.
-const BYTES_MAX: usize = 1024;
+const PASSPHRASE_BYTES_MAX: usize = 1024;
 /// Maximum size of a passphrase file. It allows for UTF-16, a byte-order mark and a line ending.
-pub const FILE_BYTES_MAX: usize = 2 * (BYTES_MAX + 3);
+pub const FILE_BYTES_MAX: usize = 2 * (PASSPHRASE_BYTES_MAX + 3);
 
 /// A passphrase as a person would type it. Older releases treated a byte-order mark at the
 /// beginning of the file as a part of the passphrase. So if there is one, that form is tried, too.
 #[derive(Default, Clone, PartialEq, Eq)]
 pub struct TypedPassphrase {
     typed: Option<Passphrase>,
-    with_mark: Option<Passphrase>,
+    with_bom: Option<Passphrase>,
 }
 
 impl TypedPassphrase {
@@ -22,20 +22,20 @@ impl TypedPassphrase {
     /// # Errors
     /// Fails if the passphrase is empty, too long, or can't be decoded.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let marked = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
-        let marked = marked.iter().any(|mark| bytes.starts_with(mark));
-        let one = |bytes: &[u8]| {
+        let boms = [&[0xef, 0xbb, 0xbf][..], &[0xff, 0xfe], &[0xfe, 0xff]];
+        let has_bom = boms.iter().any(|mark| bytes.starts_with(mark));
+        let parse_line = |bytes: &[u8]| {
             let line = without_line_end(bytes);
-            if line.len() > BYTES_MAX {
-                return Err(format!("longer than {BYTES_MAX} bytes"));
+            if line.len() > PASSPHRASE_BYTES_MAX {
+                return Err(format!("longer than {PASSPHRASE_BYTES_MAX} bytes"));
             }
             Passphrase::new(line.to_vec()).ok_or_else(|| "it is empty".to_owned())
         };
-        if !marked {
-            return Ok(Self { typed: Some(one(bytes)?), with_mark: None });
+        if !has_bom {
+            return Ok(Self { typed: Some(parse_line(bytes)?), with_bom: None });
         }
         let text = text::decode(bytes).map_err(|error| error.to_string())?;
-        Ok(Self { typed: Some(one(text.as_bytes())?), with_mark: one(bytes).ok() })
+        Ok(Self { typed: Some(parse_line(text.as_bytes())?), with_bom: parse_line(bytes).ok() })
     }
 
     /// Returns the passphrase for a new backup.
@@ -45,7 +45,7 @@ impl TypedPassphrase {
 
     /// Returns the passphrase without a byte-order mark, then the legacy form with one, if any.
     pub(super) fn forms(&self) -> impl Iterator<Item = &Passphrase> {
-        self.typed.iter().chain(&self.with_mark)
+        self.typed.iter().chain(&self.with_bom)
     }
 
     /// Opens a backup, trying both forms of the passphrase. Without one, tries the keys of a node.
@@ -54,9 +54,9 @@ impl TypedPassphrase {
         keys: &OperatorKeys,
         open: impl Fn(Option<&Passphrase>) -> Result<T, OfflineError>,
     ) -> Result<T, OfflineError> {
-        match (with_keys(self.typed.as_ref(), keys, &open), &self.with_mark) {
-            (Err(error), Some(with_mark)) if error.is_wrong_passphrase() => {
-                open(Some(with_mark)).map_err(|_| error)
+        match (with_keys(self.typed.as_ref(), keys, &open), &self.with_bom) {
+            (Err(error), Some(with_bom)) if error.is_wrong_passphrase() => {
+                open(Some(with_bom)).map_err(|_| error)
             }
             (opened, _) => opened,
         }
@@ -73,11 +73,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_or_endless_one_is_refused() {
+    fn empty_or_overlong_passphrase_is_refused() {
         for empty in [&b""[..], b"\r\n", b"\xef\xbb\xbf", b"\xff\xfe\n\0"] {
             assert!(TypedPassphrase::parse(empty).err().unwrap().contains("empty"), "{empty:?}");
         }
-        assert!(TypedPassphrase::parse(&[b'x'; BYTES_MAX + 1]).err().unwrap().contains("longer"));
-        assert!(TypedPassphrase::parse(&[b'x'; BYTES_MAX]).is_ok());
+        assert!(
+            TypedPassphrase::parse(&[b'x'; PASSPHRASE_BYTES_MAX + 1])
+                .err()
+                .unwrap()
+                .contains("longer")
+        );
+        assert!(TypedPassphrase::parse(&[b'x'; PASSPHRASE_BYTES_MAX]).is_ok());
     }
 }

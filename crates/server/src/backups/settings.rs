@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::place::Place;
+use super::destination::Destination;
 
 /// The `backup_*` settings, without their prefix.
 #[derive(Default)]
@@ -21,6 +21,6 @@ pub(crate) struct BackupSettings {
 impl BackupSettings {
     /// Validates the settings. Returns the name of an invalid setting, and the error message.
     pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
-        Place::of(self).err()
+        Destination::from_settings(self).err()
     }
 }

@@ -9,58 +9,59 @@ use std::time::Duration;
 
 use jeton_raft::{Trouble, TroubleKind};
 use jeton_server_base::metrics::Metrics;
-use jeton_tls::waiting::aside;
+use jeton_tls::waiting::run_detached;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::bucket::BYTES_PER_SECOND_MIN;
-use super::{BackupError, explain};
+use super::{BackupError, to_backup_error};
 
 /// The name of the backup threads. Only a few threads with the same name may be stuck at a time.
-pub(super) const THREADS: &str = "backups";
+pub(super) const BACKUP_THREAD_NAME: &str = "backups";
 /// Interval for logging a running step. It is also a step's expected duration, excluding transfer
 /// time.
-const LOG_EVERY: Duration = Duration::from_secs(30);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A step times out after this multiple of its expected duration.
-const GIVEN_UP_AFTER: u32 = 4;
-const ADVICE: &str = "check that the storage answers and has room, the credentials in the node's \
-                      environment, and the settings that begin with backup_: the node keeps trying";
+const STEP_TIMEOUT_FACTOR: u32 = 4;
+const FAILURE_ADVICE: &str = "check that the storage answers and has room, the credentials in the \
+                      node's environment, and the settings that begin with backup_: the node keeps \
+                      trying";
 
 /// Runs the steps of backups, and reports their problems.
 #[derive(Clone)]
-pub(super) struct Steps {
+pub(super) struct StepRunner {
     metrics: Arc<Metrics>,
 }
 
-impl Steps {
+impl StepRunner {
     pub(super) fn new(metrics: Arc<Metrics>) -> Self {
         Self { metrics }
     }
 
     /// Sets or clears a problem that `jeton cluster check` reports.
-    pub(super) fn report(&self, kind: TroubleKind, what: Option<String>, advice: &str) {
+    pub(super) fn report(&self, kind: TroubleKind, problem: Option<String>, advice: &str) {
         let mut troubles = self.metrics.backup_troubles.lock();
         troubles.retain(|trouble| trouble.kind != kind);
-        troubles.extend(what.map(|what| Trouble::new(kind, what, advice)));
+        troubles.extend(problem.map(|problem| Trouble::new(kind, problem, advice)));
     }
 
     pub(super) fn report_failure(&self, failure: Option<BackupError>) {
-        let what = failure.map(|why| format!("it can't make backups by itself: {why}"));
-        self.report(TroubleKind::BackupFailed, what, ADVICE);
+        let problem = failure.map(|reason| format!("it can't make backups by itself: {reason}"));
+        self.report(TroubleKind::BackupFailed, problem, FAILURE_ADVICE);
     }
 
     /// Runs blocking file I/O on another thread. The timeout grows with the estimated `bytes`.
-    pub(super) async fn in_file<T: Send + 'static>(
+    pub(super) async fn run_file_io<T: Send + 'static>(
         &self,
         path: &Path,
         bytes: u64,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BackupError> {
-        self.run(&path.to_string_lossy(), bytes, aside(THREADS, work)).await
+        self.run(&path.to_string_lossy(), bytes, run_detached(BACKUP_THREAD_NAME, work)).await
     }
 
     /// Runs a bucket request. The timeout grows with the estimated `bytes`.
-    pub(super) async fn in_bucket<T>(
+    pub(super) async fn run_bucket_io<T>(
         &self,
         bytes: u64,
         step: impl Future<Output = io::Result<T>>,
@@ -74,19 +75,22 @@ impl Steps {
         bytes: u64,
         step: impl Future<Output = io::Result<T>>,
     ) -> Result<T, BackupError> {
-        let usual = LOG_EVERY + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        let begun = Instant::now();
+        let expected = PROGRESS_LOG_INTERVAL + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let started = Instant::now();
         let mut step = pin!(step);
         loop {
-            if let Ok(done) = timeout(LOG_EVERY, &mut step).await {
-                return done.map_err(explain);
+            if let Ok(result) = timeout(PROGRESS_LOG_INTERVAL, &mut step).await {
+                return result.map_err(to_backup_error);
             }
-            let waited = begun.elapsed();
-            let seconds = begun.elapsed().as_secs();
-            if waited >= usual * GIVEN_UP_AFTER {
+            let waited = started.elapsed();
+            let seconds = started.elapsed().as_secs();
+            if waited >= expected * STEP_TIMEOUT_FACTOR {
                 return Err(format!("{storage} did not answer within {seconds} s"));
-            } else if waited >= usual {
-                warn!(todo = ADVICE, "a backup is still waiting for {storage} after {seconds} s");
+            } else if waited >= expected {
+                warn!(
+                    todo = FAILURE_ADVICE,
+                    "a backup is still waiting for {storage} after {seconds} s"
+                );
                 self.report_failure(Some(format!("it has waited {seconds} s for {storage}")));
             } else {
                 info!(bytes, "a backup is still working with {storage} after {seconds} s");
@@ -102,20 +106,22 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_step_that_hangs_is_reported_and_then_given_up_and_a_large_one_has_more_time() {
-        let steps = Steps::new(Arc::default());
-        let problem = || steps.metrics.backup_troubles.lock().first().map(|it| it.what.clone());
+    async fn hung_step_is_reported_then_times_out_and_timeout_scales_with_size() {
+        let steps = StepRunner::new(Arc::default());
+        let problem = || {
+            steps.metrics.backup_troubles.lock().first().map(|trouble| trouble.description.clone())
+        };
         let slow = async {
-            sleep(20 * LOG_EVERY).await;
+            sleep(20 * PROGRESS_LOG_INTERVAL).await;
             Ok(())
         };
-        assert_eq!((steps.in_bucket(1 << 30, slow).await, problem()), (Ok(()), None));
+        assert_eq!((steps.run_bucket_io(1 << 30, slow).await, problem()), (Ok(()), None));
 
-        let hangs = steps.in_bucket(0, std::future::pending::<io::Result<()>>());
-        let (given_up, ()) = tokio::join!(hangs, async {
-            sleep(LOG_EVERY + Duration::from_secs(1)).await;
+        let hangs = steps.run_bucket_io(0, std::future::pending::<io::Result<()>>());
+        let (timed_out, ()) = tokio::join!(hangs, async {
+            sleep(PROGRESS_LOG_INTERVAL + Duration::from_secs(1)).await;
             assert!(problem().unwrap().ends_with("waited 30 s for the bucket in backup_to"));
         });
-        assert_eq!(given_up.unwrap_err(), "the bucket in backup_to did not answer within 120 s");
+        assert_eq!(timed_out.unwrap_err(), "the bucket in backup_to did not answer within 120 s");
     }
 }

@@ -6,48 +6,59 @@ use std::time::Duration;
 use jeton_core::ids::UnixMs;
 use jeton_core::text::rounded_duration;
 use jeton_raft::{Status, Trouble, TroubleKind};
-use jeton_server_base::metrics::Served;
+use jeton_server_base::metrics::ServedCertificate;
 use jeton_tls::Certificate;
 
 /// The earliest time before its expiry at which a certificate is reported.
-const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
+const EXPIRY_WARNING_WINDOW: Duration = Duration::from_secs(14 * 24 * 3600);
 /// A certificate is reported only in the last tenth of its lifetime, because one-day certificates
 /// are renewed every few hours.
-const LAST_PART: u32 = 10;
-const RENEW: &str = "replace its files: the node reads them within 30 s";
+const EXPIRY_WARNING_DIVISOR: u32 = 10;
+const RENEWAL_ADVICE: &str = "replace its files: the node reads them within 30 s";
 
 /// Checks the expiry of all certificates, and the host name in the client port's certificate.
-pub(crate) fn of(served: &[Served], status: &Status, now: UnixMs) -> Vec<Trouble> {
-    let own = status.members.iter().find(|member| member.id == status.node);
-    let address = own.map_or("", |own| own.member.client_addr.as_str());
-    let ends = served.iter().filter_map(|(port, certificate, _)| ends(port, certificate, now));
-    let misnamed = served.iter().filter(|(port, ..)| *port == "client_tls");
-    ends.chain(misnamed.filter_map(|(_, certificate, _)| names(certificate, address))).collect()
+pub(crate) fn find_problems(
+    served: &[ServedCertificate],
+    status: &Status,
+    now: UnixMs,
+) -> Vec<Trouble> {
+    let local = status.members.iter().find(|member| member.id == status.node);
+    let address = local.map_or("", |local| local.member.client_addr.as_str());
+    let expiring =
+        served.iter().filter_map(|(port, certificate, _)| check_expiry(port, certificate, now));
+    let client_certificates = served.iter().filter(|(port, ..)| *port == "client_tls");
+    expiring
+        .chain(
+            client_certificates
+                .filter_map(|(_, certificate, _)| check_host_name(certificate, address)),
+        )
+        .collect()
 }
 
-fn ends(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
-    let Certificate { begins_at, ends_at, .. } = *certificate;
-    let left = Duration::from_secs(ends_at.saturating_sub(now.0 / 1_000));
-    if left.is_zero() {
-        let what =
+fn check_expiry(port: &str, certificate: &Certificate, now: UnixMs) -> Option<Trouble> {
+    let Certificate { not_before, not_after, .. } = *certificate;
+    let remaining = Duration::from_secs(not_after.saturating_sub(now.0 / 1_000));
+    if remaining.is_zero() {
+        let message =
             format!("its certificate for {port} has expired: no client can connect any more");
-        return Some(Trouble::new(TroubleKind::CertificateEnded, what, RENEW));
+        return Some(Trouble::new(TroubleKind::CertificateEnded, message, RENEWAL_ADVICE));
     }
-    let whole = Duration::from_secs(ends_at.saturating_sub(begins_at));
-    (left < SOON.min(whole / LAST_PART)).then(|| {
-        let what = format!("its certificate for {port} expires in {}", rounded_duration(left));
-        Trouble::new(TroubleKind::CertificateEnds, what, RENEW)
+    let lifetime = Duration::from_secs(not_after.saturating_sub(not_before));
+    (remaining < EXPIRY_WARNING_WINDOW.min(lifetime / EXPIRY_WARNING_DIVISOR)).then(|| {
+        let message =
+            format!("its certificate for {port} expires in {}", rounded_duration(remaining));
+        Trouble::new(TroubleKind::CertificateEnds, message, RENEWAL_ADVICE)
     })
 }
 
-fn names(certificate: &Certificate, address: &str) -> Option<Trouble> {
+fn check_host_name(certificate: &Certificate, address: &str) -> Option<Trouble> {
     let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']);
     (!certificate.names.covers(host)).then(|| {
-        let names = certificate.names.listed();
-        let what = format!("clients are directed to {host}, but its certificate is for {names}");
+        let names = certificate.names.to_list_text();
+        let message = format!("clients are directed to {host}, but its certificate is for {names}");
         let advice = "give it a certificate that names this address, or set client_advertise to a \
                       name in it";
-        Trouble::new(TroubleKind::CertificateAddress, what, advice)
+        Trouble::new(TroubleKind::CertificateAddress, message, advice)
     })
 }
 
@@ -63,18 +74,19 @@ mod tests {
         let dns = vec!["one.example".to_owned()];
         Certificate {
             names: Names { dns, ..Names::default() },
-            begins_at: 0,
-            ends_at: days * DAY,
-            is_servers: true,
+            not_before: 0,
+            not_after: days * DAY,
+            allows_server_auth: true,
             fingerprint: String::new(),
             ids: Vec::new(),
         }
     }
 
     #[test]
-    fn a_certificate_is_complained_of_in_its_last_tenth_and_two_weeks_at_most() {
+    fn expiry_warning_starts_in_last_tenth_of_lifetime_capped_at_two_weeks() {
         let kind = |days, now: u64| {
-            ends("peer_tls", &certificate(days), UnixMs(now * 1_000)).map(|it| it.kind)
+            check_expiry("peer_tls", &certificate(days), UnixMs(now * 1_000))
+                .map(|trouble| trouble.kind)
         };
         assert_eq!(kind(365, 350 * DAY), None);
         assert_eq!(kind(365, 352 * DAY), Some(TroubleKind::CertificateEnds));
@@ -84,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_the_address_that_clients_are_sent_to() {
-        assert_eq!(names(&certificate(1), "one.example:7401"), None);
-        let trouble = names(&certificate(1), "10.0.0.15:7401").unwrap();
+    fn certificate_must_cover_the_advertised_address() {
+        assert_eq!(check_host_name(&certificate(1), "one.example:7401"), None);
+        let trouble = check_host_name(&certificate(1), "10.0.0.15:7401").unwrap();
         assert_eq!(
-            trouble.what,
+            trouble.description,
             "clients are directed to 10.0.0.15, but its certificate is for one.example"
         );
     }

@@ -6,8 +6,8 @@ use jeton_core::command::OwnerRule;
 use jeton_core::ids::ClusterId;
 use jeton_core::ip::IpRange;
 use jeton_core::text::hex;
-use jeton_raft::peer::resolver::{SERVICE, stand_for_all};
-use jeton_raft::{CommandToSkip, has_place};
+use jeton_raft::peer::resolver::{SRV_PREFIX, uses_dns_discovery};
+use jeton_raft::{CommandToSkip, is_member_dir};
 use jeton_server_api::grpc::admin::address::address_problem;
 use jeton_server_base::http_client;
 use jeton_server_base::traces::collector;
@@ -36,11 +36,11 @@ impl Faults {
         self.0.push(Fault { key, problem: problem.into() });
     }
 
-    fn all(&mut self, key: &'static str, problems: impl IntoIterator<Item = String>) {
+    fn add_all(&mut self, key: &'static str, problems: impl IntoIterator<Item = String>) {
         problems.into_iter().for_each(|problem| self.add(key, problem));
     }
 
-    pub(super) fn range(&mut self, key: &'static str, value: u64, min: u64, max: u64) {
+    pub(super) fn check_range(&mut self, key: &'static str, value: u64, min: u64, max: u64) {
         if value < min {
             self.add(key, format!("is {value}: it must be at least {min}"));
         } else if value > max {
@@ -56,18 +56,21 @@ impl Config {
     /// [`ConfigError::Invalid`] lists all faults.
     pub fn check(&self) -> Result<(), ConfigError> {
         let mut faults = Faults::default();
-        self.check_times(&mut faults);
+        self.check_durations(&mut faults);
         self.check_sizes(&mut faults);
         self.check_addresses(&mut faults);
         self.check_protection(&mut faults);
         if self.data_dir.as_os_str().is_empty() {
             faults.add("data_dir", "is empty: name a directory");
         }
-        faults.all("encryption_keys", super::encryption_keys::problems(&self.encryption_keys));
-        faults.all("gateway_clients", super::gateway::problems(&self.gateway_clients));
-        faults.all("limits", super::limits::problems(&self.limits));
-        faults.all("access_token_keys", super::token_keys::problems(&self.access_token_keys));
-        faults.all("web_origins", self.web_origins.iter().filter_map(|it| web_pages::problem(it)));
+        faults.add_all("encryption_keys", super::encryption_keys::problems(&self.encryption_keys));
+        faults.add_all("gateway_clients", super::gateway::problems(&self.gateway_clients));
+        faults.add_all("limits", super::limits::problems(&self.limits));
+        faults.add_all("access_token_keys", super::token_keys::problems(&self.access_token_keys));
+        faults.add_all(
+            "web_origins",
+            self.web_origins.iter().filter_map(|origin| web_pages::problem(origin)),
+        );
         for range in &self.trusted_proxies {
             if let Err(problem) = range.trim().parse::<IpRange>() {
                 faults.add("trusted_proxies", format!("names \"{range}\", which is {problem}"));
@@ -83,17 +86,18 @@ impl Config {
                 faults.add("redis_subjects", format!("names \"{entry}\", which {problem}"));
             }
         }
-        let hosts = self.receiver_hosts.iter().filter_map(|host| http_client::problem(host));
-        faults.all("receiver_hosts", hosts);
-        faults.range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
-        faults.range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
+        let hosts =
+            self.receiver_hosts.iter().filter_map(|host| http_client::host_pattern_error(host));
+        faults.add_all("receiver_hosts", hosts);
+        faults.check_range("backup_every_s", self.backup_every_s, 1, 31 * 86_400);
+        faults.check_range("backup_keep", self.backup_keep as u64, 0, 1_000_000);
         if let Some((key, problem)) = self.backups().problem() {
             faults.add(key, problem);
         }
-        faults.all("trace_collector", collector::problem(&self.trace_collector));
-        faults.range("login_history_days", self.login_history_days, 0, 366);
-        faults.range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
-        faults.all("log_filter", crate::process::logging::problem(&self.log_filter));
+        faults.add_all("trace_collector", collector::url_error(&self.trace_collector));
+        faults.check_range("login_history_days", self.login_history_days, 0, 366);
+        faults.check_range("status_list_ttl_s", self.status_list_ttl_s, 1, 3_600);
+        faults.add_all("log_filter", crate::process::logging::problem(&self.log_filter));
         if faults.0.is_empty() { Ok(()) } else { Err(ConfigError::Invalid { faults: faults.0 }) }
     }
 
@@ -111,7 +115,7 @@ impl Config {
                 faults.add(key, missing);
             }
         }
-        if self.audit_log_encrypted && !super::encryption_keys::encrypt(&self.encryption_keys) {
+        if self.audit_log_encrypted && !super::encryption_keys::is_enabled(&self.encryption_keys) {
             let problem = "is on, but encryption_keys has no key at its beginning: the key of the \
                            lines would be in clear beside them";
             faults.add("audit_log_encrypted", problem);
@@ -121,13 +125,13 @@ impl Config {
                            users and tenants in clear. Use \"native\" on an encrypted node";
             faults.add("state_engine", problem);
         }
-        if self.encryption_required && !super::encryption_keys::encrypt(&self.encryption_keys) {
+        if self.encryption_required && !super::encryption_keys::is_enabled(&self.encryption_keys) {
             let problem = "is on, but encryption_keys has no key at its beginning: name a key \
                            there, or turn this off";
             faults.add("encryption_required", problem);
         }
-        let near = self.client_listen.ip().is_loopback();
-        if self.access_control && self.client_tls == Mode::Off && !near {
+        let is_loopback = self.client_listen.ip().is_loopback();
+        if self.access_control && self.client_tls == Mode::Off && !is_loopback {
             let problem = "is true, but client_tls is off, so callers can't prove their identity: \
                            set client_tls, too";
             faults.add("access_control", problem);
@@ -139,21 +143,21 @@ impl Config {
         }
     }
 
-    fn check_times(&self, faults: &mut Faults) {
+    fn check_durations(&self, faults: &mut Faults) {
         self.check_timers(faults);
-        faults.range("leader_priority", self.leader_priority.into(), 0, 100);
-        faults.range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
-        faults.range("digest_every_ms", self.digest_every_ms, 0, 86_400_000);
-        faults.range("sweep_every_ms", self.sweep_every_ms, 0, 86_400_000);
-        faults.range("revocation_step_rows", self.revocation_step_rows.into(), 1, 1_000);
-        faults.range("drain_ms", self.drain_ms, 0, 600_000);
+        faults.check_range("leader_priority", self.leader_priority.into(), 0, 100);
+        faults.check_range("clock_skew_max_ms", self.clock_skew_max_ms, 100, 60_000);
+        faults.check_range("digest_every_ms", self.digest_every_ms, 0, 86_400_000);
+        faults.check_range("sweep_every_ms", self.sweep_every_ms, 0, 86_400_000);
+        faults.check_range("revocation_step_rows", self.revocation_step_rows.into(), 1, 1_000);
+        faults.check_range("drain_ms", self.drain_ms, 0, 600_000);
     }
 
     fn check_sizes(&self, faults: &mut Faults) {
         if self.state_memory_bytes != 0 {
-            faults.range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
+            faults.check_range("state_memory_bytes", self.state_memory_bytes, 32 * MIB, u64::MAX);
         }
-        faults.range("checkpoint_bytes", self.checkpoint_bytes, MIB, u64::MAX);
+        faults.check_range("checkpoint_bytes", self.checkpoint_bytes, MIB, u64::MAX);
         let min = self.checkpoint_bytes.saturating_mul(2);
         if self.overlay_bytes_max < min {
             let problem = format!(
@@ -162,29 +166,34 @@ impl Config {
             );
             faults.add("overlay_bytes_max", problem);
         }
-        faults.range("audit_log_bytes", self.audit_log_bytes, 64 * 1024, u64::MAX);
-        faults.range("base_bytes_min", self.base_bytes_min, MIB, u64::MAX);
-        faults.range("log_segment_bytes", self.log_segment_bytes, MIB, 1024 * MIB);
-        faults.range("consensus_threads", self.consensus_threads as u64, 1, 64);
-        faults.range("connections_max", self.connections_max as u64, 1, 1_000_000);
+        faults.check_range("audit_log_bytes", self.audit_log_bytes, 64 * 1024, u64::MAX);
+        faults.check_range("base_bytes_min", self.base_bytes_min, MIB, u64::MAX);
+        faults.check_range("log_segment_bytes", self.log_segment_bytes, MIB, 1024 * MIB);
+        faults.check_range("consensus_threads", self.consensus_threads as u64, 1, 64);
+        faults.check_range("connections_max", self.connections_max as u64, 1, 1_000_000);
         let calls = u64::from(self.calls_per_connection_max);
-        faults.range("calls_per_connection_max", calls, 1, 1_000_000);
+        faults.check_range("calls_per_connection_max", calls, 1, 1_000_000);
         let outstanding = self.pipeline_outstanding_max as u64;
-        faults.range("pipeline_outstanding_max", outstanding, 1, 1_000_000);
-        faults.range("message_bytes_max", self.message_bytes_max as u64, 128 * 1024, 256 * MIB);
+        faults.check_range("pipeline_outstanding_max", outstanding, 1, 1_000_000);
+        faults.check_range(
+            "message_bytes_max",
+            self.message_bytes_max as u64,
+            128 * 1024,
+            256 * MIB,
+        );
     }
 
     fn check_addresses(&self, faults: &mut Faults) {
-        let own = [
+        let addresses = [
             ("client_advertise", &self.client_advertise, self.client_listen),
             ("peer_advertise", &self.peer_advertise, self.peer_listen),
         ];
-        for (key, advertised, listened) in own {
+        for (key, advertised, listen_addr) in addresses {
             if advertised.is_empty() {
-                if listened.ip().is_unspecified() {
+                if listen_addr.ip().is_unspecified() {
                     let problem = format!(
-                        "is not set, and other nodes can't reach {listened}: set it to this node's \
-                         host:port"
+                        "is not set, and other nodes can't reach {listen_addr}: set it to this \
+                         node's host:port"
                     );
                     faults.add(key, problem);
                 }
@@ -199,7 +208,7 @@ impl Config {
     }
 
     fn check_bootstrap(&self, faults: &mut Faults) {
-        faults.range("bootstrap_expect", self.bootstrap_expect as u64, 0, 9);
+        faults.check_range("bootstrap_expect", self.bootstrap_expect as u64, 0, 9);
         for id in self.other_clusters.iter().filter(|id| cluster_id(id).is_none()) {
             let problem = format!(
                 "names \"{id}\", which is not a cluster id: jeton cluster status shows its 32 \
@@ -217,7 +226,7 @@ impl Config {
             }
         }
         // An existing member uses `join` only to discover other members.
-        if stand_for_all(self.bootstrap_expect, &self.join) || has_place(&self.data_dir) {
+        if uses_dns_discovery(self.bootstrap_expect, &self.join) || is_member_dir(&self.data_dir) {
             return;
         }
         if self.bootstrap_expect > 1 && seen.len() != self.bootstrap_expect {
@@ -228,11 +237,11 @@ impl Config {
             );
             faults.add("join", problem);
         }
-        let own = advertised(&self.peer_advertise, self.peer_listen);
-        if self.bootstrap_expect > 1 && !seen.contains(&own) {
+        let own_address = advertised(&self.peer_advertise, self.peer_listen);
+        if self.bootstrap_expect > 1 && !seen.contains(&own_address) {
             let problem = format!(
-                "does not name this node, {own}: the list must be the same on all nodes, this one \
-                 included (or set peer_advertise to the name in it)"
+                "does not name this node, {own_address}: the list must be the same on all nodes, \
+                 this one included (or set peer_advertise to the name in it)"
             );
             faults.add("join", problem);
         }
@@ -241,12 +250,12 @@ impl Config {
 
 /// Returns an error message if an entry of `join` is invalid.
 fn seed_problem(entry: &str) -> Option<String> {
-    let Some(name) = entry.strip_prefix(SERVICE) else { return address_problem(entry) };
-    let odd = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':');
-    (name.is_empty() || name.contains(odd)).then(|| {
+    let Some(name) = entry.strip_prefix(SRV_PREFIX) else { return address_problem(entry) };
+    let is_invalid = |c: char| c.is_whitespace() || c.is_control() || matches!(c, '/' | ':');
+    (name.is_empty() || name.contains(is_invalid)).then(|| {
         format!(
             "is not the name of a service: write it without a port, as in \
-             \"{SERVICE}_peer._tcp.example.com\""
+             \"{SRV_PREFIX}_peer._tcp.example.com\""
         )
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use jeton_server_base::files::text;
 use jeton_storage::encrypted_backup::Passphrase;
 use jeton_storage::encryption::OperatorKeys;
-use jeton_tls::waiting::{Wait, aside};
+use jeton_tls::waiting::{Wait, run_detached};
 use tokio::io::AsyncReadExt as _;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
@@ -22,33 +22,33 @@ const OFF: &str = "off";
 const KEY_BYTES_MIN: usize = 32;
 const KEY_BYTES_MAX: usize = 1024;
 /// Limit for a key command's output. The longest key fits in any encoding.
-const PRINTED_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
+const OUTPUT_BYTES_MAX: usize = 4 * KEY_BYTES_MAX;
 /// Timeout for a key command, which may wait for a slow service or for user input.
-const COMMAND_TIME: Duration = Duration::from_secs(10 * 60);
+const KEY_COMMAND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long to wait for EOF after the command exits. An agent that the command spawned may keep
 /// stdout open forever.
-const OUTPUT_TIME: Duration = Duration::from_secs(1);
+const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error loading an encryption key. It never contains the key.
 #[derive(Debug, thiserror::Error)]
 #[error("the {source_name} in encryption_keys can't be used: {reason}")]
 pub struct KeyError {
     source_name: String,
-    why: String,
+    reason: String,
     /// The key could not be read. A later attempt may succeed, for example if a key service is
     /// back.
-    pub(crate) is_unread: bool,
+    pub(crate) is_read_error: bool,
 }
 
 /// The source of an encryption key.
-enum Source<'s> {
+enum KeySource<'s> {
     File(&'s Path),
     Variable(&'s OsStr),
     Command(&'s str),
 }
 
-impl<'s> Source<'s> {
-    fn of(entry: &'s str) -> Option<Self> {
+impl<'s> KeySource<'s> {
+    fn parse(entry: &'s str) -> Option<Self> {
         let (kind, rest) = entry.split_once(':').filter(|(_, rest)| !rest.is_empty())?;
         match kind {
             "file" => Some(Self::File(Path::new(rest))),
@@ -63,7 +63,7 @@ impl<'s> Source<'s> {
         match self {
             Self::File(path) => {
                 let path = path.to_path_buf();
-                aside(name, move || text::bytes_of(&path).map(Zeroizing::new)).await?
+                run_detached(name, move || text::read_bytes(&path).map(Zeroizing::new)).await?
             }
             Self::Variable(name) => {
                 let value = std::env::var_os(name);
@@ -74,10 +74,10 @@ impl<'s> Source<'s> {
             Self::Command(line) => {
                 let advice = "check the key service that it asks; it is ended after 10 minutes";
                 let _wait = Wait::begin(format!("the {name} in encryption_keys"), advice);
-                timeout(COMMAND_TIME, output_of(line)).await.map_err(|_| {
-                    let words = "it printed no key within 10 minutes: check the key service that \
+                timeout(KEY_COMMAND_TIMEOUT, run_command(line)).await.map_err(|_| {
+                    let message = "it printed no key within 10 minutes: check the key service that \
                                  it asks, and start again";
-                    io::Error::new(io::ErrorKind::TimedOut, words)
+                    io::Error::new(io::ErrorKind::TimedOut, message)
                 })?
             }
         }
@@ -85,28 +85,28 @@ impl<'s> Source<'s> {
 }
 
 /// Runs a shell command, and returns its stdout. Dropping the future kills the command.
-async fn output_of(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
+async fn run_command(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut command = Command::new("sh");
     // The command inherits stderr, so that the operator sees its errors. It stays in our process
     // group, so that it can prompt for a password on the terminal.
     command.arg("-c").arg(line).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn()?;
     let mut output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-    let mut printed = Zeroizing::new(Vec::with_capacity(PRINTED_BYTES_MAX));
+    let mut printed = Zeroizing::new(Vec::with_capacity(OUTPUT_BYTES_MAX));
     let mut is_open = true;
-    let mut runs = true;
-    while is_open || runs {
-        let is_done = !runs && !printed.is_empty();
+    let mut is_running = true;
+    while is_open || is_running {
+        let is_done = !is_running && !printed.is_empty();
         tokio::select! {
             biased;
             read = output.read_buf(&mut *printed), if is_open => is_open = read? > 0,
-            status = child.wait(), if runs => match status? {
-                status if status.success() => runs = false,
+            status = child.wait(), if is_running => match status? {
+                status if status.success() => is_running = false,
                 status => return Err(io::Error::other(format!("the command failed: {status}"))),
             },
-            () = sleep(OUTPUT_TIME), if is_done => break,
+            () = sleep(OUTPUT_EOF_TIMEOUT), if is_done => break,
         }
-        if printed.len() >= PRINTED_BYTES_MAX {
+        if printed.len() >= OUTPUT_BYTES_MAX {
             // The output is already too long to be a key.
             break;
         }
@@ -115,21 +115,21 @@ async fn output_of(line: &str) -> io::Result<Zeroizing<Vec<u8>>> {
 }
 
 /// Returns whether these entries enable encryption for new files.
-pub(super) fn encrypt(entries: &[String]) -> bool {
+pub(super) fn is_enabled(entries: &[String]) -> bool {
     entries.first().is_some_and(|entry| entry != OFF)
 }
 
 /// Validates the entries for [`super::Config::check`].
 pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
-    entries.iter().enumerate().filter_map(|(place, entry)| match entry.as_str() {
-        OFF if place == 0 => None,
+    entries.iter().enumerate().filter_map(|(index, entry)| match entry.as_str() {
+        OFF if index == 0 => None,
         OFF => Some(format!("has \"{OFF}\" behind a key: put it first, or remove it")),
-        entry if Source::of(entry).is_some() => None,
+        entry if KeySource::parse(entry).is_some() => None,
         // Don't echo the entry: it may be a pasted key.
         _ => Some(format!(
             "has an entry {} that is not \"file:PATH\", \"env:NAME\", \"command:COMMAND\" or \
              \"{OFF}\"",
-            place + 1
+            index + 1
         )),
     })
 }
@@ -140,22 +140,26 @@ pub(super) fn problems(entries: &[String]) -> impl Iterator<Item = String> {
 /// [`KeyError`] names the entry, and what to do.
 pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
     let mut keys = OperatorKeys::default();
-    for (place, entry) in entries.iter().enumerate().filter(|(_, entry)| *entry != OFF) {
+    for (index, entry) in entries.iter().enumerate().filter(|(_, entry)| *entry != OFF) {
         // An invalid entry may be a pasted key, and a command may contain a secret.
-        let source_name = match Source::of(entry) {
-            Some(Source::File(_) | Source::Variable(_)) => format!("key \"{entry}\""),
-            Some(Source::Command(_)) => format!("command of entry {}", place + 1),
-            None => format!("entry {}", place + 1),
+        let source_name = match KeySource::parse(entry) {
+            Some(KeySource::File(_) | KeySource::Variable(_)) => format!("key \"{entry}\""),
+            Some(KeySource::Command(_)) => format!("command of entry {}", index + 1),
+            None => format!("entry {}", index + 1),
         };
-        let failed =
-            |why: String| KeyError { source_name: source_name.clone(), why, is_unread: false };
-        let source = Source::of(entry).ok_or_else(|| {
-            failed("write \"file:PATH\", \"env:NAME\" or \"command:COMMAND\"".to_owned())
+        let key_error = |reason: String| KeyError {
+            source_name: source_name.clone(),
+            reason,
+            is_read_error: false,
+        };
+        let source = KeySource::parse(entry).ok_or_else(|| {
+            key_error("write \"file:PATH\", \"env:NAME\" or \"command:COMMAND\"".to_owned())
         })?;
-        let unread = |error: io::Error| KeyError { is_unread: true, ..failed(error.to_string()) };
-        let bytes = source.read(&source_name).await.map_err(unread)?;
-        let key = Arc::new(key(&bytes).map_err(failed)?);
-        match place {
+        let read_error =
+            |error: io::Error| KeyError { is_read_error: true, ..key_error(error.to_string()) };
+        let bytes = source.read(&source_name).await.map_err(read_error)?;
+        let key = Arc::new(parse_key(&bytes).map_err(key_error)?);
+        match index {
             0 => keys.current = Some(key),
             _ => keys.earlier.push(key),
         }
@@ -164,7 +168,7 @@ pub async fn read(entries: &[String]) -> Result<OperatorKeys, KeyError> {
 }
 
 /// Parses a one-line key in any common text encoding.
-fn key(bytes: &[u8]) -> Result<Passphrase, String> {
+fn parse_key(bytes: &[u8]) -> Result<Passphrase, String> {
     let text = text::decode(bytes).map_err(|error| error.to_string())?;
     let line = text.strip_suffix('\n').unwrap_or(&text);
     let line = line.strip_suffix('\r').unwrap_or(line);
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_is_the_same_wherever_it_comes_from() {
+    async fn key_is_read_from_a_file_or_a_command() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("key");
         let mut options = std::fs::OpenOptions::new();
@@ -198,7 +202,7 @@ mod tests {
         io::Write::write_all(&mut written, format!("{KEY}\r\n").as_bytes()).unwrap();
         let sources = [format!("file:{}", file.display()), format!("command:printf %s {KEY}")];
         for source in sources {
-            let bytes = Source::of(&source).unwrap().read("key").await.unwrap();
+            let bytes = KeySource::parse(&source).unwrap().read("key").await.unwrap();
             assert!(bytes.starts_with(KEY.as_bytes()));
             let keys = read(&[source.clone(), source]).await.unwrap();
             assert_eq!((keys.current.is_some(), keys.earlier.len()), (true, 1));
@@ -208,27 +212,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_that_a_command_leaves_behind_is_not_waited_for() {
+    async fn background_process_of_a_key_command_is_not_awaited() {
         let dir = tempfile::tempdir().unwrap();
         // The agent keeps stdout open until the directory is removed.
         let agent = format!("while [ -d {} ]; do sleep 0.1; done &", dir.path().display());
         for line in [format!("{agent} echo {KEY}"), format!("(sleep 0.1; echo {KEY}) & {agent}")] {
-            assert_eq!(output_of(&line).await.unwrap().trim_ascii(), KEY.as_bytes());
+            assert_eq!(run_command(&line).await.unwrap().trim_ascii(), KEY.as_bytes());
         }
-        assert!(output_of(&format!("{agent} exit 3")).await.is_err());
+        assert!(run_command(&format!("{agent} exit 3")).await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_command_that_never_answers_is_given_up() {
-        let begun = tokio::time::Instant::now();
+    async fn hung_key_command_times_out() {
+        let started = tokio::time::Instant::now();
         let error = read(&list(&["command:exec sleep 1000"])).await.unwrap_err();
-        assert!(error.is_unread && error.to_string().contains("within 10 minutes"), "{error}");
-        assert!(begun.elapsed() >= COMMAND_TIME);
+        assert!(error.is_read_error && error.to_string().contains("within 10 minutes"), "{error}");
+        assert!(started.elapsed() >= KEY_COMMAND_TIMEOUT);
     }
 
     #[tokio::test]
-    async fn a_problem_with_a_key_is_reported_without_the_key() {
-        for (entry, words) in [
+    async fn key_errors_do_not_reveal_the_key() {
+        for (entry, message) in [
             ("env:NO_SUCH_VARIABLE_HERE", "no such variable"),
             ("file:/no/such/file", "No such file"),
             ("command:exit 3", "exit status: 3"),
@@ -238,7 +242,7 @@ mod tests {
             ("file:/dev/zero", "more than 16 MiB"),
         ] {
             let error = read(&list(&[entry])).await.unwrap_err().to_string();
-            assert!(error.contains(words), "{entry}: {error}");
+            assert!(error.contains(message), "{entry}: {error}");
             assert!(!error.contains("echo short"), "a command may contain a secret: {error}");
         }
         let error = read(&list(&[KEY])).await.unwrap_err().to_string();

@@ -10,7 +10,7 @@ pub const PREFIX: &str = "JETON_";
 
 /// Returns an error message if a value looks malformed. The message never includes the value.
 #[must_use]
-pub fn damage(value: &str) -> Option<&'static str> {
+pub fn value_problem(value: &str) -> Option<&'static str> {
     const QUOTES: [char; 2] = ['"', '\''];
     if value.ends_with('\r') {
         Some("ends with a carriage return: save the env file with Unix line ends")
@@ -37,16 +37,16 @@ pub fn misspelled<'n>(names: impl IntoIterator<Item = &'n str>, others: &[&str])
         settings.iter().map(String::as_str).chain(others.iter().copied()).collect();
     let problems = names.into_iter().filter_map(|name| {
         // A byte-order mark at the head of an env file becomes part of the first name.
-        let plain =
+        let normalized =
             name.trim_start_matches('\u{feff}').trim().replace('-', "_").to_ascii_uppercase();
-        let key = plain.strip_prefix(PREFIX).filter(|_| !known.contains(&name))?;
+        let key = normalized.strip_prefix(PREFIX).filter(|_| !known.contains(&name))?;
         let key = key.to_ascii_lowercase();
-        let bare = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
-        let bare: Vec<String> = bare.map(str::to_ascii_lowercase).collect();
-        let meant = nearest(&key, bare.iter().map(String::as_str))?;
+        let unprefixed = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
+        let unprefixed: Vec<String> = unprefixed.map(str::to_ascii_lowercase).collect();
+        let suggestion = nearest(&key, unprefixed.iter().map(String::as_str))?;
         let name = name.escape_debug();
-        let meant = Config::env_name(meant);
-        Some(format!("the environment variable {name} is not known: did you mean {meant}?"))
+        let suggestion = Config::env_name(suggestion);
+        Some(format!("the environment variable {name} is not known: did you mean {suggestion}?"))
     });
     problems.collect()
 }
@@ -56,8 +56,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_env_file_left_in_a_value_is_named() {
-        for (value, words) in [
+    fn env_file_artifacts_in_values_are_reported() {
+        for (value, expected) in [
             ("\"/data\"", "quotes"),
             ("'/data'", "quotes"),
             ("/data\"", "quotes"),
@@ -69,18 +69,18 @@ mod tests {
             (" /data", "blank"),
             ("/d\u{fffd}ta", "UTF-8"),
         ] {
-            let problem = damage(value).unwrap_or_else(|| panic!("{value:?} is taken"));
-            assert!(problem.contains(words), "{value:?}: {problem}");
+            let problem = value_problem(value).unwrap_or_else(|| panic!("{value:?} is taken"));
+            assert!(problem.contains(expected), "{value:?}: {problem}");
         }
         for good in ["", "/data", "/my data", "[{ id = \"a\" }]", "info,jeton_raft=debug", "a#b"] {
-            assert_eq!(damage(good), None, "{good:?}");
+            assert_eq!(value_problem(good), None, "{good:?}");
         }
     }
 
     #[test]
-    fn a_name_that_is_nearly_known_is_named_and_others_are_nobodys_business() {
+    fn misspelled_variables_are_reported_and_unrelated_ones_ignored() {
         let others = ["JETON_ENDPOINTS", "JETON_TENANT"];
-        let meant = |name| misspelled([name], &others).pop();
+        let suggestion = |name| misspelled([name], &others).pop();
         for (name, known) in [
             ("JETON_DATADIR", "JETON_DATA_DIR"),
             ("JETON_DATA-DIR", "JETON_DATA_DIR"),
@@ -90,7 +90,7 @@ mod tests {
             ("JETON_LOG_LEVEL", "JETON_LOG_FILTER"),
             ("JETON_LISTEN", "JETON_CLIENT_LISTEN"),
         ] {
-            let problem = meant(name).unwrap_or_else(|| panic!("{name} is passed over"));
+            let problem = suggestion(name).unwrap_or_else(|| panic!("{name} is passed over"));
             assert!(problem.ends_with(&format!("did you mean {known}?")), "{problem}");
         }
         // The last ones are set by Kubernetes for a service that is called jeton.
@@ -98,7 +98,7 @@ mod tests {
             .into_iter()
             .chain(["JETON_PORT", "JETON_SERVICE_HOST", "JETON_PORT_7401_TCP_ADDR"])
         {
-            assert_eq!(meant(other), None);
+            assert_eq!(suggestion(other), None);
         }
     }
 }

@@ -5,13 +5,13 @@ use super::{Config, KEYS, SettingError};
 
 /// The result of merging all configuration layers, including any errors.
 #[derive(Debug, Default)]
-pub struct Explained {
+pub struct ConfigReport {
     /// The effective settings. A rejected value leaves the value of the lower layer in place.
     pub config: Config,
     /// All errors, in layer order.
     pub faults: Vec<ConfigError>,
     /// The key and origin of each assignment. Later assignments override earlier ones.
-    set: Vec<(&'static str, Origin)>,
+    assignments: Vec<(&'static str, Origin)>,
 }
 
 /// The effective value of a setting, and its origin.
@@ -27,27 +27,27 @@ pub struct Source {
     pub overruled: Vec<Origin>,
 }
 
-impl Explained {
+impl ConfigReport {
     /// Creates a report for a configuration that could not be read.
     #[must_use]
-    pub fn unread(error: ConfigError) -> Self {
+    pub fn from_error(error: ConfigError) -> Self {
         Self { faults: vec![error], ..Self::default() }
     }
 
     /// Records the result of setting a key. `None` means that the key is unknown.
-    pub(super) fn taken(
+    pub(super) fn record(
         &mut self,
         key: &str,
-        taken: Option<Result<(), SettingError>>,
+        result: Option<Result<(), SettingError>>,
         origin: Origin,
     ) {
         let key = key.to_owned();
-        match taken {
+        match result {
             None => self.faults.push(ConfigError::UnknownKey { key, origin }),
             Some(Err(source)) => self.faults.push(ConfigError::Value { key, origin, source }),
             Some(Ok(())) => {
                 let known = KEYS.iter().find(|known| known.name == key);
-                self.set.extend(known.map(|known| (known.name, origin)));
+                self.assignments.extend(known.map(|known| (known.name, origin)));
             }
         }
     }
@@ -57,7 +57,7 @@ impl Explained {
     pub fn sources(&self) -> Vec<Source> {
         let effective = self.config.clone().with_timers_set();
         let sources = KEYS.iter().map(|key| {
-            let origins = self.set.iter().filter(|(set, _)| *set == key.name);
+            let origins = self.assignments.iter().filter(|(name, _)| *name == key.name);
             let mut overruled: Vec<Origin> = origins.map(|(_, origin)| origin.clone()).collect();
             let origin = overruled.pop();
             let value = match key.name {
@@ -71,16 +71,17 @@ impl Explained {
 
     /// Returns warnings about settings that are valid but probably unintended.
     #[must_use]
-    pub fn doubts(&self) -> Vec<String> {
-        let mut doubts = self.config.impatient_timers();
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.config.short_timer_warnings();
         if !self.config.chaos_clock_offset_file.as_os_str().is_empty() {
-            doubts.push("chaos_clock_offset_file shifts this node's clock: for tests only".into());
+            warnings
+                .push("chaos_clock_offset_file shifts this node's clock: for tests only".into());
         }
         if self.config.access_control && self.config.access_operators.is_empty() {
-            let words = "access_control is on without access_operators: if no identity has the \
+            let message = "access_control is on without access_operators: if no identity has the \
                          role operator yet, nobody can create one";
-            doubts.push(words.into());
+            warnings.push(message.into());
         }
-        doubts
+        warnings
     }
 }

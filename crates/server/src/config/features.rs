@@ -13,8 +13,8 @@ use crate::backups::BackupSettings;
 use crate::certificates::TlsSettings;
 
 /// Returns a port's advertised address, which defaults to its listen address.
-pub(super) fn advertised(setting: &str, listened: SocketAddr) -> String {
-    if setting.is_empty() { listened.to_string() } else { setting.to_owned() }
+pub(super) fn advertised(setting: &str, listen_addr: SocketAddr) -> String {
+    if setting.is_empty() { listen_addr.to_string() } else { setting.to_owned() }
 }
 
 impl Config {
@@ -40,7 +40,7 @@ impl Config {
             [&self.client_tls_certificate, &self.client_tls_key, &self.client_tls_authorities];
         let peers = [&self.peer_tls_certificate, &self.peer_tls_key, &self.peer_tls_authorities];
         TlsSettings {
-            oldest: self.tls_oldest,
+            min_version: self.tls_oldest,
             client_mode: self.client_tls,
             client_files: files(clients),
             peer_mode: self.peer_tls,
@@ -64,15 +64,15 @@ impl Config {
         node.clock_skew_max = Duration::from_millis(self.clock_skew_max_ms);
         node.state_engine = self.state_engine;
         node.state_memory_bytes = match self.state_memory_bytes {
-            0 => memory::for_state(),
-            chosen => bytes(chosen),
+            0 => memory::state_budget(),
+            configured => bytes(configured),
         };
         node.checkpoint_bytes = bytes(self.checkpoint_bytes);
         node.overlay_bytes_max = bytes(self.overlay_bytes_max);
         node.base_bytes_min = self.base_bytes_min;
         node.segment_bytes = self.log_segment_bytes;
-        node.digest_every = Duration::from_millis(self.digest_every_ms);
-        node.sweep_every = Duration::from_millis(self.sweep_every_ms);
+        node.digest_interval = Duration::from_millis(self.digest_every_ms);
+        node.sweep_interval = Duration::from_millis(self.sweep_every_ms);
         node.revocation_step_rows = self.revocation_step_rows;
         node.runtime_threads = self.consensus_threads;
         node

@@ -13,7 +13,7 @@ use super::setting::{Entry, Text, quoted};
 /// Maximum number of configured clients.
 const CLIENTS_MAX: usize = 1_000;
 
-fn kind_of(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, &'static str> {
+fn parse_kind(kind: Option<&str>, audience: Option<&str>) -> Result<ClientKind, &'static str> {
     let audience = audience.filter(|audience| !audience.is_empty());
     match (kind, audience) {
         (None, None) => Ok(ClientKind::Confidential),
@@ -46,7 +46,7 @@ pub struct GatewayClientFields {
 }
 
 impl Entry for GatewayClient {
-    const WANT: &'static str = "an array of tables { id, tenant, secret_sha256, revoke, \
+    const EXPECTED: &'static str = "an array of tables { id, tenant, secret_sha256, revoke, \
                                 introspect, access_token_kind, kind, audience, keys, \
                                 certificate }";
 
@@ -54,7 +54,7 @@ impl Entry for GatewayClient {
 
     fn from_fields(fields: GatewayClientFields) -> Result<Self, String> {
         let audience = fields.audience.as_ref().map(|audience| audience.0.as_str());
-        let kind = kind_of(fields.kind.as_ref().map(|kind| kind.0.as_str()), audience)?;
+        let kind = parse_kind(fields.kind.as_ref().map(|kind| kind.0.as_str()), audience)?;
         let reach = |key: &str, value: Option<Text>, default: Reach| match value {
             None => Ok(default),
             Some(text) => Reach::named(&text.0)
@@ -66,13 +66,13 @@ impl Entry for GatewayClient {
         });
         let keys = fields.keys.map(|path| PathBuf::from(path.0));
         let certificate = fields.certificate.map(|name| name.0).filter(|name| !name.is_empty());
-        let proves_otherwise = keys.is_some() || certificate.is_some();
+        let has_other_credentials = keys.is_some() || certificate.is_some();
         let secret_sha256 = match (hash.transpose()?, &kind) {
-            (_, ClientKind::Public) if proves_otherwise => {
+            (_, ClientKind::Public) if has_other_credentials => {
                 return Err("is public and has keys or a certificate: leave them out".into());
             }
             (None, ClientKind::Public) => None,
-            (None, _) if proves_otherwise => None,
+            (None, _) if has_other_credentials => None,
             (Some(_), ClientKind::Public) => {
                 return Err("is public and has a secret_sha256: leave one of them out".into());
             }
@@ -83,7 +83,7 @@ impl Entry for GatewayClient {
             }
             (hash, _) => hash,
         };
-        let (revokes, introspects) = match &kind {
+        let (default_revoke, default_introspect) = match &kind {
             ClientKind::Confidential => (Reach::None, Reach::None),
             ClientKind::Public => (Reach::Own, Reach::None),
             ClientKind::ResourceServer { .. } => (Reach::None, Reach::Any),
@@ -91,8 +91,8 @@ impl Entry for GatewayClient {
         Ok(Self {
             id: fields.id.0,
             tenant: fields.tenant.0,
-            revoke: reach("revoke", fields.revoke, revokes)?,
-            introspect: reach("introspect", fields.introspect, introspects)?,
+            revoke: reach("revoke", fields.revoke, default_revoke)?,
+            introspect: reach("introspect", fields.introspect, default_introspect)?,
             kind,
             secret_sha256,
             access_token_kind: fields.access_token_kind.map(|kind| kind.0),
@@ -102,11 +102,11 @@ impl Entry for GatewayClient {
     }
 
     fn to_toml(&self) -> String {
-        written(self, &|hash| hex::encode(&hash.0))
+        format_client(self, &|hash| hex::encode(&hash.0))
     }
 }
 
-fn written(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> String {
+fn format_client(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> String {
     let (kind, audience) = match &client.kind {
         ClientKind::Confidential => (None, None),
         ClientKind::Public => (Some("public"), None),
@@ -126,15 +126,15 @@ fn written(client: &GatewayClient, hash: &dyn Fn(&SecretHash) -> String) -> Stri
         ("keys", keys.as_deref()),
         ("certificate", client.certificate.as_deref()),
     ];
-    let set =
+    let pairs =
         fields.into_iter().filter_map(|(key, text)| Some(format!("{key} = {}", quoted(text?))));
-    format!("{{ {} }}", set.collect::<Vec<_>>().join(", "))
+    format!("{{ {} }}", pairs.collect::<Vec<_>>().join(", "))
 }
 
 /// Formats the clients as TOML, with their secret hashes redacted.
 pub(super) fn without_hashes(clients: &[GatewayClient]) -> String {
     let entries: Vec<String> =
-        clients.iter().map(|client| written(client, &|_| "…".to_owned())).collect();
+        clients.iter().map(|client| format_client(client, &|_| "…".to_owned())).collect();
     format!("[{}]", entries.join(", "))
 }
 
@@ -144,41 +144,41 @@ pub(super) fn problems(clients: &[GatewayClient]) -> Vec<String> {
     if clients.len() > CLIENTS_MAX {
         problems.push(format!("has {} entries: the limit is {CLIENTS_MAX}", clients.len()));
     }
-    for (place, client) in clients.iter().enumerate() {
-        let mut wrong = |what: String| problems.push(format!("entry {}: {what}", place + 1));
+    for (index, client) in clients.iter().enumerate() {
+        let mut report = |message: String| problems.push(format!("entry {}: {message}", index + 1));
         if let Err(error) = jeton_wire::check::tenant(&client.tenant) {
-            wrong(error.to_string());
+            report(error.to_string());
         }
         if let Err(error) = jeton_wire::check::client(&client.id) {
-            wrong(error.to_string());
+            report(error.to_string());
         }
         if let Some(Err(error)) = client.access_token_kind.as_deref().map(RecordKind::new) {
-            wrong(format!("access_token_kind {error}"));
+            report(format!("access_token_kind {error}"));
         }
         if client.revoke == Reach::None && client.introspect == Reach::None {
-            wrong("may do nothing: set revoke or introspect to \"own\" or \"any\"".to_owned());
+            report("may do nothing: set revoke or introspect to \"own\" or \"any\"".to_owned());
         }
         let is_bounded = client.revoke != Reach::Any && client.introspect == Reach::None;
         if client.kind == ClientKind::Public && !is_bounded {
-            wrong("is public: it may revoke its own tokens, and nothing else".to_owned());
+            report("is public: it may revoke its own tokens, and nothing else".to_owned());
         }
         if matches!(client.kind, ClientKind::ResourceServer { .. })
             && client.access_token_kind.is_none()
         {
-            let why = "is a resource_server, which can only introspect access tokens: set \
+            let message = "is a resource_server, which can only introspect access tokens: set \
                        access_token_kind, too";
-            wrong(why.to_owned());
+            report(message.to_owned());
         }
-        let before = &clients[..place];
-        if before.iter().any(|other| other.id == client.id && other.tenant == client.tenant) {
-            wrong("has the same id and tenant as an earlier entry".to_owned());
+        let earlier = &clients[..index];
+        if earlier.iter().any(|other| other.id == client.id && other.tenant == client.tenant) {
+            report("has the same id and tenant as an earlier entry".to_owned());
         }
         // If the path has no tenant, the id and secret must identify the tenant.
-        let is_twin = |other: &GatewayClient| {
+        let has_same_credentials = |other: &GatewayClient| {
             other.id == client.id && other.secret_sha256 == client.secret_sha256
         };
-        if client.secret_sha256.is_some() && before.iter().any(is_twin) {
-            wrong(
+        if client.secret_sha256.is_some() && earlier.iter().any(has_same_credentials) {
+            report(
                 "has id and secret of another tenant's client: give it its own secret".to_owned(),
             );
         }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn gateway_clients_round_trip_through_toml() {
         let text = format!(
             "[{{ id = \"we\\\"b\", tenant = \"acme\", secret_sha256 = \"{HASH}\", \
              revoke = \"own\", introspect = \"none\" }}, {{ id = \"b\", tenant = \"acme\", \
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_of_a_client_says_what_it_may_do_if_nothing_else_does() {
+    fn client_kind_determines_default_permissions() {
         let text = "[{ id = \"app\", tenant = \"acme\", kind = \"public\" }, { id = \"api\", \
                     tenant = \"acme\", certificate = \"api.acme\", kind = \"resource_server\", \
                     audience = \"https://api\", access_token_kind = \"at\" }]";
@@ -224,13 +224,16 @@ mod tests {
         assert_eq!((clients[0].revoke, clients[0].introspect), (Reach::Own, Reach::None));
         assert_eq!((clients[1].revoke, clients[1].introspect), (Reach::None, Reach::Any));
         assert_eq!(parse(&clients.to_toml()).expect("good"), clients);
-        let greedy = "[{ id = \"a\", tenant = \"t\", kind = \"public\", revoke = \"any\" }]";
-        assert!(problems(&parse(greedy).expect("read")).concat().contains("its own tokens"));
+        let overprivileged =
+            "[{ id = \"a\", tenant = \"t\", kind = \"public\", revoke = \"any\" }]";
+        assert!(
+            problems(&parse(overprivileged).expect("read")).concat().contains("its own tokens")
+        );
     }
 
     #[test]
-    fn wrong_entries_are_reported_without_their_values() {
-        for (text, words) in [
+    fn invalid_entries_are_reported_without_their_values() {
+        for (text, expected) in [
             ("[{ id = \"a\", tenant = \"t\", kind = \"app\" }]", "not \"resource_server\""),
             ("[{ id = \"a\", tenant = \"t\", kind = \"resource_server\" }]", "without an audience"),
             ("[{ id = \"a\", tenant = \"t\", audience = \"x\" }]", "only the kind"),
@@ -245,7 +248,7 @@ mod tests {
             ("[{ tenant = \"t\" }]", "entry 1"),
         ] {
             let error = parse(text).expect_err(text).to_string();
-            assert!(error.contains(words) && !error.contains("hunter2"), "{text}: {error}");
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{text}: {error}");
         }
         let signs =
             format!("[{{ id = \"a\", tenant = \"t\", secret_sha256 = \"{}\" }}]", "+1".repeat(32));
@@ -253,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_could_be_confused_are_refused() {
+    fn ambiguous_clients_are_refused() {
         let entry = |id: &str, tenant: &str, hash: &str| {
             format!(
                 "{{ id = \"{id}\", tenant = \"{tenant}\", secret_sha256 = \"{hash}\", \
@@ -261,23 +264,23 @@ mod tests {
             )
         };
         let other = HASH.replace('e', "0");
-        let problems_of = |entries: &[String]| {
+        let validate = |entries: &[String]| {
             problems(&parse(&format!("[{}]", entries.join(","))).expect("good")).join("; ")
         };
         assert_eq!(
-            problems_of(&[entry("a", "t", HASH), entry("a", "u", &other), entry("b", "t", HASH)]),
+            validate(&[entry("a", "t", HASH), entry("a", "u", &other), entry("b", "t", HASH)]),
             ""
         );
         assert!(
-            problems_of(&[entry("a", "t", HASH), entry("a", "t", &other)])
+            validate(&[entry("a", "t", HASH), entry("a", "t", &other)])
                 .contains("same id and tenant")
         );
         assert!(
-            problems_of(&[entry("a", "t", HASH), entry("a", "u", HASH)])
-                .contains("secret of another")
+            validate(&[entry("a", "t", HASH), entry("a", "u", HASH)]).contains("secret of another")
         );
-        assert!(problems_of(&[entry("", "t", HASH)]).contains("entry 1: client"));
-        let idle = format!("{{ id = \"a\", tenant = \"t\", secret_sha256 = \"{HASH}\" }}");
-        assert!(problems_of(&[idle]).contains("may do nothing"));
+        assert!(validate(&[entry("", "t", HASH)]).contains("entry 1: client"));
+        let without_permissions =
+            format!("{{ id = \"a\", tenant = \"t\", secret_sha256 = \"{HASH}\" }}");
+        assert!(validate(&[without_permissions]).contains("may do nothing"));
     }
 }

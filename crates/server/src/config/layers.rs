@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use jeton_server_base::files::text::{self, TextError};
 
 use super::check::Fault;
-use super::environment::damage;
-use super::explain::Explained;
+use super::environment::value_problem;
+use super::explain::ConfigReport;
 use super::{Config, KEYS, SettingError};
 
 /// An error loading the configuration. Each message names the source and suggests a fix.
@@ -112,7 +112,7 @@ fn advice(key: &str) -> String {
 }
 
 /// Maps setting names that are common in other programs to Jeton's names.
-const CALLED_ELSEWHERE: [(&str, &str); 5] = [
+const COMMON_ALIASES: [(&str, &str); 5] = [
     ("listen", "client_listen"),
     ("log_level", "log_filter"),
     ("log", "log_filter"),
@@ -122,9 +122,9 @@ const CALLED_ELSEWHERE: [(&str, &str); 5] = [
 
 /// Returns the name in `known` that is closest to `key`, if it is similar enough.
 pub(super) fn nearest<'k>(key: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
-    let meant = CALLED_ELSEWHERE.iter().find(|(name, _)| *name == key).map(|(_, meant)| *meant);
-    let ranked = known.into_iter().map(|known| match meant {
-        Some(meant) if meant == known => (0, known),
+    let target = COMMON_ALIASES.iter().find(|(name, _)| *name == key).map(|(_, target)| *target);
+    let ranked = known.into_iter().map(|known| match target {
+        Some(target) if target == known => (0, known),
         _ => (strsim::levenshtein(key, known), known),
     });
     let (distance, known) = ranked.min()?;
@@ -149,8 +149,8 @@ impl Layers {
     /// # Errors
     /// [`ConfigError::Read`] and [`ConfigError::Text`].
     pub fn with_file(mut self, path: &Path) -> Result<Self, ConfigError> {
-        let unread = |source| ConfigError::Read { path: path.to_owned(), source };
-        let bytes = text::bytes_of(path).map_err(unread)?;
+        let read_error = |source| ConfigError::Read { path: path.to_owned(), source };
+        let bytes = text::read_bytes(path).map_err(read_error)?;
         let text = text::decode(&bytes)
             .map_err(|source| ConfigError::Text { path: path.to_owned(), source })?;
         self.file = Some((path.to_owned(), text.into_owned()));
@@ -184,66 +184,66 @@ impl Layers {
 
     /// Merges and validates the layers. Reports each value's origin and all errors.
     #[must_use]
-    pub fn explain(&self) -> Explained {
-        let mut all = Explained::default();
+    pub fn explain(&self) -> ConfigReport {
+        let mut report = ConfigReport::default();
         if let Some((path, text)) = &self.file {
-            file(&mut all, path, text);
+            apply_file(&mut report, path, text);
         }
         for known in KEYS {
             let name = Config::env_name(known.name);
             if let Some((_, text)) = self.environment.iter().find(|(found, _)| *found == name) {
                 let origin = Origin::Environment(name);
-                match damage_of(known.name, text) {
+                match env_value_problem(known.name, text) {
                     Some(why) => {
                         let key = known.name.to_owned();
-                        all.faults.push(ConfigError::Damaged { key, origin, why });
+                        report.faults.push(ConfigError::Damaged { key, origin, why });
                     }
-                    None => set(&mut all, known.name, text, origin),
+                    None => apply_text(&mut report, known.name, text, origin),
                 }
             }
         }
         for (flag, text) in &self.flags {
             let key = flag.replace('-', "_");
-            set(&mut all, &key, text, Origin::Flag(flag.replace('_', "-")));
+            apply_text(&mut report, &key, text, Origin::Flag(flag.replace('_', "-")));
         }
         // Constraints between settings can be checked only if every value was parsed.
-        if all.faults.is_empty()
-            && let Err(fault) = all.config.check()
+        if report.faults.is_empty()
+            && let Err(fault) = report.config.check()
         {
-            all.faults.push(fault);
+            report.faults.push(fault);
         }
-        all
+        report
     }
 }
 
 /// Checks a setting's environment value for artifacts of an env file.
-fn damage_of(key: &str, text: &str) -> Option<&'static str> {
+fn env_value_problem(key: &str, text: &str) -> Option<&'static str> {
     match key {
         // These values are TOML, and may span several lines.
         "gateway_clients" | "access_token_keys" | "subject_issuers" => None,
         // Whitespace around the entries is ignored.
-        "join" => damage(text.trim()),
-        _ => damage(text),
+        "join" => value_problem(text.trim()),
+        _ => value_problem(text),
     }
 }
 
-fn file(all: &mut Explained, path: &Path, text: &str) {
+fn apply_file(report: &mut ConfigReport, path: &Path, text: &str) {
     let table: toml::Table = match text.parse() {
         Ok(table) => table,
         Err(source) => {
             let path = path.to_owned();
             let source = Box::new(source);
-            all.faults.push(ConfigError::Syntax { path, source });
+            report.faults.push(ConfigError::Syntax { path, source });
             return;
         }
     };
     for (key, value) in &table {
-        let taken = all.config.set_toml(key, value);
-        all.taken(key, taken, Origin::File(path.to_owned()));
+        let result = report.config.set_toml(key, value);
+        report.record(key, result, Origin::File(path.to_owned()));
     }
 }
 
-fn set(all: &mut Explained, key: &str, text: &str, origin: Origin) {
-    let taken = all.config.set_text(key, text);
-    all.taken(key, taken, origin);
+fn apply_text(report: &mut ConfigReport, key: &str, text: &str, origin: Origin) {
+    let result = report.config.set_text(key, text);
+    report.record(key, result, origin);
 }

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use jeton_server_base::limits::{Limit, Limited};
+use jeton_server_base::limits::{Limit, LimitTarget};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use toml::Value;
@@ -10,7 +10,7 @@ use toml::Value;
 use super::setting::{Entry, Text};
 
 /// Matches every identity or tenant that has no entry of its own.
-const EVERY: &str = "*";
+const WILDCARD: &str = "*";
 
 /// One table of the setting `limits`.
 #[derive(Deserialize)]
@@ -34,17 +34,19 @@ impl<'de> Deserialize<'de> for Count {
 }
 
 impl Entry for Limit {
-    const WANT: &'static str = "an array of tables { identity, per_second, in_flight, \
+    const EXPECTED: &'static str = "an array of tables { identity, per_second, in_flight, \
                                 connections } or { tenant, per_second, in_flight }, with \"*\" \
                                 for each that has none of its own";
 
     type Fields = LimitFields;
 
     fn from_fields(fields: LimitFields) -> Result<Self, String> {
-        let unless_wildcard = |name: String| (name != EVERY).then_some(name);
-        let of = match (fields.identity, fields.tenant) {
-            (Some(name), None) => Limited::Identity(unless_wildcard(name.non_empty("identity")?)),
-            (None, Some(name)) => Limited::Tenant(unless_wildcard(name.non_empty("tenant")?)),
+        let unless_wildcard = |name: String| (name != WILDCARD).then_some(name);
+        let target = match (fields.identity, fields.tenant) {
+            (Some(name), None) => {
+                LimitTarget::Identity(unless_wildcard(name.non_empty("identity")?))
+            }
+            (None, Some(name)) => LimitTarget::Tenant(unless_wildcard(name.non_empty("tenant")?)),
             (None, None) => return Err("has neither an identity nor a tenant".into()),
             (Some(_), Some(_)) => {
                 return Err("names both an identity and a tenant: write two entries".into());
@@ -53,38 +55,40 @@ impl Entry for Limit {
         let per_second = fields.per_second.map(|count| count.0.get());
         let in_flight = fields.in_flight.map(|count| count.0.get());
         let connections = fields.connections.map(|count| count.0.get());
-        if matches!(of, Limited::Tenant(_)) && connections.is_some() {
+        if matches!(target, LimitTarget::Tenant(_)) && connections.is_some() {
             return Err("limits the connections of a tenant: that works for identities only".into());
         }
         if per_second.or(in_flight).or(connections).is_none() {
             return Err("sets no limit".into());
         }
-        Ok(Self { of, per_second, in_flight, connections })
+        Ok(Self { target, per_second, in_flight, connections })
     }
 
     fn to_toml(&self) -> String {
-        let (kind, name) = match &self.of {
-            Limited::Identity(name) => ("identity", name),
-            Limited::Tenant(name) => ("tenant", name),
+        let (kind, name) = match &self.target {
+            LimitTarget::Identity(name) => ("identity", name),
+            LimitTarget::Tenant(name) => ("tenant", name),
         };
-        let name = Value::String(name.as_deref().unwrap_or(EVERY).to_owned());
+        let name = Value::String(name.as_deref().unwrap_or(WILDCARD).to_owned());
         let limits = [
             ("per_second", self.per_second),
             ("in_flight", self.in_flight),
             ("connections", self.connections),
         ];
-        let set =
-            limits.iter().filter_map(|(key, value)| value.map(|it| format!(", {key} = {it}")));
-        format!("{{ {kind} = {name}{} }}", set.collect::<String>())
+        let pairs = limits
+            .iter()
+            .filter_map(|(key, value)| value.map(|limit| format!(", {key} = {limit}")));
+        format!("{{ {kind} = {name}{} }}", pairs.collect::<String>())
     }
 }
 
 /// Reports duplicate entries for [`super::Config::check`].
-pub(super) fn problems(all: &[Limit]) -> impl Iterator<Item = String> {
-    all.iter().enumerate().filter_map(|(place, limit)| {
-        let twice = all[..place].iter().any(|earlier| earlier.of == limit.of);
-        let entry = place + 1;
-        twice.then(|| format!("entry {entry} has the same name as an earlier one: merge them"))
+pub(super) fn problems(limits: &[Limit]) -> impl Iterator<Item = String> {
+    limits.iter().enumerate().filter_map(|(index, limit)| {
+        let is_duplicate = limits[..index].iter().any(|earlier| earlier.target == limit.target);
+        let entry = index + 1;
+        is_duplicate
+            .then(|| format!("entry {entry} has the same name as an earlier one: merge them"))
     })
 }
 
@@ -94,12 +98,12 @@ mod tests {
     use crate::config::Setting;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn limits_round_trip_through_toml() {
         let text = "[{ identity = \"*\", per_second = 500, in_flight = 64, connections = 8 }, \
                     { tenant = \"a b\", in_flight = 9 }]";
         let limits = Vec::<Limit>::from_text(text).expect("good");
-        assert_eq!(limits[0].of, Limited::Identity(None));
-        assert_eq!(limits[1].of, Limited::Tenant(Some("a b".to_owned())));
+        assert_eq!(limits[0].target, LimitTarget::Identity(None));
+        assert_eq!(limits[1].target, LimitTarget::Tenant(Some("a b".to_owned())));
         assert_eq!(Setting::to_toml(&limits), text);
         assert_eq!(problems(&limits).count(), 0);
         let twice = [limits.clone(), limits].concat();
@@ -107,8 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        for (entry, words) in [
+    fn invalid_limits_are_reported() {
+        for (entry, expected) in [
             ("{ per_second = 5 }", "neither an identity nor a tenant"),
             ("{ identity = \"\", per_second = 5 }", "an empty identity"),
             ("{ identity = \"web\" }", "sets no limit"),
@@ -119,7 +123,7 @@ mod tests {
             ("{ tenant = \"a\", rate = 5 }", "unknown field `rate`"),
         ] {
             let error = Vec::<Limit>::from_text(&format!("[{entry}]")).expect_err(entry);
-            assert!(error.to_string().contains(words), "{entry}: {error}");
+            assert!(error.to_string().contains(expected), "{entry}: {error}");
         }
     }
 }

@@ -9,22 +9,22 @@ use super::Config;
 
 /// Returns the missing protections, each with a machine-readable name and a description.
 pub(crate) fn unprotected(config: &Config) -> Vec<(&'static str, &'static str)> {
-    let beyond = |address: SocketAddr| !address.ip().is_loopback();
-    let mut found = Vec::new();
-    if beyond(config.client_listen) && config.client_tls != Mode::Require {
-        let words = "clients may connect without TLS: anyone on the network path can read and \
+    let is_exposed = |address: SocketAddr| !address.ip().is_loopback();
+    let mut missing = Vec::new();
+    if is_exposed(config.client_listen) && config.client_tls != Mode::Require {
+        let message = "clients may connect without TLS: anyone on the network path can read and \
                      change their traffic (set client_tls)";
-        found.push(("client_tls", words));
+        missing.push(("client_tls", message));
     }
-    if beyond(config.peer_listen) && config.peer_tls != Mode::Require {
-        let words = "peers may connect without TLS: anyone who reaches this port can take part in \
-                     the cluster (set peer_tls)";
-        found.push(("peer_tls", words));
+    if is_exposed(config.peer_listen) && config.peer_tls != Mode::Require {
+        let message = "peers may connect without TLS: anyone who reaches this port can take part \
+                     in the cluster (set peer_tls)";
+        missing.push(("peer_tls", message));
     }
-    if beyond(config.client_listen) && !config.access_control {
-        let words = "anyone who reaches the client port may do everything: rotate, revoke, read, \
+    if is_exposed(config.client_listen) && !config.access_control {
+        let message = "anyone who reaches the client port may do everything: rotate, revoke, read, \
                      and remove members (set access_control)";
-        found.push(("access_control", words));
+        missing.push(("access_control", message));
     }
-    found
+    missing
 }

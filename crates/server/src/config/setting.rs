@@ -42,7 +42,7 @@ pub trait Setting: Sized {
 }
 
 /// Implements `FromStr` and `Display` for an enum from a list of keywords.
-macro_rules! words {
+macro_rules! keyword_enum {
     ($type:ty: $($word:literal = $value:ident),+) => {
         impl std::str::FromStr for $type {
             type Err = ();
@@ -62,9 +62,9 @@ macro_rules! words {
         }
     };
 }
-pub(super) use words;
+pub(super) use keyword_enum;
 
-words!(LogFormat: "text" = Text, "json" = Json);
+keyword_enum!(LogFormat: "text" = Text, "json" = Json);
 
 fn found(value: &toml::Value) -> String {
     format!("the {} {value}", value.type_str())
@@ -75,7 +75,7 @@ pub(super) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-macro_rules! plain {
+macro_rules! scalar_settings {
     ($($type:ty, $want:literal, $read:expr;)*) => {$(
         impl Setting for $type {
             fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
@@ -93,7 +93,7 @@ macro_rules! plain {
         }
     )*};
 }
-plain! {
+scalar_settings! {
     u64, "a whole number without a sign", |value| value.as_integer()?.try_into().ok();
     u32, "a whole number without a sign", |value| value.as_integer()?.try_into().ok();
     usize, "a whole number without a sign", |value| value.as_integer()?.try_into().ok();
@@ -116,16 +116,16 @@ impl<T: Setting> Setting for Option<T> {
 }
 
 /// Quotes a rejected value, with a hint if it is an IPv6 address without brackets.
-fn as_given(text: &str) -> String {
+fn quote_input(text: &str) -> String {
     match with_brackets(text) {
-        Some(meant) => {
-            format!("{}, an IPv6 address without brackets: write \"{meant}\"", quoted(text))
+        Some(suggestion) => {
+            format!("{}, an IPv6 address without brackets: write \"{suggestion}\"", quoted(text))
         }
         None => quoted(text),
     }
 }
 
-macro_rules! texts {
+macro_rules! string_settings {
     ($($type:ty, $want:literal, $show:expr;)*) => {$(
         impl Setting for $type {
             fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
@@ -145,7 +145,7 @@ macro_rules! texts {
         }
     )*};
 }
-texts! {
+string_settings! {
     String, "a string", String::clone;
     PathBuf, "a path as a string", |path| path.display().to_string();
     SocketAddr, "an IP address and a port, as in \"127.0.0.1:7401\"", SocketAddr::to_string;
@@ -159,7 +159,7 @@ texts! {
 /// An element of a TOML array of tables, such as `[[gateway_clients]]`.
 pub trait Entry: Sized {
     /// A description of the expected array, for error messages.
-    const WANT: &'static str;
+    const EXPECTED: &'static str;
 
     /// The keys and values of one table. Unknown keys must be denied.
     type Fields: DeserializeOwned;
@@ -196,28 +196,28 @@ fn parse_entry<T: Entry>(number: usize, table: &Table) -> Result<T, SettingError
         format!("is invalid: {}", error.to_string().trim().replace(char::is_control, " "))
     });
     fields.and_then(T::from_fields).map_err(|problem| SettingError {
-        want: T::WANT,
+        want: T::EXPECTED,
         found: format!("one whose entry {number} {problem}"),
     })
 }
 
 impl<T: Entry> Setting for Vec<T> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
-        let wrong = || SettingError { want: T::WANT, found: "something else".to_owned() };
-        let entries = value.as_array().ok_or_else(wrong)?;
+        let invalid = || SettingError { want: T::EXPECTED, found: "something else".to_owned() };
+        let entries = value.as_array().ok_or_else(invalid)?;
         let tables = entries.iter().enumerate();
         tables
-            .map(|(place, entry)| parse_entry(place + 1, entry.as_table().ok_or_else(wrong)?))
+            .map(|(index, entry)| parse_entry(index + 1, entry.as_table().ok_or_else(invalid)?))
             .collect()
     }
 
     /// Parses an array in TOML syntax.
     fn from_text(text: &str) -> Result<Self, SettingError> {
-        let wrong = || SettingError { want: T::WANT, found: "not a TOML array".to_owned() };
-        let file: Table = toml::from_str(&format!("entries = {text}")).map_err(|_| wrong())?;
+        let invalid = || SettingError { want: T::EXPECTED, found: "not a TOML array".to_owned() };
+        let file: Table = toml::from_str(&format!("entries = {text}")).map_err(|_| invalid())?;
         match file.get("entries") {
             Some(value) if file.len() == 1 => Self::from_toml(value),
-            _ => Err(wrong()),
+            _ => Err(invalid()),
         }
     }
 
@@ -229,9 +229,9 @@ impl<T: Entry> Setting for Vec<T> {
 
 impl Setting for Vec<String> {
     fn from_toml(value: &toml::Value) -> Result<Self, SettingError> {
-        let wrong = || SettingError { want: "an array of strings", found: found(value) };
-        let items = value.as_array().ok_or_else(wrong)?;
-        items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(wrong)).collect()
+        let invalid = || SettingError { want: "an array of strings", found: found(value) };
+        let items = value.as_array().ok_or_else(invalid)?;
+        items.iter().map(|item| item.as_str().map(str::to_owned).ok_or_else(invalid)).collect()
     }
 
     /// Parses a comma-separated list.

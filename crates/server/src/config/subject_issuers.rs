@@ -14,7 +14,7 @@ pub struct SubjectIssuerFields {
 }
 
 impl Entry for SubjectIssuer {
-    const WANT: &'static str = "an array of tables { tenant, issuer }";
+    const EXPECTED: &'static str = "an array of tables { tenant, issuer }";
 
     type Fields = SubjectIssuerFields;
 

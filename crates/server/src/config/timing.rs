@@ -6,7 +6,7 @@ use jeton_raft::Timers;
 
 use super::Config;
 use super::check::Faults;
-use super::setting::words;
+use super::setting::keyword_enum;
 use jeton_core::ids::millis;
 
 /// How far apart the nodes are.
@@ -28,17 +28,18 @@ impl Timing {
     }
 }
 
-words!(Timing: "local" = Local, "regions" = Regions);
+keyword_enum!(Timing: "local" = Local, "regions" = Regions);
 
 impl Config {
     /// Returns the effective timers: the `timing` preset with any overrides.
     pub(crate) fn timers(&self) -> Timers {
         let Timers { heartbeat, election_min, election_max } = self.timing.timers();
-        let chosen = |set: Option<u64>, given| set.map_or(given, Duration::from_millis);
+        let resolve =
+            |configured: Option<u64>, preset| configured.map_or(preset, Duration::from_millis);
         Timers {
-            heartbeat: chosen(self.heartbeat_ms, heartbeat),
-            election_min: chosen(self.election_min_ms, election_min),
-            election_max: chosen(self.election_max_ms, election_max),
+            heartbeat: resolve(self.heartbeat_ms, heartbeat),
+            election_min: resolve(self.election_min_ms, election_min),
+            election_max: resolve(self.election_max_ms, election_max),
         }
     }
 
@@ -57,11 +58,11 @@ impl Config {
         let election_min = millis(election_min);
         let election_max = millis(election_max);
         // Tells the operator when a value comes from the preset.
-        let source = |set: Option<u64>| match set {
+        let source = |configured: Option<u64>| match configured {
             Some(_) => String::new(),
             None => format!(" (as timing = \"{}\" has it)", self.timing),
         };
-        faults.range("heartbeat_ms", heartbeat, 10, 10_000);
+        faults.check_range("heartbeat_ms", heartbeat, 10, 10_000);
         let min = heartbeat.saturating_mul(3);
         if election_min < min {
             let source = source(self.election_min_ms);
@@ -77,27 +78,27 @@ impl Config {
             );
             faults.add("election_max_ms", problem);
         }
-        faults.range("election_max_ms", election_max, 0, 600_000);
+        faults.check_range("election_max_ms", election_max, 0, 600_000);
     }
 
     /// Returns a warning for each timer that is set below the multi-region preset.
-    pub(crate) fn impatient_timers(&self) -> Vec<String> {
+    pub(crate) fn short_timer_warnings(&self) -> Vec<String> {
         if self.timing == Timing::Local {
             return Vec::new();
         }
-        let needed = Self { timing: self.timing, ..Self::default() }.with_timers_set();
+        let preset = Self { timing: self.timing, ..Self::default() }.with_timers_set();
         let timers = [
-            ("heartbeat_ms", self.heartbeat_ms, needed.heartbeat_ms),
-            ("election_min_ms", self.election_min_ms, needed.election_min_ms),
-            ("election_max_ms", self.election_max_ms, needed.election_max_ms),
+            ("heartbeat_ms", self.heartbeat_ms, preset.heartbeat_ms),
+            ("election_min_ms", self.election_min_ms, preset.election_min_ms),
+            ("election_max_ms", self.election_max_ms, preset.election_max_ms),
         ];
-        let too_short = timers.into_iter().filter_map(|(key, set, needed)| {
-            let set = set?;
-            let needed = needed?;
-            (set < needed).then(|| {
+        let too_short = timers.into_iter().filter_map(|(key, configured, preset)| {
+            let configured = configured?;
+            let preset = preset?;
+            (configured < preset).then(|| {
                 format!(
-                    "{key} is set to {set} and wins over timing = \"{}\", which has {needed}: \
-                     remove {key} unless round trips are short",
+                    "{key} is set to {configured} and wins over timing = \"{}\", which has \
+                     {preset}: remove {key} unless round trips are short",
                     self.timing
                 )
             })

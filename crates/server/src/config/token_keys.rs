@@ -17,7 +17,7 @@ pub struct TokenKeysFields {
 }
 
 impl Entry for TokenKeys {
-    const WANT: &'static str = "an array of tables { tenant, file }, with an issuer if need be";
+    const EXPECTED: &'static str = "an array of tables { tenant, file }, with an issuer if need be";
 
     type Fields = TokenKeysFields;
 
@@ -38,10 +38,10 @@ impl Entry for TokenKeys {
 }
 
 /// Validates the entries for [`super::Config::check`].
-pub(super) fn problems(all: &[TokenKeys]) -> impl Iterator<Item = String> {
-    all.iter().enumerate().filter_map(|(place, keys)| {
+pub(super) fn problems(entries: &[TokenKeys]) -> impl Iterator<Item = String> {
+    entries.iter().enumerate().filter_map(|(index, keys)| {
         let error = jeton_wire::check::tenant(&keys.tenant).err()?;
-        Some(format!("entry {}: {error}", place + 1))
+        Some(format!("entry {}: {error}", index + 1))
     })
 }
 
@@ -51,7 +51,7 @@ mod tests {
     use crate::config::Setting;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn token_keys_round_trip_through_toml() {
         let text = "[{ tenant = \"a b\", file = \"/etc/keys.json\" }]";
         let keys = Vec::<TokenKeys>::from_text(text).expect("good");
         assert_eq!((&*keys[0].tenant, keys[0].file.to_str()), ("a b", Some("/etc/keys.json")));
@@ -63,8 +63,9 @@ mod tests {
         for text in ["[{ tenant = \"a\" }]", "[{ tenant = \"\", file = \"f\" }]", "[1]", "true"] {
             assert!(Vec::<TokenKeys>::from_text(text).is_err(), "{text}");
         }
-        let more = "[{ tenant = \"a\", file = \"f\", url = \"u\" }]";
-        let error = Vec::<TokenKeys>::from_text(more).expect_err("another key").to_string();
+        let with_unknown_field = "[{ tenant = \"a\", file = \"f\", url = \"u\" }]";
+        let error =
+            Vec::<TokenKeys>::from_text(with_unknown_field).expect_err("another key").to_string();
         assert!(error.contains("entry 1 is invalid: unknown field `url`"), "{error}");
     }
 }

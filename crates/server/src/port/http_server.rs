@@ -13,7 +13,7 @@ use tonic::transport::Server;
 use tonic::transport::server::Connected as _;
 
 /// Interval of the HTTP/2 pings that detect connections whose peer is gone.
-const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// An unanswered ping ends the connection after this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// HTTP/2 flow control window of a stream.
@@ -38,7 +38,7 @@ pub(crate) async fn serve(
         .max_concurrent_streams(calls_per_connection_max)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
+        .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
@@ -51,8 +51,8 @@ pub(crate) async fn serve(
             biased;
             // If the sender is gone, nobody can request a stop any more: stop, too.
             _ = closing.wait_for(|closing| *closing) => break,
-            Some(served) = servers.join_next() => {
-                served.unwrap_or(Ok(()))?;
+            Some(result) = servers.join_next() => {
+                result.unwrap_or(Ok(()))?;
                 continue;
             }
             connection = incoming.next() => connection,
@@ -61,15 +61,15 @@ pub(crate) async fn serve(
         let Ok(connection) = connection else { continue };
         let slot = connection.connect_info();
         let mut closing = closing.clone();
-        let leaves = async move {
+        let shutdown = async move {
             tokio::select! {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => {}
-                () = slot.probation().asked_to_leave() => {}
+                () = slot.probation().shutdown_requested() => {}
             }
         };
-        let one = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
-        servers.spawn(server.clone().serve_with_incoming_shutdown(gate.clone(), one, leaves));
+        let single = stream::iter([io::Result::Ok(connection)]).chain(stream::pending());
+        servers.spawn(server.clone().serve_with_incoming_shutdown(gate.clone(), single, shutdown));
     }
     // This closes the port.
     drop(incoming);

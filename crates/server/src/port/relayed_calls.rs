@@ -19,7 +19,7 @@ use jeton_server_redis::RedisServer;
 use jeton_wire::pb::admin_v1::{GetOverviewRequest, WhoAmIRequest};
 use jeton_wire::pb::v1::GetLoginHistoryRequest;
 use jeton_wire::pipeline;
-use jeton_wire::rpc::client::Asks as _;
+use jeton_wire::rpc::client::UnaryRequest as _;
 use prost::Message as _;
 use tokio::time::Instant;
 use tonic::codegen::http::Extensions;
@@ -49,36 +49,40 @@ impl RelayHandler for RelayedCalls {
         report.unwrap_or_default().into()
     }
 
-    fn answer(&self, read: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>> {
-        if RedisServer::is_relayed(&read) {
+    fn handle_read(&self, request: Bytes, deadline: Instant) -> BoxFuture<'static, Option<Bytes>> {
+        if RedisServer::is_relayed(&request) {
             let redis = self.redis.upgrade();
-            return Box::pin(async move { redis?.run_relayed(&read).await });
+            return Box::pin(async move { redis?.run_relayed(&request).await });
         }
         let dispatcher = self.dispatcher.upgrade();
         let port = self.port.upgrade();
         Box::pin(async move {
             let dispatcher = dispatcher?;
-            let mut called = Extensions::new();
+            let mut extensions = Extensions::new();
             // A relayed call counts towards its tenant's limits, but not towards any identity's.
-            called.insert(Arc::new(Caller::relay()));
-            if let Some((path, message)) = relay::called(&read) {
+            extensions.insert(Arc::new(Caller::relay()));
+            if let Some((path, message)) = relay::decode_request(&request) {
                 let services = dispatcher.services();
-                let answer = match path {
+                let response = match path {
                     WhoAmIRequest::PATH => {
-                        leader::answer(&services.access, message, deadline).await
+                        leader::handle_identity_request(&services.access, message, deadline).await
                     }
-                    GetLoginHistoryRequest::PATH => login_history::part(services, message).await,
-                    GetOverviewRequest::PATH => Ok(overview::part(services).encode_to_vec().into()),
+                    GetLoginHistoryRequest::PATH => {
+                        login_history::serve_member_query(services, message).await
+                    }
+                    GetOverviewRequest::PATH => {
+                        Ok(overview::local_overview(services).encode_to_vec().into())
+                    }
                     // Bypass the audit log, which covers only this node's own callers.
                     _ => {
-                        let service = port?.get()?.grpc.service(path)?.on_behalf_of(&called);
+                        let service = port?.get()?.grpc.service(path)?.on_behalf_of(&extensions);
                         service.unary(&PathAndQuery::from_static(path), message, deadline).await
                     }
                 };
-                return Some(relay::answered(answer));
+                return Some(relay::encode_response(response));
             }
-            let operation = relayed::asked(read)?;
-            let queue = dispatcher.queue(1, &called);
+            let operation = relayed::decode_request(request)?;
+            let queue = dispatcher.queue(1, &extensions);
             let results =
                 unary::execute_all(&dispatcher, vec![operation], Instant::now(), &queue).await;
             Some(pipeline::encode_result(&results.ok()?.pop()?))

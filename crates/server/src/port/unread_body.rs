@@ -27,15 +27,15 @@ const DISCARD_BYTES_MAX: usize = 64 * 1024;
 /// Runs `handler`. If it refuses the request, drains the unread body before responding.
 pub(crate) fn discard_after(
     request: Request<Body>,
-    answer: impl FnOnce(Request<Body>) -> ResponseFuture,
+    handler: impl FnOnce(Request<Body>) -> ResponseFuture,
 ) -> ResponseFuture {
     if request.version() != Version::HTTP_2 || is_grpc(&request) || request.body().is_end_stream() {
-        return answer(request);
+        return handler(request);
     }
     let (owner, mut returned) = oneshot::channel();
-    let answering = answer(request.map(|body| Body::new(LentBody { body, owner: Some(owner) })));
+    let pending = handler(request.map(|body| Body::new(LentBody { body, owner: Some(owner) })));
     Box::pin(async move {
-        let response = answering.await?;
+        let response = pending.await?;
         if !response.status().is_success()
             && let Ok(body) = returned.try_recv()
         {
@@ -104,16 +104,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_waits_for_the_body_but_not_for_long() {
+    async fn refusal_waits_for_the_body_up_to_a_timeout() {
         for delay in [DISCARD_TIMEOUT / 5, DISCARD_TIMEOUT * 5] {
             let body = StreamBody::new(stream::once(async move {
                 sleep(delay).await;
                 Ok::<_, Status>(Frame::data(Bytes::from_static(b"{}")))
             }));
             let request = Request::post("/").version(Version::HTTP_2).body(Body::new(body));
-            let began = Instant::now();
+            let started = Instant::now();
             assert_eq!(discard_after(request.unwrap(), refuse).await.unwrap().status(), 401);
-            assert_eq!(began.elapsed(), delay.min(DISCARD_TIMEOUT));
+            assert_eq!(started.elapsed(), delay.min(DISCARD_TIMEOUT));
         }
     }
 }

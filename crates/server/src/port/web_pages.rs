@@ -24,16 +24,16 @@ use tonic::codegen::http::{HeaderMap, Request};
 /// browser, because Node.js sends it, too.
 const FETCH_SITE: &str = "sec-fetch-site";
 /// Maximum number of characters of an origin that an error message quotes.
-const SHOWN_CHARS_MAX: usize = 128;
+const QUOTED_ORIGIN_CHARS_MAX: usize = 128;
 
 /// Decides which web origins may call this node.
-pub(crate) struct WebPages {
+pub(crate) struct OriginPolicy {
     /// The value of `client_advertise`, if set.
     advertised: Option<Authority>,
     origins: Vec<String>,
 }
 
-impl WebPages {
+impl OriginPolicy {
     pub(crate) fn new(advertised: &str, origins: &[String]) -> Self {
         let origins = origins.iter().map(|origin| normalized(origin)).collect();
         Self { advertised: advertised.parse().ok(), origins }
@@ -42,8 +42,8 @@ impl WebPages {
     /// Fails if a foreign page may have sent this request.
     pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
         let headers = request.headers();
-        let origin = headers.get(ORIGIN).map(|it| String::from_utf8_lossy(it.as_bytes()));
-        if (origin.is_none() && !is_of_browser(headers)) || is_for_all(request.uri().path()) {
+        let origin = headers.get(ORIGIN).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        if (origin.is_none() && !is_from_browser(headers)) || is_exempt_path(request.uri().path()) {
             return Ok(());
         }
         let host = headers.get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -54,19 +54,19 @@ impl WebPages {
             None if host.is_some_and(|host| self.accepts_host(host)) => return Ok(()),
             None => format!("http://{}", host.map_or("", Authority::as_str)),
         };
-        let page: String = page.chars().take(SHOWN_CHARS_MAX).collect();
-        let words = format!(
+        let page: String = page.chars().take(QUOTED_ORIGIN_CHARS_MAX).collect();
+        let message = format!(
             "web pages of {page} may not call this node, because it has no access control: add \
              the origin to the setting web_origins, or set access_control"
         );
-        Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, words))
+        Err(unexecuted(Code::PermissionDenied, reason::PERMISSION_DENIED, message))
     }
 
     fn accepts_origin(&self, origin: &str, host: Option<&Authority>, headers: &HeaderMap) -> bool {
         // A proxy may have replaced `Host`.
         let is_same_origin = headers.get(FETCH_SITE).is_some_and(|site| site == "same-origin");
         let is_own_page = |page: Authority| {
-            self.is_own_name(page.host())
+            self.is_trusted_host(page.host())
                 && (is_same_origin || [host, self.advertised.as_ref()].contains(&Some(&page)))
         };
         self.origins.contains(&normalized(origin)) || authority(origin).is_some_and(is_own_page)
@@ -74,22 +74,26 @@ impl WebPages {
 
     fn accepts_host(&self, host: &Authority) -> bool {
         let mut listed = self.origins.iter().filter_map(|origin| authority(origin));
-        self.is_own_name(host.host())
-            || listed.any(|it| it.host().eq_ignore_ascii_case(host.host()))
+        self.is_trusted_host(host.host())
+            || listed.any(|address| address.host().eq_ignore_ascii_case(host.host()))
     }
 
     /// Returns whether a host name is safe from DNS rebinding.
-    fn is_own_name(&self, name: &str) -> bool {
+    fn is_trusted_host(&self, name: &str) -> bool {
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || name.eq_ignore_ascii_case("localhost")
-            || self.advertised.as_ref().is_some_and(|it| it.host().eq_ignore_ascii_case(name))
+            || self
+                .advertised
+                .as_ref()
+                .is_some_and(|address| address.host().eq_ignore_ascii_case(name))
     }
 }
 
 /// Returns an error message if a configured origin is invalid.
 pub(crate) fn problem(origin: &str) -> Option<String> {
-    let is_origin = authority(&normalized(origin))
-        .is_some_and(|it| !it.host().is_empty() && !it.as_str().contains(['@', '*']));
+    let is_origin = authority(&normalized(origin)).is_some_and(|address| {
+        !address.host().is_empty() && !address.as_str().contains(['@', '*'])
+    });
     (!is_origin).then(|| {
         format!(
             "names \"{origin}\", which is not an origin: write https://HOST or http://HOST:PORT"
@@ -100,8 +104,8 @@ pub(crate) fn problem(origin: &str) -> Option<String> {
 /// Normalizes an origin to the form that browsers send.
 fn normalized(origin: &str) -> String {
     let origin = origin.trim().trim_end_matches('/').to_ascii_lowercase();
-    let usual_port = if origin.starts_with("https:") { ":443" } else { ":80" };
-    origin.strip_suffix(usual_port).unwrap_or(&origin).to_owned()
+    let default_port = if origin.starts_with("https:") { ":443" } else { ":80" };
+    origin.strip_suffix(default_port).unwrap_or(&origin).to_owned()
 }
 
 /// The host and port of an origin. `null`, the origin of sandboxes and local files, has none.
@@ -112,7 +116,7 @@ fn authority(origin: &str) -> Option<Authority> {
 /// Detects a browser request that lacks `Origin`, such as a same-origin `GET`. Browsers send
 /// `Sec-Fetch-Site` only over TLS or to `localhost`, and a page can disable `Referer`. PowerShell
 /// and some monitors also identify as Mozilla, but send no `Accept-Language`.
-fn is_of_browser(headers: &HeaderMap) -> bool {
+fn is_from_browser(headers: &HeaderMap) -> bool {
     let is_mozilla = |agent: &[u8]| agent.starts_with(b"Mozilla/");
     headers.contains_key(FETCH_SITE)
         || headers.contains_key(REFERER)
@@ -121,7 +125,7 @@ fn is_of_browser(headers: &HeaderMap) -> bool {
 }
 
 /// Whether a path is public, or authenticates its callers itself.
-fn is_for_all(path: &str) -> bool {
+fn is_exempt_path(path: &str) -> bool {
     let parts: Vec<&str> = path.split('/').skip(1).take(4).collect();
     matches!(
         parts[..],

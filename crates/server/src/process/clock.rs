@@ -11,7 +11,7 @@ use jeton_raft::{Clock, SystemClock};
 use tracing::warn;
 
 /// Returns the system clock, shifted by the offset in `offset_file` unless that path is empty.
-pub(crate) fn of(offset_file: &Path) -> Arc<dyn Clock> {
+pub(crate) fn from_offset_file(offset_file: &Path) -> Arc<dyn Clock> {
     if offset_file.as_os_str().is_empty() {
         return Arc::new(SystemClock);
     }
@@ -51,21 +51,21 @@ mod tests {
         if let Some(content) = content {
             std::fs::write(&file, content).unwrap();
         }
-        let clock = of(&file);
-        let off = |at: UnixMs| UnixMs(at.0.saturating_add_signed(offset_ms));
-        let before = off(SystemClock.wall());
-        let seen = clock.wall();
-        (before..=off(SystemClock.wall())).contains(&seen)
+        let clock = from_offset_file(&file);
+        let shift = |time: UnixMs| UnixMs(time.0.saturating_add_signed(offset_ms));
+        let before = shift(SystemClock.wall());
+        let actual = clock.wall();
+        (before..=shift(SystemClock.wall())).contains(&actual)
     }
 
     #[test]
-    fn a_clock_is_off_by_what_the_file_says() {
+    fn clock_applies_the_offset_from_the_file() {
         assert!(is_off_by(600_000, Some("600000\n")));
         assert!(is_off_by(-5_000, Some("-5000")));
     }
 
     #[test]
-    fn without_a_number_a_clock_is_right() {
+    fn missing_or_invalid_offset_is_ignored() {
         assert!(is_off_by(0, None));
         assert!(is_off_by(0, Some("soon")));
     }

@@ -20,22 +20,22 @@ pub enum LoggingError {
     Filter(#[source] tracing_subscriber::filter::ParseError),
     /// Logging was already set up in this process.
     #[error("logging is set up already")]
-    Again(#[source] Box<dyn std::error::Error + Send + Sync>),
+    AlreadyInitialized(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The filter could not be replaced.
     #[error("the filter could not be changed")]
-    Reload(#[source] tracing_subscriber::reload::Error),
+    ReloadFailed(#[source] tracing_subscriber::reload::Error),
 }
 
 /// Silences lines that openraft repeats endlessly: sixty times a second while there is no leader,
 /// and for each failed call to an unreachable peer. The node itself logs once who leads, and which
 /// members are unreachable.
-const REPETITIVE: &str = "openraft=warn,openraft::core::heartbeat=error,\
+const OPENRAFT_NOISE_FILTER: &str = "openraft=warn,openraft::core::heartbeat=error,\
                           openraft::core::raft_core=error,\
                           openraft::replication=error,\
                           openraft::engine::handler::replication_handler=error";
 
 /// While a node stops, openraft logs errors since its own tasks and its peers' are gone.
-const STOPPING: &str = "openraft=off";
+const OPENRAFT_SHUTDOWN_FILTER: &str = "openraft=off";
 
 /// The default value of `log_filter`.
 pub(crate) const DEFAULT_FILTER: &str = "info";
@@ -72,18 +72,18 @@ pub(crate) fn problem(text: &str) -> Option<String> {
     const LEVELS: &str = "error, warn, info, debug, trace or off";
     // Libraries that write log lines; our own modules begin with `jeton`.
     const LIBRARIES: [&str; 7] = ["axum", "hyper", "mio", "openraft", "tokio", "tonic", "tower"];
-    if let Err(LoggingError::Filter(error)) = filter(text, REPETITIVE) {
+    if let Err(LoggingError::Filter(error)) = filter(text, OPENRAFT_NOISE_FILTER) {
         return Some(format!(
             "is not a valid filter ({error}): try \"info\" or \"info,jeton_raft=debug\"; levels \
              are {LEVELS}"
         ));
     }
-    let no_level = |part: &&str| {
+    let is_unknown_level = |part: &&str| {
         let is_word = part.chars().all(|c| c.is_ascii_alphabetic());
         let is_module = part.starts_with("jeton") || LIBRARIES.contains(part);
         is_word && !is_module && part.parse::<LevelFilter>().is_err()
     };
-    let word = parts(text).find(no_level)?;
+    let word = parts(text).find(is_unknown_level)?;
     Some(format!(
         "names \"{word}\", which is not a level: levels are {LEVELS}; to log everything of a \
          module, write \"{word}=trace\""
@@ -91,59 +91,60 @@ pub(crate) fn problem(text: &str) -> Option<String> {
 }
 
 /// A callback that installs a new filter.
-type Replace = dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error> + Send + Sync;
+type ReplaceFilter =
+    dyn Fn(EnvFilter) -> Result<(), tracing_subscriber::reload::Error> + Send + Sync;
 
 /// Changes the filter while the process runs.
-pub struct Reload {
-    replace: Box<Replace>,
+pub struct FilterHandle {
+    replace: Box<ReplaceFilter>,
     /// The source text of the current filter.
     filter: Mutex<String>,
 }
 
-impl std::fmt::Debug for Reload {
+impl std::fmt::Debug for FilterHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("FilterHandle(…)")
     }
 }
 
-impl Reload {
+impl FilterHandle {
     /// Replaces `log_filter`.
     ///
     /// # Errors
     /// Fails if the filter is invalid or can't be installed. The old filter then stays in effect.
-    pub fn filter(&self, text: &str) -> Result<(), LoggingError> {
-        (self.replace)(filter(text, REPETITIVE)?).map_err(LoggingError::Reload)?;
+    pub fn set_filter(&self, text: &str) -> Result<(), LoggingError> {
+        (self.replace)(filter(text, OPENRAFT_NOISE_FILTER)?).map_err(LoggingError::ReloadFailed)?;
         text.clone_into(&mut self.filter.lock());
         Ok(())
     }
 
     /// Silences openraft while the node stops, since its errors mean nothing then. Lines that the
     /// filter requests are still logged.
-    pub fn stopping(&self) {
-        let quiet = filter(&self.filter.lock(), STOPPING);
+    pub fn silence_for_shutdown(&self) {
+        let quiet = filter(&self.filter.lock(), OPENRAFT_SHUTDOWN_FILTER);
         // A failure only makes the log noisier.
         let _ = quiet.map(|filter| (self.replace)(filter));
     }
 }
 
 /// Capacity of the buffer of recent warnings and errors, in bytes.
-const NEWEST_BYTES: usize = 256 << 10;
+const RECENT_WARNINGS_BYTES_MAX: usize = 256 << 10;
 
 /// Recent warnings and errors, and their total size in bytes.
-static NEWEST: Mutex<(VecDeque<String>, usize)> = Mutex::new((VecDeque::new(), 0));
+static RECENT_WARNINGS: Mutex<(VecDeque<String>, usize)> = Mutex::new((VecDeque::new(), 0));
 
 /// Returns this process's recent warnings and errors. Security events are excluded, because they
 /// identify users.
-pub(crate) fn newest() -> String {
-    NEWEST.lock().0.iter().map(String::as_str).collect()
+pub(crate) fn recent_warnings() -> String {
+    RECENT_WARNINGS.lock().0.iter().map(String::as_str).collect()
 }
 
-fn keep(line: &[u8]) {
+fn record_warning(line: &[u8]) {
     let line = String::from_utf8_lossy(line).into_owned();
-    let (lines, bytes) = &mut *NEWEST.lock();
+    let (lines, bytes) = &mut *RECENT_WARNINGS.lock();
     *bytes += line.len();
     lines.push_back(line);
-    while *bytes > NEWEST_BYTES
+    while *bytes > RECENT_WARNINGS_BYTES_MAX
         && let Some(oldest) = lines.pop_front()
     {
         *bytes -= oldest.len();
@@ -155,18 +156,20 @@ struct LogWriter;
 
 /// The writer of one line.
 struct LogLine {
-    kept: bool,
+    should_record: bool,
 }
 
 impl<'a> MakeWriter<'a> for LogWriter {
     type Writer = LogLine;
 
     fn make_writer(&'a self) -> LogLine {
-        LogLine { kept: false }
+        LogLine { should_record: false }
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> LogLine {
-        LogLine { kept: *meta.level() <= Level::WARN && meta.target() != security_events::TARGET }
+        LogLine {
+            should_record: *meta.level() <= Level::WARN && meta.target() != security_events::TARGET,
+        }
     }
 }
 
@@ -176,8 +179,8 @@ impl io::Write for LogLine {
     }
 
     fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
-        if self.kept {
-            keep(line);
+        if self.should_record {
+            record_warning(line);
         }
         io::stderr().write_all(line)
     }
@@ -191,27 +194,27 @@ impl io::Write for LogLine {
 ///
 /// # Errors
 /// Fails if the filter is invalid, or logging is already set up.
-pub fn init(log_filter: &str, format: LogFormat) -> Result<Reload, LoggingError> {
-    let lines = tracing_subscriber::fmt()
-        .with_env_filter(filter(log_filter, REPETITIVE)?)
+pub fn init(log_filter: &str, format: LogFormat) -> Result<FilterHandle, LoggingError> {
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter(log_filter, OPENRAFT_NOISE_FILTER)?)
         .with_writer(LogWriter);
     // If stderr is closed, reporting the write error there would kill the logging thread.
-    let lines = lines.log_internal_errors(false);
-    let replace: Box<Replace> = match format {
+    let builder = builder.log_internal_errors(false);
+    let replace: Box<ReplaceFilter> = match format {
         LogFormat::Text => {
-            let lines = lines.with_ansi(false).with_filter_reloading();
-            let handle = lines.reload_handle();
-            lines.try_init().map_err(LoggingError::Again)?;
+            let builder = builder.with_ansi(false).with_filter_reloading();
+            let handle = builder.reload_handle();
+            builder.try_init().map_err(LoggingError::AlreadyInitialized)?;
             Box::new(move |filter| handle.reload(filter))
         }
         LogFormat::Json => {
-            let lines = lines.json().flatten_event(true).with_filter_reloading();
-            let handle = lines.reload_handle();
-            lines.try_init().map_err(LoggingError::Again)?;
+            let builder = builder.json().flatten_event(true).with_filter_reloading();
+            let handle = builder.reload_handle();
+            builder.try_init().map_err(LoggingError::AlreadyInitialized)?;
             Box::new(move |filter| handle.reload(filter))
         }
     };
-    Ok(Reload { replace, filter: Mutex::new(log_filter.to_owned()) })
+    Ok(FilterHandle { replace, filter: Mutex::new(log_filter.to_owned()) })
 }
 
 #[cfg(test)]
@@ -219,27 +222,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_repeats_itself_is_left_out_unless_it_is_named() {
+    fn openraft_noise_is_filtered_unless_requested() {
         for filter in ["info", "", "warn,jeton_raft=debug"] {
-            let whole = directives(filter, REPETITIVE);
-            assert!(whole.contains("openraft::replication=error"), "{whole}");
-            assert!(EnvFilter::try_new(&whole).is_ok(), "{whole}");
+            let expanded = directives(filter, OPENRAFT_NOISE_FILTER);
+            assert!(expanded.contains("openraft::replication=error"), "{expanded}");
+            assert!(EnvFilter::try_new(&expanded).is_ok(), "{expanded}");
         }
-        assert_eq!(directives("info,openraft=debug", STOPPING), "info,openraft=debug");
         assert_eq!(
-            directives("info, openraft=debug ,", REPETITIVE),
+            directives("info,openraft=debug", OPENRAFT_SHUTDOWN_FILTER),
+            "info,openraft=debug"
+        );
+        assert_eq!(
+            directives("info, openraft=debug ,", OPENRAFT_NOISE_FILTER),
             "info,openraft=debug",
             "as people type it"
         );
         assert_eq!(
-            directives(" ", REPETITIVE),
-            directives("info", REPETITIVE),
+            directives(" ", OPENRAFT_NOISE_FILTER),
+            directives("info", OPENRAFT_NOISE_FILTER),
             "nothing is not silence"
         );
     }
 
     #[test]
-    fn a_word_that_would_silence_the_log_is_named() {
+    fn unknown_log_level_is_reported() {
         for silent in ["warning", "info,verbose", "ERR", "jeton_raft=warning", "debug,=x"] {
             let error = problem(silent).unwrap_or_else(|| panic!("{silent} is taken"));
             assert!(error.contains("error, warn, info"), "{silent}: {error}");

@@ -7,26 +7,26 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors reserved for the log, base files, peers, calls to receivers, and excess connections.
-const KEPT: usize = 384;
+const RESERVED_DESCRIPTORS: usize = 384;
 
 /// Raises the soft limit to the hard one. Returns how many files may be open.
-pub(crate) fn raise() -> usize {
+pub(crate) fn raise_limit() -> usize {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // If that isn't allowed, the old limit remains.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let now = getrlimit(Resource::Nofile).current;
-    now.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
+    let current = getrlimit(Resource::Nofile).current;
+    current.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
 }
 
 /// Returns the client connection limit: `wanted`, capped by the descriptor limit `files`.
-pub(crate) fn connections(wanted: usize, files: usize) -> usize {
+pub(crate) fn connections_max(wanted: usize, files: usize) -> usize {
     // Even under a very low limit, clients get a quarter of the descriptors.
-    wanted.min(files.saturating_sub(KEPT).max(files / 4)).max(1)
+    wanted.min(files.saturating_sub(RESERVED_DESCRIPTORS).max(files / 4)).max(1)
 }
 
 /// Returns how many connections are allowed beyond the limit, for probes and unauthenticated
 /// callers. The same number may additionally be closing.
-pub(crate) fn excess(files: usize) -> usize {
+pub(crate) fn excess_connections_max(files: usize) -> usize {
     (files / 16).clamp(4, 64)
 }
 
@@ -35,19 +35,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_never_get_all_files() {
-        assert_eq!(connections(4_096, 1 << 20), 4_096);
-        assert_eq!(connections(4_096, 1_024), 640);
-        assert_eq!(connections(4_096, 256), 64);
-        assert_eq!(connections(100, 1_024), 100);
+    fn connection_limit_leaves_descriptors_in_reserve() {
+        assert_eq!(connections_max(4_096, 1 << 20), 4_096);
+        assert_eq!(connections_max(4_096, 1_024), 640);
+        assert_eq!(connections_max(4_096, 256), 64);
+        assert_eq!(connections_max(100, 1_024), 100);
         for files in [128, 256, 512, 1_024, 1 << 20] {
-            assert!(connections(4_096, files) + 2 * excess(files) <= files - files / 4, "{files}");
+            assert!(
+                connections_max(4_096, files) + 2 * excess_connections_max(files)
+                    <= files - files / 4,
+                "{files}"
+            );
         }
     }
 
     #[test]
     fn the_soft_limit_is_raised_to_the_hard_one() {
-        let files = raise();
+        let files = raise_limit();
         let hard = getrlimit(Resource::Nofile).maximum;
         assert_eq!(hard.map_or(usize::MAX, |hard| hard as usize), files);
     }

@@ -6,9 +6,9 @@ use v1::access_denied::Basis;
 use v1::consistency::Level;
 use v1::revoke_access_token_response::Outcome;
 
-use crate::rig::{CLIENT, Rig, TENANT, id, name, soon};
+use crate::rig::{CLIENT, Rig, TENANT, id, name, with_deadline};
 
-fn deny(jti: &str, number: u8) -> v1::RevokeAccessTokenRequest {
+fn revoke_request(jti: &str, number: u8) -> v1::RevokeAccessTokenRequest {
     v1::RevokeAccessTokenRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
@@ -18,16 +18,16 @@ fn deny(jti: &str, number: u8) -> v1::RevokeAccessTokenRequest {
     }
 }
 
-fn of_client() -> v1::AccessClaims {
+fn client_claims() -> v1::AccessClaims {
     v1::AccessClaims { client: CLIENT.to_owned(), ..v1::AccessClaims::default() }
 }
 
 async fn check(rig: &Rig, tokens: Vec<v1::AccessClaims>) -> v1::CheckAccessResponse {
     let request = v1::CheckAccessRequest { tenant: TENANT.to_owned(), tokens, consistency: None };
-    rig.revocations().check_access(soon(request)).await.expect("an answer").into_inner()
+    rig.revocations().check_access(with_deadline(request)).await.expect("an answer").into_inner()
 }
 
-fn bases(response: v1::CheckAccessResponse) -> Vec<Option<Basis>> {
+fn denial_bases(response: v1::CheckAccessResponse) -> Vec<Option<Basis>> {
     let verdicts = response.answers.into_iter().map(|access| access.verdict.expect("a verdict"));
     verdicts
         .map(|verdict| match verdict {
@@ -41,26 +41,35 @@ fn bases(response: v1::CheckAccessResponse) -> Vec<Option<Basis>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_access_tokens_are_judged_in_one_call_each_on_its_own_basis() {
+async fn batch_check_evaluates_each_access_token_separately() {
     let rig = Rig::start().await;
     let family = rig.family(1).await;
-    let named = |jti: &str| v1::AccessClaims { jti: jti.to_owned(), ..of_client() };
-    let of_alice = |position| v1::AccessClaims {
+    let with_jti = |jti: &str| v1::AccessClaims { jti: jti.to_owned(), ..client_claims() };
+    let alice_claims = |position| v1::AccessClaims {
         subject: "alice".to_owned(),
         position,
         issued_at_unix_ms: Some(0),
-        ..of_client()
+        ..client_claims()
     };
-    let of_family = v1::AccessClaims { family_id: id(family.family), ..of_client() };
-    let asked = |before| {
-        vec![named("a"), named("b"), of_alice(Some(before)), of_alice(None), of_family.clone()]
+    let family_claims = v1::AccessClaims { family_id: id(family.family), ..client_claims() };
+    let tokens = |before| {
+        vec![
+            with_jti("a"),
+            with_jti("b"),
+            alice_claims(Some(before)),
+            alice_claims(None),
+            family_claims.clone(),
+        ]
     };
-    let response = check(&rig, asked(0)).await;
+    let response = check(&rig, tokens(0)).await;
     let before = response.read.expect("a mark").position;
-    assert_eq!(bases(response), [None; 5]);
+    assert_eq!(denial_bases(response), [None; 5]);
 
-    let denied =
-        rig.revocations().revoke_access_token(soon(deny("a", 20))).await.expect("an answer");
+    let denied = rig
+        .revocations()
+        .revoke_access_token(with_deadline(revoke_request("a", 20)))
+        .await
+        .expect("an answer");
     let revoked = Outcome::Result(v1::RevocationResult::Revoked.into());
     assert_eq!(denied.into_inner().outcome, Some(revoked));
     let cut = v1::RevokeWhereRequest {
@@ -69,40 +78,48 @@ async fn many_access_tokens_are_judged_in_one_call_each_on_its_own_basis() {
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    rig.revocations().revoke_where(soon(cut)).await.expect("an answer");
-    let found = bases(check(&rig, asked(before)).await);
+    rig.revocations().revoke_where(with_deadline(cut)).await.expect("an answer");
+    let found = denial_bases(check(&rig, tokens(before)).await);
     let want = [Basis::Jti, Basis::Unspecified, Basis::Position, Basis::Iat, Basis::Family];
     let want = want.map(|basis| (basis != Basis::Unspecified).then_some(basis));
     assert_eq!(found, want);
     // The maximum batch size.
-    let many = bases(check(&rig, vec![named("a"); 256]).await);
+    let many = denial_bases(check(&rig, vec![with_jti("a"); 256]).await);
     assert_eq!(many, vec![Some(Basis::Jti); 256]);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn access_is_checked_as_fresh_as_it_was_asked_and_says_how_fresh() {
+async fn access_check_honors_the_consistency_level_and_reports_its_age() {
     let rig = Rig::start().await;
-    let position = check(&rig, vec![of_client()]).await.read.expect("a mark").position;
+    let position = check(&rig, vec![client_claims()]).await.read.expect("a mark").position;
     for level in [Level::BoundedMaxAgeMs(60_000), Level::AtLeastPosition(position)] {
         let request = v1::CheckAccessRequest {
             tenant: TENANT.to_owned(),
-            tokens: vec![of_client()],
+            tokens: vec![client_claims()],
             consistency: Some(v1::Consistency { level: Some(level) }),
         };
-        let response =
-            rig.revocations().check_access(soon(request)).await.expect("an answer").into_inner();
+        let response = rig
+            .revocations()
+            .check_access(with_deadline(request))
+            .await
+            .expect("an answer")
+            .into_inner();
         let read = response.read.expect("a mark");
         assert!(read.position >= position);
         assert!(read.age_ms.is_some_and(|age| age <= 60_000), "{read:?}");
     }
     let request = v1::CheckAccessRequest {
         tenant: "nobody".to_owned(),
-        tokens: vec![of_client()],
+        tokens: vec![client_claims()],
         consistency: None,
     };
-    let response =
-        rig.revocations().check_access(soon(request)).await.expect("an answer").into_inner();
+    let response = rig
+        .revocations()
+        .check_access(with_deadline(request))
+        .await
+        .expect("an answer")
+        .into_inner();
     let refusal = response.refusal.expect("there is no such tenant");
     assert_eq!((refusal.code(), response.answers.len()), (v1::refusal::Code::TenantUnknown, 0));
     rig.stop().await;

@@ -19,8 +19,8 @@ use tokio::net::TcpStream;
 use tonic::{Code, Request, Status};
 
 use crate::audit;
-use crate::rig::{Rig, TENANT, config, id, soon};
-use crate::web::{Answer, request};
+use crate::rig::{Rig, TENANT, config, id, with_deadline};
+use crate::web::{HttpResponse, request};
 
 /// The test callers, each identified by a letter, with their roles.
 const CALLERS: &[(char, &[(admin::Role, &str)])] = &[
@@ -43,10 +43,10 @@ const CALLERS: &[(char, &[(admin::Role, &str)])] = &[
     ('s', &[(admin::Role::Support, TENANT)]),
 ];
 /// A caller without credentials.
-const NOBODY: char = '-';
+const ANONYMOUS: char = '-';
 
 /// The callers that may call each method in [`TENANT`].
-const METHODS: &[(&str, &str)] = &[
+const METHOD_PERMISSIONS: &[(&str, &str)] = &[
     ("jeton.v1.TokenService.Rotate", "a"),
     ("jeton.v1.TokenService.CreateFamily", "a"),
     ("jeton.v1.TokenService.Touch", "a"),
@@ -143,7 +143,7 @@ const METHODS: &[(&str, &str)] = &[
 ];
 
 /// The callers that may access the other HTTP paths. The OAuth endpoints have their own clients.
-const PATHS: &[(&str, &str)] = &[
+const PATH_PERMISSIONS: &[(&str, &str)] = &[
     ("/livez", "arubokxs-"),
     ("/readyz", "arubokxs-"),
     ("/openapi.json", "arubokxs-"),
@@ -153,12 +153,12 @@ const PATHS: &[(&str, &str)] = &[
 ];
 
 /// A server with access control on, and the key of each caller.
-struct Guarded {
+struct SecuredServer {
     rig: Rig,
     keys: BTreeMap<char, ApiKey>,
 }
 
-impl Guarded {
+impl SecuredServer {
     async fn start() -> Self {
         let rig = Rig::start().await;
         let other = admin::CreateTenantRequest {
@@ -166,7 +166,7 @@ impl Guarded {
             request_id: id(251),
             ..Default::default()
         };
-        rig.tenants().create_tenant(soon(other)).await.expect("another tenant");
+        rig.tenants().create_tenant(with_deadline(other)).await.expect("another tenant");
         let mut keys = BTreeMap::new();
         for (number, (letter, roles)) in (1..).zip(CALLERS) {
             let key = ApiKey::random(&SeededEntropy::new(number)).expect("a key");
@@ -185,15 +185,15 @@ impl Guarded {
             };
             let set = admin::SetIdentityRequest { identity: Some(identity) };
             let mut access = AccessServiceClient::new(rig.channel.clone());
-            access.set_identity(soon(set)).await.expect("an identity");
+            access.set_identity(with_deadline(set)).await.expect("an identity");
             keys.insert(*letter, key);
         }
         let dir = rig.stop().await;
         let mut config = config(dir.path());
         config.access_control = true;
         config.audit_log = dir.path().join("audit.jsonl");
-        let shown = Some(keys[&'o'].clone());
-        let rig = Rig::start_as(dir, config, shown).await;
+        let operator_key = Some(keys[&'o'].clone());
+        let rig = Rig::start_as(dir, config, operator_key).await;
         Self { rig, keys }
     }
 
@@ -202,15 +202,15 @@ impl Guarded {
     }
 
     /// Builds a gRPC request with the caller's API key.
-    fn ask<T>(&self, caller: char, message: T) -> Request<T> {
-        let mut request = soon(message);
+    fn request_as<T>(&self, caller: char, message: T) -> Request<T> {
+        let mut request = with_deadline(message);
         if let Some(header) = self.header(caller) {
             request.metadata_mut().insert("authorization", header.parse().expect("a header"));
         }
         request
     }
 
-    async fn http(&self, caller: char, method: &str, path: &str, body: &str) -> Answer {
+    async fn http(&self, caller: char, method: &str, path: &str, body: &str) -> HttpResponse {
         let mut headers = vec![("content-type", "application/json")];
         let header = self.header(caller);
         headers.extend(header.as_deref().map(|header| ("authorization", header)));
@@ -218,36 +218,36 @@ impl Guarded {
     }
 }
 
-impl Guarded {
+impl SecuredServer {
     /// Returns the status of a `GET` without reading the body, which may be an endless stream.
     async fn status(&self, caller: char, path: &str) -> u16 {
         let key = self.header(caller).map(|key| format!("Authorization: {key}\r\n"));
         let key = key.unwrap_or_default();
         let mut stream = TcpStream::connect(self.rig.addr).await.expect("a connection");
-        let asked = format!("GET {path} HTTP/1.1\r\nHost: node\r\n{key}\r\n");
-        stream.write_all(asked.as_bytes()).await.expect("sent");
-        let mut begin = [0; 12];
-        stream.read_exact(&mut begin).await.expect("an answer");
-        let begin = String::from_utf8_lossy(&begin).into_owned();
-        begin.trim_start_matches("HTTP/1.1 ").parse().expect("a status")
+        let head = format!("GET {path} HTTP/1.1\r\nHost: node\r\n{key}\r\n");
+        stream.write_all(head.as_bytes()).await.expect("sent");
+        let mut status_line = [0; 12];
+        stream.read_exact(&mut status_line).await.expect("an answer");
+        let status_line = String::from_utf8_lossy(&status_line).into_owned();
+        status_line.trim_start_matches("HTTP/1.1 ").parse().expect("a status")
     }
 }
 
-impl Guarded {
+impl SecuredServer {
     /// Asserts that the audit log has a line for each refusal, and contains no API key.
-    async fn are_written_down(&self, mut refused: Vec<(String, char)>) {
+    async fn assert_audited(&self, mut refused: Vec<(String, char)>) {
         let enough =
             |lines: &[Value]| lines.iter().filter(is_refusal_line).count() >= refused.len();
         let lines = audit::lines(&self.rig, enough).await;
         let written = lines.iter().filter(is_refusal_line).map(|line| {
-            let who = line["user.name"].as_str().and_then(|name| name.chars().next());
-            (line["event.action"].as_str().expect("a name").to_owned(), who.unwrap_or(NOBODY))
+            let caller = line["user.name"].as_str().and_then(|name| name.chars().next());
+            (line["event.action"].as_str().expect("a name").to_owned(), caller.unwrap_or(ANONYMOUS))
         });
         let mut written: Vec<(String, char)> = written.collect();
         refused.sort();
         written.sort();
-        let differ = written.iter().zip(&refused).find(|(written, refused)| written != refused);
-        assert_eq!((differ, written.len()), (None, refused.len()));
+        let mismatch = written.iter().zip(&refused).find(|(written, refused)| written != refused);
+        assert_eq!((mismatch, written.len()), (None, refused.len()));
         let text = std::fs::read_to_string(self.rig.dir.path().join("audit.jsonl")).expect("a log");
         for key in self.keys.values() {
             let hash = jeton_core::text::hex::encode(&key.hash().0);
@@ -260,14 +260,14 @@ fn is_refusal_line(line: &&Value) -> bool {
     matches!(line["event.code"].as_str(), Some("UNAUTHENTICATED" | "PERMISSION_DENIED"))
 }
 
-fn everybody() -> impl Iterator<Item = char> {
-    CALLERS.iter().map(|(letter, _)| *letter).chain([NOBODY])
+fn all_callers() -> impl Iterator<Item = char> {
+    CALLERS.iter().map(|(letter, _)| *letter).chain([ANONYMOUS])
 }
 
 /// Returns the gRPC code and HTTP status with which this caller should be refused.
-fn refusal_of(caller: char) -> (Code, u16) {
+fn expected_refusal(caller: char) -> (Code, u16) {
     match caller {
-        NOBODY => (Code::Unauthenticated, 401),
+        ANONYMOUS => (Code::Unauthenticated, 401),
         _ => (Code::PermissionDenied, 403),
     }
 }
@@ -277,20 +277,20 @@ fn is_refusal(code: Code) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_method_and_path_is_open_to_those_who_may_and_to_nobody_else() {
-    let guarded = Guarded::start().await;
+async fn every_method_and_path_admits_only_permitted_roles() {
+    let server = SecuredServer::start().await;
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
-    let expected: BTreeMap<&str, &str> = METHODS.iter().copied().collect();
-    let mut walked = 0;
+    let expected: BTreeMap<&str, &str> = METHOD_PERMISSIONS.iter().copied().collect();
+    let mut visited = 0;
     let mut refused = Vec::new();
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let name = method.full_name().to_owned();
-        let may = expected.get(&*name).unwrap_or_else(|| panic!("{name} has no line here"));
-        walked += 1;
-        for caller in everybody() {
+        let permitted = expected.get(&*name).unwrap_or_else(|| panic!("{name} has no line here"));
+        visited += 1;
+        for caller in all_callers() {
             let allowed = if method.is_client_streaming() || method.is_server_streaming() {
-                let code = stream(&guarded, caller, method.name()).await;
-                assert!(!is_refusal(code) || code == refusal_of(caller).0, "{name} {caller}");
+                let code = stream_status(&server, caller, method.name()).await;
+                assert!(!is_refusal(code) || code == expected_refusal(caller).0, "{name} {caller}");
                 !is_refusal(code)
             } else {
                 let has_tenant = method.input().get_field_by_name("tenant").is_some();
@@ -299,23 +299,30 @@ async fn every_method_and_path_is_open_to_those_who_may_and_to_nobody_else() {
                 let package = service.package_name().trim_start_matches("jeton.");
                 let folder = package.replace('.', "/");
                 let path = format!("/{folder}/{}/{}", service.name(), method.name());
-                let answer = guarded.http(caller, "POST", &path, &body.to_string()).await;
-                let refused = matches!(answer.status, 401 | 403);
-                assert!(!refused || answer.status == refusal_of(caller).1, "{name} {caller}");
+                let response = server.http(caller, "POST", &path, &body.to_string()).await;
+                let refused = matches!(response.status, 401 | 403);
+                assert!(
+                    !refused || response.status == expected_refusal(caller).1,
+                    "{name} {caller}"
+                );
                 !refused
             };
-            assert_eq!(allowed, may.contains(caller), "{name} as {caller}");
+            assert_eq!(allowed, permitted.contains(caller), "{name} as {caller}");
             if !allowed {
                 refused.push((method.name().to_owned(), caller));
             }
         }
     }
-    assert_eq!(walked, METHODS.len(), "a line here has no method");
-    for (path, may) in PATHS {
-        for caller in everybody() {
-            let status = guarded.status(caller, path).await;
-            assert_eq!(!matches!(status, 401 | 403), may.contains(caller), "{path} as {caller}");
-            if !may.contains(caller) {
+    assert_eq!(visited, METHOD_PERMISSIONS.len(), "a line here has no method");
+    for (path, permitted) in PATH_PERMISSIONS {
+        for caller in all_callers() {
+            let status = server.status(caller, path).await;
+            assert_eq!(
+                !matches!(status, 401 | 403),
+                permitted.contains(caller),
+                "{path} as {caller}"
+            );
+            if !permitted.contains(caller) {
                 // A watch that starts with a snapshot calls `SnapshotRevocations` first.
                 let method = if path.contains("snapshot=true") {
                     "SnapshotRevocations"
@@ -330,23 +337,23 @@ async fn every_method_and_path_is_open_to_those_who_may_and_to_nobody_else() {
     }
     // The OAuth endpoints authenticate OAuth clients, and reject API keys.
     for path in ["/oauth2/introspect", "/t/acme/oauth2/revoke"] {
-        let header = guarded.header('a').expect("a key");
+        let header = server.header('a').expect("a key");
         let headers =
             [("content-type", "application/x-www-form-urlencoded"), ("authorization", &header)];
-        let answer = request(guarded.rig.addr, "POST", path, &headers, b"token=x").await;
-        assert_eq!(answer.json()["error"], "invalid_client", "{path}");
+        let response = request(server.rig.addr, "POST", path, &headers, b"token=x").await;
+        assert_eq!(response.json()["error"], "invalid_client", "{path}");
         refused.push((path.rsplit('/').next().expect("a path").to_owned(), 'a'));
     }
-    guarded.are_written_down(refused).await;
-    guarded.rig.stop().await;
+    server.assert_audited(refused).await;
+    server.rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn support_staff_ends_the_logins_of_one_user_at_a_time() {
-    let guarded = Guarded::start().await;
+async fn support_role_can_revoke_only_by_subject() {
+    let server = SecuredServer::start().await;
     let revoke = async |criteria: Value| {
         let body = criteria.to_string();
-        guarded.http('s', "POST", "/v1/RevocationService/RevokeWhere", &body).await
+        server.http('s', "POST", "/v1/RevocationService/RevokeWhere", &body).await
     };
     for dry in [true, false] {
         let one = revoke(json!({ "tenant": TENANT, "subject": "alice", "dryRun": dry })).await;
@@ -356,46 +363,46 @@ async fn support_staff_ends_the_logins_of_one_user_at_a_time() {
         let other = revoke(json!({ "tenant": "other", "subject": "alice", "dryRun": dry })).await;
         assert_eq!(other.status, 403, "{other:?}");
     }
-    guarded.rig.stop().await;
+    server.rig.stop().await;
 }
 
 /// Opens a streaming call as `caller`, and returns its initial status code.
-async fn stream(guarded: &Guarded, caller: char, method: &str) -> Code {
-    let channel = guarded.rig.channel.clone();
+async fn stream_status(server: &SecuredServer, caller: char, method: &str) -> Code {
+    let channel = server.rig.channel.clone();
     let tenant = TENANT.to_owned();
     let code =
         |status: Result<(), Status>| status.map_or_else(|status| status.code(), |()| Code::Ok);
     match method {
         "Pipeline" => {
-            let asked = guarded.ask(caller, tokio_stream::empty::<v1::PipelineRequest>());
-            code(PipelineServiceClient::new(channel).pipeline(asked).await.map(drop))
+            let request = server.request_as(caller, tokio_stream::empty::<v1::PipelineRequest>());
+            code(PipelineServiceClient::new(channel).pipeline(request).await.map(drop))
         }
         "Watch" => {
             let start = v1::watch_request::Request::Start(v1::WatchStart { tenant, from: None });
             let first = v1::WatchRequest { request: Some(start) };
-            let asked = guarded.ask(caller, tokio_stream::iter([first]));
-            match WatchServiceClient::new(channel).watch(asked).await {
+            let request = server.request_as(caller, tokio_stream::iter([first]));
+            match WatchServiceClient::new(channel).watch(request).await {
                 Ok(response) => code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
         "SnapshotRevocations" => {
-            let asked = guarded.ask(caller, v1::SnapshotRevocationsRequest { tenant });
-            match WatchServiceClient::new(channel).snapshot_revocations(asked).await {
+            let request = server.request_as(caller, v1::SnapshotRevocationsRequest { tenant });
+            match WatchServiceClient::new(channel).snapshot_revocations(request).await {
                 Ok(response) => code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
         "CreateBackup" => {
-            let asked = guarded.ask(caller, admin::CreateBackupRequest::default());
-            match BackupServiceClient::new(channel).create_backup(asked).await {
+            let request = server.request_as(caller, admin::CreateBackupRequest::default());
+            match BackupServiceClient::new(channel).create_backup(request).await {
                 Ok(response) => code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
         }
         "ReadAuditLog" => {
-            let asked = guarded.ask(caller, admin::ReadAuditLogRequest {});
-            match AuditServiceClient::new(channel).read_audit_log(asked).await {
+            let request = server.request_as(caller, admin::ReadAuditLogRequest {});
+            match AuditServiceClient::new(channel).read_audit_log(request).await {
                 Ok(response) => code(response.into_inner().message().await.map(drop)),
                 Err(status) => status.code(),
             }
@@ -405,23 +412,29 @@ async fn stream(guarded: &Guarded, caller: char, method: &str) -> Code {
 }
 
 /// Sends the operations through a pipeline, and returns their status codes by tag.
-async fn piped(guarded: &Guarded, caller: char, operations: &Value) -> BTreeMap<u64, Code> {
+async fn pipeline_codes(
+    server: &SecuredServer,
+    caller: char,
+    operations: &Value,
+) -> BTreeMap<u64, Code> {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
     let message = pool.get_message_by_name("jeton.v1.PipelineRequest").expect("it is there");
     let message = DynamicMessage::deserialize(message, json!({ "operations": operations }));
     let bytes = message.expect("operations").encode_to_vec();
     let message = v1::PipelineRequest::decode(&*bytes).expect("the same message");
-    let asked = guarded.ask(caller, tokio_stream::iter([message]));
-    let mut answers = PipelineServiceClient::new(guarded.rig.channel.clone())
-        .pipeline(asked)
+    let request = server.request_as(caller, tokio_stream::iter([message]));
+    let mut responses = PipelineServiceClient::new(server.rig.channel.clone())
+        .pipeline(request)
         .await
         .expect("every known caller may open one")
         .into_inner();
     let mut codes = BTreeMap::new();
-    while let Some(answer) = answers.message().await.expect("no end but the last") {
-        for result in answer.results {
+    while let Some(response) = responses.message().await.expect("no end but the last") {
+        for result in response.results {
             let code = match result.response {
-                Some(v1::operation_result::Response::Failure(it)) => Code::from_i32(it.code),
+                Some(v1::operation_result::Response::Failure(failure)) => {
+                    Code::from_i32(failure.code)
+                }
                 _ => Code::Ok,
             };
             codes.insert(result.tag, code);
@@ -431,12 +444,13 @@ async fn piped(guarded: &Guarded, caller: char, operations: &Value) -> BTreeMap<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_operation_of_a_pipeline_and_a_transaction_is_judged_by_itself() {
-    let guarded = Guarded::start().await;
+async fn each_operation_in_a_pipeline_or_transaction_is_authorized_separately() {
+    let server = SecuredServer::start().await;
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("descriptors");
     let fields = |message: &str, oneof: &str| -> Vec<(String, String)> {
         let message = pool.get_message_by_name(message).expect("it is there");
-        let oneof = message.oneofs().find(|it| it.name() == oneof).expect("its cases");
+        let oneof =
+            message.oneofs().find(|candidate| candidate.name() == oneof).expect("its cases");
         let field = |field: prost_reflect::FieldDescriptor| {
             let kind = field.kind().as_message().expect("a request").name().to_owned();
             (field.json_name().to_owned(), kind.trim_end_matches("Request").to_owned())
@@ -447,7 +461,7 @@ async fn each_operation_of_a_pipeline_and_a_transaction_is_judged_by_itself() {
     assert!(operations.len() > 35, "{operations:?}");
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
     let parent = format!("00-{trace}-00f067aa0ba902b7-01");
-    let asked = (1_u64..).zip(&operations).map(|(tag, (field, _))| {
+    let batch = (1_u64..).zip(&operations).map(|(tag, (field, _))| {
         let mut operation = Map::new();
         operation.insert("tag".to_owned(), json!(tag.to_string()));
         operation.insert("deadlineMs".to_owned(), json!("5000"));
@@ -455,40 +469,41 @@ async fn each_operation_of_a_pipeline_and_a_transaction_is_judged_by_itself() {
         operation.insert(field.clone(), json!({ "tenant": TENANT }));
         Value::Object(operation)
     });
-    let asked = Value::Array(asked.collect());
+    let batch = Value::Array(batch.collect());
     // All operation types that a transaction may contain.
     let parts = fields("jeton.v1.TransactOperation", "operation");
     assert!(parts.len() > 10, "{parts:?}");
-    for caller in everybody().filter(|caller| *caller != NOBODY) {
-        let codes = piped(&guarded, caller, &asked).await;
+    for caller in all_callers().filter(|caller| *caller != ANONYMOUS) {
+        let codes = pipeline_codes(&server, caller, &batch).await;
         assert_eq!(codes.len(), operations.len(), "{caller}: each was answered");
         for (tag, (_, name)) in (1..).zip(&operations) {
-            let line = METHODS.iter().find(|(method, _)| method.ends_with(&format!(".{name}")));
-            let (_, may) = line.unwrap_or_else(|| panic!("{name} has no line here"));
-            assert_eq!(!is_refusal(codes[&tag]), may.contains(caller), "{name} as {caller}");
+            let line =
+                METHOD_PERMISSIONS.iter().find(|(method, _)| method.ends_with(&format!(".{name}")));
+            let (_, permitted) = line.unwrap_or_else(|| panic!("{name} has no line here"));
+            assert_eq!(!is_refusal(codes[&tag]), permitted.contains(caller), "{name} as {caller}");
         }
         for (part, name) in &parts {
             let transact = json!({ "tenant": TENANT, "then": [{ part: { "tenant": TENANT } }] });
             let operation = json!([{ "tag": "1", "deadlineMs": "5000", "transact": transact }]);
-            let code = piped(&guarded, caller, &operation).await[&1];
+            let code = pipeline_codes(&server, caller, &operation).await[&1];
             assert_eq!(!is_refusal(code), caller == 'a', "{name} in a transaction as {caller}");
         }
     }
     let traced = |line: &Value| is_refusal_line(&line) && line["trace.id"] == trace;
-    audit::lines(&guarded.rig, |lines| lines.iter().any(traced)).await;
-    guarded.rig.stop().await;
+    audit::lines(&server.rig, |lines| lines.iter().any(traced)).await;
+    server.rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_operator_changes_counts_at_once_also_on_open_streams() {
-    let guarded = Guarded::start().await;
-    let mut access = AccessServiceClient::new(guarded.rig.channel.clone());
+async fn identity_removal_applies_immediately_even_to_open_streams() {
+    let server = SecuredServer::start().await;
+    let mut access = AccessServiceClient::new(server.rig.channel.clone());
     let start =
         v1::watch_request::Request::Start(v1::WatchStart { tenant: TENANT.to_owned(), from: None });
-    let (says, said) = tokio::sync::mpsc::channel(8);
-    says.send(v1::WatchRequest { request: Some(start) }).await.expect("room");
-    let asked = guarded.ask('r', tokio_stream::wrappers::ReceiverStream::new(said));
-    let watching = WatchServiceClient::new(guarded.rig.channel.clone()).watch(asked).await;
+    let (sender, receiver) = tokio::sync::mpsc::channel(8);
+    sender.send(v1::WatchRequest { request: Some(start) }).await.expect("room");
+    let request = server.request_as('r', tokio_stream::wrappers::ReceiverStream::new(receiver));
+    let watching = WatchServiceClient::new(server.rig.channel.clone()).watch(request).await;
     let mut watching = watching.expect("it may").into_inner();
     watching.message().await.expect("it began");
     // Start calls whose bodies arrive only after the caller's identity is removed.
@@ -502,41 +517,41 @@ async fn what_an_operator_changes_counts_at_once_also_on_open_streams() {
         let head = format!(
             "POST {path} HTTP/1.1\r\nHost: node\r\nAuthorization: {}\r\nContent-Type: \
              application/json\r\nJeton-Deadline-Ms: 30000\r\nContent-Length: {}\r\n\r\n",
-            guarded.header('r').expect("a key"),
+            server.header('r').expect("a key"),
             body.len()
         );
-        let mut call = TcpStream::connect(guarded.rig.addr).await.expect("a connection");
+        let mut call = TcpStream::connect(server.rig.addr).await.expect("a connection");
         call.write_all(head.as_bytes()).await.expect("sent");
         late.push((path, body, call));
     }
 
-    let all = guarded.ask('o', admin::ListIdentitiesRequest {});
+    let all = server.request_as('o', admin::ListIdentitiesRequest {});
     let all = access.list_identities(all).await.expect("a list").into_inner().identities;
-    let known = all.iter().find(|it| it.name == "r").expect("it is there");
+    let known = all.iter().find(|identity| identity.name == "r").expect("it is there");
     assert!(known.keys[0].sha256.is_empty(), "hashes are not shown");
-    let gone = admin::RemoveIdentityRequest { name: "r".to_owned(), version: known.version };
-    access.remove_identity(guarded.ask('o', gone)).await.expect("removed");
+    let removal = admin::RemoveIdentityRequest { name: "r".to_owned(), version: known.version };
+    access.remove_identity(server.request_as('o', removal)).await.expect("removed");
 
-    let who = access.who_am_i(guarded.ask('r', admin::WhoAmIRequest {})).await;
-    let failure = who.expect_err("nobody is known by that key any more");
+    let caller = access.who_am_i(server.request_as('r', admin::WhoAmIRequest {})).await;
+    let failure = caller.expect_err("nobody is known by that key any more");
     assert_eq!(failure.code(), Code::Unauthenticated);
     assert!(failure.message().contains("no identity has this API key"), "{failure:?}");
     for (path, body, mut call) in late {
         call.write_all(body.as_bytes()).await.expect("sent");
-        let mut answer = [0; 12];
-        call.read_exact(&mut answer).await.expect("an answer");
-        assert_eq!(&answer, b"HTTP/1.1 401", "{path}");
+        let mut response = [0; 12];
+        call.read_exact(&mut response).await.expect("an answer");
+        assert_eq!(&response, b"HTTP/1.1 401", "{path}");
     }
     // The event that the watcher would receive next.
-    let cut = v1::RequireReauthenticationRequest {
+    let reauthenticate = v1::RequireReauthenticationRequest {
         tenant: TENANT.to_owned(),
         request: crate::rig::name(9),
         subject: "alice".to_owned(),
         ..Default::default()
     };
-    let cut = guarded.ask('a', cut);
-    guarded.rig.revocations().require_reauthentication(cut).await.expect("done");
+    let reauthenticate = server.request_as('a', reauthenticate);
+    server.rig.revocations().require_reauthentication(reauthenticate).await.expect("done");
     let ended = watching.message().await.expect_err("it receives nothing more");
     assert_eq!(ended.code(), Code::Unauthenticated);
-    guarded.rig.stop().await;
+    server.rig.stop().await;
 }

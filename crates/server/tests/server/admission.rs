@@ -17,14 +17,14 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 use crate::audit::lines;
-use crate::pipelines::never;
+use crate::pipelines::blocked_read;
 use crate::redis::Redis;
-use crate::rig::{CLIENT, PATIENCE, Rig, TENANT, config, soon};
+use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT, config, with_deadline};
 use crate::web::{call, get, request};
 
 /// An endpoint that can end logins or stop the delivery of revocations.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Door {
+enum Endpoint {
     Grpc,
     GrpcPipeline,
     Json,
@@ -40,51 +40,51 @@ enum Door {
 }
 
 /// Each endpoint and its action name in the audit log.
-const DOORS: [(Door, &str); 11] = [
-    (Door::Grpc, "EndSession"),
-    (Door::GrpcPipeline, "RevokeWhere"),
-    (Door::Json, "RevokeFamily"),
-    (Door::JsonTransaction, "Transact"),
-    (Door::Erasure, "EraseSubject"),
-    (Door::OAuthRevocation, "RevokeToken"),
-    (Door::GlobalRevocationByClient, "RevokeWhere"),
-    (Door::GlobalRevocationByKey, "RevokeWhere"),
-    (Door::SharedSignals, "ChangeStream"),
-    (Door::RedisFlush, "FlushKeys"),
-    (Door::RedisFlushBesideScript, "FlushKeys"),
+const ENDPOINTS: [(Endpoint, &str); 11] = [
+    (Endpoint::Grpc, "EndSession"),
+    (Endpoint::GrpcPipeline, "RevokeWhere"),
+    (Endpoint::Json, "RevokeFamily"),
+    (Endpoint::JsonTransaction, "Transact"),
+    (Endpoint::Erasure, "EraseSubject"),
+    (Endpoint::OAuthRevocation, "RevokeToken"),
+    (Endpoint::GlobalRevocationByClient, "RevokeWhere"),
+    (Endpoint::GlobalRevocationByKey, "RevokeWhere"),
+    (Endpoint::SharedSignals, "ChangeStream"),
+    (Endpoint::RedisFlush, "FlushKeys"),
+    (Endpoint::RedisFlushBesideScript, "FlushKeys"),
 ];
 
 /// The admission result as a caller sees it, independent of the protocol.
 #[derive(Debug, PartialEq)]
-enum Seen {
+enum AdmissionOutcome {
     Admitted,
     Forbidden,
     OverLimit,
     Draining,
     AuditLogFails,
-    TooLate,
+    DeadlineExceeded,
 }
 
-impl Seen {
+impl AdmissionOutcome {
     /// Classifies an error message. Returns `None` if it is not an admission error.
-    fn in_text(text: &str) -> Option<Self> {
+    fn from_message(text: &str) -> Option<Self> {
         let known = [
             ("may not", Self::Forbidden),
             ("NOAUTH", Self::Forbidden),
             ("has reached its limit", Self::OverLimit),
             ("is stopping", Self::Draining),
             ("audit log", Self::AuditLogFails),
-            ("stood still", Self::TooLate),
+            ("stood still", Self::DeadlineExceeded),
         ];
-        known.into_iter().find_map(|(words, seen)| text.contains(words).then_some(seen))
+        known.into_iter().find_map(|(fragment, outcome)| text.contains(fragment).then_some(outcome))
     }
 
-    fn in_redis(answer: &str) -> Self {
-        if answer.starts_with('-') { Self::of_error(answer) } else { Self::Admitted }
+    fn from_redis_reply(response: &str) -> Self {
+        if response.starts_with('-') { Self::from_error(response) } else { Self::Admitted }
     }
 
-    fn of_error(text: &str) -> Self {
-        Self::in_text(text).unwrap_or_else(|| panic!("not a refusal by the admission: {text}"))
+    fn from_error(text: &str) -> Self {
+        Self::from_message(text).unwrap_or_else(|| panic!("not a refusal by the admission: {text}"))
     }
 }
 
@@ -106,17 +106,17 @@ impl Caller {
         Self { name: "reader", client: "gateway", key }
     }
 
-    fn name_at(&self, door: Door) -> String {
-        match door {
-            Door::OAuthRevocation | Door::GlobalRevocationByClient => {
+    fn audit_name(&self, endpoint: Endpoint) -> String {
+        match endpoint {
+            Endpoint::OAuthRevocation | Endpoint::GlobalRevocationByClient => {
                 format!("{TENANT}/{}", self.client)
             }
             _ => self.name.to_owned(),
         }
     }
 
-    fn signed<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = soon(message);
+    fn authenticated<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = with_deadline(message);
         let header = format!("Bearer {}", self.key.reveal()).parse().expect("a header");
         request.metadata_mut().insert("authorization", header);
         request
@@ -125,7 +125,7 @@ impl Caller {
     /// Opens a Redis connection and sends `AUTH`, ignoring the reply.
     async fn redis(&self, rig: &Rig) -> Redis {
         let mut redis = Redis::connect(rig).await;
-        redis.ask(&["AUTH", TENANT, self.key.reveal()]).await;
+        redis.execute(&["AUTH", TENANT, self.key.reveal()]).await;
         redis
     }
 }
@@ -137,25 +137,25 @@ struct Login {
 }
 
 /// Creates both callers and a login, then restarts the node with the test's settings.
-async fn node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
-    node_with(Seams::default(), change).await
+async fn start_node(change: impl FnOnce(&mut Config)) -> (Rig, Login) {
+    start_node_with(Seams::default(), change).await
 }
 
-async fn node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig, Login) {
+async fn start_node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig, Login) {
     let dir = tempfile::tempdir().expect("a directory");
     let plain = config(dir.path());
     let rig = crate::signals::start_in(dir, plain).await;
     for (caller, role) in [(Caller::allowed(), "AUTH_SERVER"), (Caller::forbidden(), "AUDITOR")] {
-        let hash = base64_of(&caller.key.hash().0);
+        let hash = encode_base64(&caller.key.hash().0);
         let grants = json!([{ "role": format!("ROLE_{role}"), "tenant": TENANT }]);
         let identity =
             json!({ "name": caller.name, "keys": [{ "sha256": hash }], "grants": grants });
-        let asked = json!({ "identity": identity });
-        let set = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &asked).await;
+        let body = json!({ "identity": identity });
+        let set = call(rig.addr, "/admin/v1/AccessService/SetIdentity", &body).await;
         assert_eq!(set.status, 200, "{}", set.body);
     }
-    let asked = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT, "mint": true });
-    let created = call(rig.addr, "/v1/TokenService/CreateFamily", &asked).await.json();
+    let body = json!({ "tenant": TENANT, "subject": "alice", "client": CLIENT, "mint": true });
+    let created = call(rig.addr, "/v1/TokenService/CreateFamily", &body).await.json();
     let token = created["token"].as_str().expect("a token").to_owned();
     let login = Login { token, family: created["created"]["familyId"].clone() };
 
@@ -178,19 +178,30 @@ async fn node_with(seams: Seams, change: impl FnOnce(&mut Config)) -> (Rig, Logi
     (Rig::run(app, dir, Some(Caller::allowed().key)).await, login)
 }
 
-fn base64_of(bytes: &[u8]) -> String {
+fn encode_base64(bytes: &[u8]) -> String {
     base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes)
 }
 
 /// Tries to end the login through an endpoint.
-async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mut Redis) -> Seen {
+async fn try_revoke(
+    rig: &Rig,
+    endpoint: Endpoint,
+    caller: &Caller,
+    login: &Login,
+    redis: &mut Redis,
+) -> AdmissionOutcome {
     const JSON: &str = "application/json";
     let by_key = format!("Bearer {}", caller.key.reveal());
-    let by_secret = format!("Basic {}", base64_of(format!("{}:secret", caller.client).as_bytes()));
-    let post = async |path: &str, proof: &str, kind: &str, body: String| {
-        let headers = [("authorization", proof), ("content-type", kind)];
-        let answer = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-        if answer.status < 300 { Seen::Admitted } else { Seen::of_error(&answer.body) }
+    let by_secret =
+        format!("Basic {}", encode_base64(format!("{}:secret", caller.client).as_bytes()));
+    let post = async |path: &str, authorization: &str, content_type: &str, body: String| {
+        let headers = [("authorization", authorization), ("content-type", content_type)];
+        let response = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+        if response.status < 300 {
+            AdmissionOutcome::Admitted
+        } else {
+            AdmissionOutcome::from_error(&response.body)
+        }
     };
     let api = async |path: &str, body: Value| post(path, &by_key, JSON, body.to_string()).await;
     let global = "/t/acme/oauth2/global-token-revocation";
@@ -201,17 +212,20 @@ async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mu
     let tenant = TENANT.to_owned();
     let name = v1::RequestName { id: bytes.to_vec().into(), age_ms: 0 };
     let family = json!({ "tenant": TENANT, "familyId": login.family });
-    match door {
-        Door::Grpc => {
+    match endpoint {
+        Endpoint::Grpc => {
             let request = Some(name);
             let session = "browser".to_owned();
             let end = v1::EndSessionRequest { tenant, request, session, ..Default::default() };
             let mut sessions =
                 v1::session_service_client::SessionServiceClient::new(rig.channel.clone());
-            let ended = sessions.end_session(caller.signed(end)).await;
-            ended.map_or_else(|status| Seen::of_error(status.message()), |_| Seen::Admitted)
+            let ended = sessions.end_session(caller.authenticated(end)).await;
+            ended.map_or_else(
+                |status| AdmissionOutcome::from_error(status.message()),
+                |_| AdmissionOutcome::Admitted,
+            )
         }
-        Door::GrpcPipeline => {
+        Endpoint::GrpcPipeline => {
             let request = Some(name);
             let subject = "alice".to_owned();
             let revoke = v1::RevokeWhereRequest { tenant, request, subject, ..Default::default() };
@@ -219,101 +233,110 @@ async fn knock(rig: &Rig, door: Door, caller: &Caller, login: &Login, redis: &mu
             let operation = v1::Operation { deadline_ms: 20_000, request, ..Default::default() };
             let message = v1::PipelineRequest { operations: vec![operation] };
             let stream =
-                rig.pipelines().pipeline(caller.signed(tokio_stream::iter([message]))).await;
-            let answer = stream.expect("a stream").into_inner().message().await;
-            match answer.expect("an answer").expect("results").results.remove(0).response {
+                rig.pipelines().pipeline(caller.authenticated(tokio_stream::iter([message]))).await;
+            let response = stream.expect("a stream").into_inner().message().await;
+            match response.expect("an answer").expect("results").results.remove(0).response {
                 Some(v1::operation_result::Response::Failure(failure)) => {
-                    Seen::of_error(&Failure::from(failure).message)
+                    AdmissionOutcome::from_error(&Failure::from(failure).message)
                 }
-                _ => Seen::Admitted,
+                _ => AdmissionOutcome::Admitted,
             }
         }
-        Door::Json => api("/v1/RevocationService/RevokeFamily", family).await,
-        Door::JsonTransaction => {
+        Endpoint::Json => api("/v1/RevocationService/RevokeFamily", family).await,
+        Endpoint::JsonTransaction => {
             let then = json!([{ "revokeFamily": { "familyId": login.family } }]);
             api("/v1/TransactionService/Transact", json!({ "tenant": TENANT, "then": then })).await
         }
-        Door::Erasure => {
+        Endpoint::Erasure => {
             let subject = json!({ "tenant": TENANT, "subject": "alice" });
             api("/v1/SubjectService/EraseSubject", subject).await
         }
-        Door::OAuthRevocation => {
-            let kind = "application/x-www-form-urlencoded";
-            post("/oauth2/revoke", &by_secret, kind, format!("token={}", login.token)).await
+        Endpoint::OAuthRevocation => {
+            let content_type = "application/x-www-form-urlencoded";
+            post("/oauth2/revoke", &by_secret, content_type, format!("token={}", login.token)).await
         }
-        Door::GlobalRevocationByClient => post(global, &by_secret, JSON, user.to_string()).await,
-        Door::GlobalRevocationByKey => api(global, user).await,
-        Door::SharedSignals => api("/t/acme/ssf/stream", json!({})).await,
-        Door::RedisFlush => Seen::in_redis(&redis.ask(&["FLUSHDB"]).await),
-        Door::RedisFlushBesideScript => {
-            let begun = redis.ask(&["MULTI"]).await;
-            if begun != "OK" {
-                return Seen::in_redis(&begun);
+        Endpoint::GlobalRevocationByClient => {
+            post(global, &by_secret, JSON, user.to_string()).await
+        }
+        Endpoint::GlobalRevocationByKey => api(global, user).await,
+        Endpoint::SharedSignals => api("/t/acme/ssf/stream", json!({})).await,
+        Endpoint::RedisFlush => {
+            AdmissionOutcome::from_redis_reply(&redis.execute(&["FLUSHDB"]).await)
+        }
+        Endpoint::RedisFlushBesideScript => {
+            let reply = redis.execute(&["MULTI"]).await;
+            if reply != "OK" {
+                return AdmissionOutcome::from_redis_reply(&reply);
             }
-            redis.ask(&["EVAL", "return redis.call('SET', KEYS[1], '1')", "1", "key"]).await;
-            redis.ask(&["FLUSHDB"]).await;
-            Seen::in_redis(&redis.ask(&["EXEC"]).await)
+            redis.execute(&["EVAL", "return redis.call('SET', KEYS[1], '1')", "1", "key"]).await;
+            redis.execute(&["FLUSHDB"]).await;
+            AdmissionOutcome::from_redis_reply(&redis.execute(&["EXEC"]).await)
         }
     }
 }
 
 /// Waits for a matching audit line of this caller, and checks its address and tenant.
-async fn named_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
-    let is_it = |line: &Value| line["user.name"] == name && is_wanted(line);
-    let all = lines(rig, |lines| lines.iter().any(is_it)).await;
-    let line = all.into_iter().find(is_it).expect("the line");
+async fn wait_for_audit_line(rig: &Rig, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    let is_match = |line: &Value| line["user.name"] == name && is_wanted(line);
+    let all = lines(rig, |lines| lines.iter().any(is_match)).await;
+    let line = all.into_iter().find(is_match).expect("the line");
     assert_eq!((&line["source.ip"], &line["jeton.tenant"]), (&json!("127.0.0.1"), &json!(TENANT)));
     line
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_door_names_who_ends_logins_and_who_is_refused() {
+async fn every_endpoint_audits_revocations_and_refused_callers() {
     let allowed = Caller::allowed();
     let forbidden = Caller::forbidden();
-    for (door, action) in DOORS {
-        let (rig, login) = node(|config| config.access_control = true).await;
+    for (endpoint, action) in ENDPOINTS {
+        let (rig, login) = start_node(|config| config.access_control = true).await;
         let mut redis = forbidden.redis(&rig).await;
         let before = lines(&rig, |lines| lines.len() > 1).await.len();
-        let seen = knock(&rig, door, &forbidden, &login, &mut redis).await;
-        assert_eq!(seen, Seen::Forbidden, "{door:?}");
+        let outcome = try_revoke(&rig, endpoint, &forbidden, &login, &mut redis).await;
+        assert_eq!(outcome, AdmissionOutcome::Forbidden, "{endpoint:?}");
         let refusal = lines(&rig, |lines| lines.len() > before).await.remove(before);
-        let is_redis = matches!(door, Door::RedisFlush | Door::RedisFlushBesideScript);
+        let is_redis = matches!(endpoint, Endpoint::RedisFlush | Endpoint::RedisFlushBesideScript);
         // A Redis caller is anonymous after its failed `AUTH`, which the previous line records.
-        let name = if is_redis { Value::Null } else { forbidden.name_at(door).into() };
+        let name = if is_redis { Value::Null } else { forbidden.audit_name(endpoint).into() };
         assert_eq!((&refusal["user.name"], &refusal["event.outcome"]), (&name, &json!("failure")));
-        assert_eq!(refusal["source.ip"], "127.0.0.1", "{door:?}");
-        named_line(&rig, forbidden.name, |line| line["event.action"] == "redis").await;
+        assert_eq!(refusal["source.ip"], "127.0.0.1", "{endpoint:?}");
+        wait_for_audit_line(&rig, forbidden.name, |line| line["event.action"] == "redis").await;
 
         let mut redis = allowed.redis(&rig).await;
-        assert_eq!(knock(&rig, door, &allowed, &login, &mut redis).await, Seen::Admitted);
-        let line =
-            named_line(&rig, &allowed.name_at(door), |it| it["event.action"] == action).await;
+        assert_eq!(
+            try_revoke(&rig, endpoint, &allowed, &login, &mut redis).await,
+            AdmissionOutcome::Admitted
+        );
+        let line = wait_for_audit_line(&rig, &allowed.audit_name(endpoint), |entry| {
+            entry["event.action"] == action
+        })
+        .await;
         assert!(!line.to_string().contains(&login.token), "{line}");
         rig.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_door_refuses_while_a_required_audit_log_fails() {
-    let (rig, login) = node(|config| {
+async fn every_endpoint_refuses_while_a_required_audit_log_fails() {
+    let (rig, login) = start_node(|config| {
         config.audit_log = "/dev/full".into();
         config.audit_log_required = true;
     })
     .await;
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while get(rig.addr, "/metrics").await.body.contains("audit_lines_total{result=\"lost\"} 0") {
-        assert!(Instant::now() < until, "the first line was never lost");
+        assert!(Instant::now() < deadline, "the first line was never lost");
     }
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
-    assert_eq!(redis.ask(&["SET", "session", "alice"]).await, "OK");
-    for (door, _) in DOORS {
-        let seen = knock(&rig, door, &caller, &login, &mut redis).await;
-        assert_eq!(seen, Seen::AuditLogFails, "{door:?}");
+    assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK");
+    for (endpoint, _) in ENDPOINTS {
+        let outcome = try_revoke(&rig, endpoint, &caller, &login, &mut redis).await;
+        assert_eq!(outcome, AdmissionOutcome::AuditLogFails, "{endpoint:?}");
     }
-    assert_eq!(redis.ask(&["GET", "session"]).await, "alice");
-    let asked = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
-    let checked = call(rig.addr, "/v1/TokenService/Validate", &asked).await.json();
+    assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
+    let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
+    let checked = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
     assert!(checked["active"].is_object(), "{checked}");
     rig.stop().await;
 }
@@ -333,73 +356,79 @@ impl Clock for SuspendedClock {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_door_declines_a_write_whose_deadline_a_standstill_has_used_up() {
+async fn every_endpoint_refuses_a_write_whose_deadline_passed_during_a_stall() {
     let clock = Arc::new(SuspendedClock::default());
     let seams = Seams { clock: Arc::clone(&clock) as _, ..Seams::default() };
-    let (rig, login) = node_with(seams, |_| {}).await;
-    let stand_still = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
+    let (rig, login) = start_node_with(seams, |_| {}).await;
+    let stall = |seconds: u64| clock.0.fetch_add(seconds, Ordering::AcqRel);
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
-    stand_still(1);
-    assert_eq!(redis.ask(&["SET", "session", "alice"]).await, "OK", "it has time left");
-    for (door, _) in DOORS {
-        stand_still(PATIENCE.as_secs());
-        assert_eq!(knock(&rig, door, &caller, &login, &mut redis).await, Seen::TooLate, "{door:?}");
+    stall(1);
+    assert_eq!(redis.execute(&["SET", "session", "alice"]).await, "OK", "it has time left");
+    for (endpoint, _) in ENDPOINTS {
+        stall(TEST_TIMEOUT.as_secs());
+        assert_eq!(
+            try_revoke(&rig, endpoint, &caller, &login, &mut redis).await,
+            AdmissionOutcome::DeadlineExceeded,
+            "{endpoint:?}"
+        );
     }
-    stand_still(PATIENCE.as_secs());
+    stall(TEST_TIMEOUT.as_secs());
     let member = json!({ "nodeId": 9 });
     let removed = call(rig.addr, "/admin/v1/ClusterService/RemoveMember", &member).await;
-    assert_eq!(Seen::of_error(&removed.body), Seen::TooLate);
+    assert_eq!(AdmissionOutcome::from_error(&removed.body), AdmissionOutcome::DeadlineExceeded);
 
     let listed = call(rig.addr, "/admin/v1/TenantService/ListTenants", &json!({})).await;
     assert_eq!(listed.status, 200, "{}", listed.body);
-    assert_eq!(redis.ask(&["GET", "session"]).await, "alice");
-    let asked = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
-    let checked = call(rig.addr, "/v1/TokenService/Validate", &asked).await.json();
+    assert_eq!(redis.execute(&["GET", "session"]).await, "alice");
+    let body = json!({ "tenant": TENANT, "client": CLIENT, "token": { "text": login.token } });
+    let checked = call(rig.addr, "/v1/TokenService/Validate", &body).await.json();
     assert!(checked["active"].is_object(), "{checked}");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_door_refuses_a_tenant_over_its_limit() {
+async fn every_endpoint_refuses_a_tenant_over_its_rate_limit() {
     let limits = Setting::from_text("[{ tenant = \"acme\", per_second = 1 }]").expect("limits");
-    let (rig, login) = node(|config| config.limits = limits).await;
+    let (rig, login) = start_node(|config| config.limits = limits).await;
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
-    for (door, _) in DOORS.into_iter().filter(|(door, _)| *door != Door::Erasure) {
-        let until = Instant::now() + PATIENCE;
+    for (endpoint, _) in
+        ENDPOINTS.into_iter().filter(|(endpoint, _)| *endpoint != Endpoint::Erasure)
+    {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
-            match knock(&rig, door, &caller, &login, &mut redis).await {
-                Seen::OverLimit => break,
-                seen => assert_eq!(seen, Seen::Admitted, "{door:?}"),
+            match try_revoke(&rig, endpoint, &caller, &login, &mut redis).await {
+                AdmissionOutcome::OverLimit => break,
+                outcome => assert_eq!(outcome, AdmissionOutcome::Admitted, "{endpoint:?}"),
             }
-            assert!(Instant::now() < until, "{door:?} is never limited");
+            assert!(Instant::now() < deadline, "{endpoint:?} is never limited");
         }
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_door_refuses_while_the_node_drains() {
-    let (mut rig, login) = node(|config| config.drain_ms = 60_000).await;
+async fn every_endpoint_refuses_while_the_node_drains() {
+    let (mut rig, login) = start_node(|config| config.drain_ms = 60_000).await;
     let caller = Caller::allowed();
     let mut redis = caller.redis(&rig).await;
     // A read that waits for its deadline keeps the node draining.
-    let message = v1::PipelineRequest { operations: vec![never(1, 60_000)] };
-    let _waiting = rig.pipelines().pipeline(soon(tokio_stream::iter([message]))).await;
-    let until = Instant::now() + PATIENCE;
+    let message = v1::PipelineRequest { operations: vec![blocked_read(1, 60_000)] };
+    let _waiting = rig.pipelines().pipeline(with_deadline(tokio_stream::iter([message]))).await;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !get(rig.addr, "/metrics").await.body.contains("\njeton_operations_outstanding 1\n") {
-        assert!(Instant::now() < until, "the read never began");
+        assert!(Instant::now() < deadline, "the read never began");
     }
     rig.request_stop();
     while !get(rig.addr, "/readyz").await.body.contains("stop") {
-        assert!(Instant::now() < until, "the node never began to drain");
+        assert!(Instant::now() < deadline, "the node never began to drain");
     }
-    for (door, _) in DOORS {
+    for (endpoint, _) in ENDPOINTS {
         assert_eq!(
-            knock(&rig, door, &caller, &login, &mut redis).await,
-            Seen::Draining,
-            "{door:?}"
+            try_revoke(&rig, endpoint, &caller, &login, &mut redis).await,
+            AdmissionOutcome::Draining,
+            "{endpoint:?}"
         );
     }
     assert!(!rig.status().await.ready, "operators still see why");

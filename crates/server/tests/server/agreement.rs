@@ -13,12 +13,14 @@ use jeton_core::text::hex;
 use jsonwebtoken::Algorithm;
 use serde_json::{Value, json};
 
-use crate::oauth::{API, INTROSPECT, OPS, REVOKE, post, succeeded, with_clients};
-use crate::rig::{PATIENCE, Rig, TENANT, config};
-use crate::signed::{Signer, published};
+use crate::oauth::{
+    API_AUTH, INTROSPECT, OPS_AUTH, REVOKE, assert_revocation_ok, post, with_clients,
+};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config};
+use crate::signed::{Signer, write_jwks};
 
 /// The number of revocation methods that [`Fixture::end`] supports.
-const WAYS: usize = 14;
+const REVOCATION_METHODS: usize = 14;
 /// How many of the newest logins are ended and checked.
 const RECENT_LOGINS: usize = 6;
 
@@ -31,9 +33,9 @@ struct Login {
     device: String,
     issued: Issued,
     issued_at: UnixMs,
-    names_family: bool,
-    names_session: bool,
-    names_device: bool,
+    has_family_claim: bool,
+    has_session_claim: bool,
+    has_device_claim: bool,
     /// The form body of the token's introspection request.
     form: String,
 }
@@ -44,16 +46,16 @@ impl Login {
             jti: Some(&self.id),
             subject: Some(&self.subject),
             client: Some(&self.client),
-            device: self.names_device.then_some(self.device.as_str()),
-            session: self.names_session.then_some(self.id.as_str()),
-            family: self.names_family.then_some(self.issued.family),
+            device: self.has_device_claim.then_some(self.device.as_str()),
+            session: self.has_session_claim.then_some(self.id.as_str()),
+            family: self.has_family_claim.then_some(self.issued.family),
             position: Some(self.issued.position),
             issued_at: Some(self.issued_at),
         }
     }
 }
 
-struct Scene {
+struct Fixture {
     rig: Rig,
     signer: Signer,
     tenant: Tenant,
@@ -61,8 +63,8 @@ struct Scene {
     logins: Vec<Login>,
 }
 
-impl Scene {
-    fn below(&self, limit: usize) -> usize {
+impl Fixture {
+    fn random_below(&self, limit: usize) -> usize {
         let mut byte = [0];
         self.random.fill(&mut byte).expect("a random byte");
         usize::from(byte[0]) % limit
@@ -74,13 +76,14 @@ impl Scene {
 
     async fn log_in(&mut self, parent: Option<usize>) -> Result<(), Error> {
         let id = self.logins.len().to_string();
-        let [mut subject, client, device] = [3, 3, 3].map(|limit| self.below(limit).to_string());
-        let parent = parent.map(|place| &self.logins[place]);
+        let [mut subject, client, device] =
+            [3, 3, 3].map(|limit| self.random_below(limit).to_string());
+        let parent = parent.map(|index| &self.logins[index]);
         if let Some(parent) = parent {
             subject.clone_from(&parent.subject);
         }
         let session = NewSession::new(&id, &subject).device(&device);
-        self.tenant.create_session(session, PATIENCE).await?;
+        self.tenant.create_session(session, TEST_TIMEOUT).await?;
         let mut family = NewFamily::new(&subject, &client).session(&id).grant(&id);
         family = family.ip(&format!("192.0.2.{device}"));
         if let Some(parent) = parent {
@@ -91,11 +94,11 @@ impl Scene {
             subject,
             client,
             device,
-            issued: self.tenant.create_family(family, PATIENCE).await?,
+            issued: self.tenant.create_family(family, TEST_TIMEOUT).await?,
             issued_at: UnixMs(jsonwebtoken::get_current_timestamp() * 1_000),
-            names_family: self.below(4) > 0,
-            names_session: self.below(4) > 0,
-            names_device: self.below(2) > 0,
+            has_family_claim: self.random_below(4) > 0,
+            has_session_claim: self.random_below(4) > 0,
+            has_device_claim: self.random_below(2) > 0,
             form: String::new(),
         };
         login.form = format!("token={}", self.sign(&login));
@@ -105,7 +108,7 @@ impl Scene {
 
     fn sign(&self, login: &Login) -> String {
         let text_or_number = |id: Option<&str>| -> Value {
-            match self.below(2) {
+            match self.random_below(2) {
                 0 => json!(id),
                 _ => json!(id.map(|digits| digits.parse::<u64>().expect("digits"))),
             }
@@ -121,19 +124,19 @@ impl Scene {
             "jpos": text_or_number(Some(&login.issued.position.0.to_string())),
             "iat": login.issued_at.0 / 1_000,
         });
-        members[["client_id", "azp"][self.below(2)]] = text_or_number(claims.client);
+        members[["client_id", "azp"][self.random_below(2)]] = text_or_number(claims.client);
         self.signer.sign(members)
     }
 
     /// Ends a login with the given method. Returns the target to resume if that was a suspension.
-    async fn end(&self, login: &Login, way: usize) -> Result<Option<Suspendable>, Error> {
+    async fn end(&self, login: &Login, method: usize) -> Result<Option<Suspendable>, Error> {
         let tenant = &self.tenant;
-        let revoke = async |cut| tenant.revoke_where(cut, PATIENCE).await.map(|_| None);
-        let suspend = async |what: Suspendable| {
-            tenant.suspend(what.clone(), None, PATIENCE).await.map(|_| Some(what))
+        let revoke = async |cut| tenant.revoke_where(cut, TEST_TIMEOUT).await.map(|_| None);
+        let suspend = async |target: Suspendable| {
+            tenant.suspend(target.clone(), None, TEST_TIMEOUT).await.map(|_| Some(target))
         };
         let Login { id, subject, client, device, issued, .. } = login;
-        match way {
+        match method {
             0 => revoke(Cut::of_subject(subject)).await,
             1 => revoke(Cut::of_client(client)).await,
             2 => revoke(Cut::of_device(device)).await,
@@ -142,13 +145,13 @@ impl Scene {
             5 => revoke(Cut::of_whole_tenant()).await,
             6 => revoke(Cut::of_subject(subject).ip(&format!("192.0.2.{device}"))).await,
             7 => revoke(Cut::of_subject(subject).except_session(id)).await,
-            8 => tenant.revoke_family(issued.family, None, PATIENCE).await.map(|_| None),
-            9 => tenant.end_session(id, None, PATIENCE).await.map(|_| None),
-            10 => tenant.require_reauthentication(subject, None, PATIENCE).await.map(|_| None),
+            8 => tenant.revoke_family(issued.family, None, TEST_TIMEOUT).await.map(|_| None),
+            9 => tenant.end_session(id, None, TEST_TIMEOUT).await.map(|_| None),
+            10 => tenant.require_reauthentication(subject, None, TEST_TIMEOUT).await.map(|_| None),
             11 => suspend(Suspendable::Subject(SubjectId::new(subject).expect("an id"))).await,
             12 => suspend(Suspendable::Client(ClientId::new(client).expect("an id"))).await,
             _ => {
-                succeeded(&post(&self.rig, REVOKE, OPS, &login.form).await);
+                assert_revocation_ok(&post(&self.rig, REVOKE, OPS_AUTH, &login.form).await);
                 Ok(None)
             }
         }
@@ -158,16 +161,16 @@ impl Scene {
     async fn compare(&self, step: &str) -> Result<Vec<bool>, Error> {
         let claims: Vec<_> = self.recent().iter().map(Login::claims).collect();
         let checked =
-            self.tenant.check_access(&claims, Consistency::Linearizable, PATIENCE).await?;
+            self.tenant.check_access(&claims, Consistency::Linearizable, TEST_TIMEOUT).await?;
         let view = self.fresh_view().await?;
         for (login, access) in self.recent().iter().zip(&checked.value) {
             let claims = login.claims();
             let is_active = *access == Access::Active;
-            let introspected = post(&self.rig, INTROSPECT, API, &login.form).await.json();
+            let introspected = post(&self.rig, INTROSPECT, API_AUTH, &login.form).await.json();
             assert_eq!(introspected["active"], is_active, "{step}: {claims:?} is {access:?}");
             // A view needs these claims, because it has no rows of logins.
-            if login.names_family && login.names_session {
-                let admits = view.check_or_ask(&claims, PATIENCE).await?.allows();
+            if login.has_family_claim && login.has_session_claim {
+                let admits = view.check_or_ask(&claims, TEST_TIMEOUT).await?.allows();
                 assert!(is_active || !admits, "{step}: a view admits {claims:?}, {access:?}");
             }
         }
@@ -178,15 +181,15 @@ impl Scene {
     async fn fresh_view(&self) -> Result<RevocationView, Error> {
         let probe_every = Duration::from_millis(20);
         let view = self.tenant.view(ViewOptions { probe_every, ..ViewOptions::default() })?;
-        view.fresh(view.position(), PATIENCE).await?;
+        view.fresh(view.position(), TEST_TIMEOUT).await?;
         Ok(view)
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_introspection_and_no_fresh_view_admits_what_check_access_denies() -> Result<(), Error> {
+async fn introspection_and_views_deny_tokens_that_check_access_denies() -> Result<(), Error> {
     let signer = Signer::new("1", Algorithm::ES256);
-    let (keys, _keys_dir) = published(&[&signer], None);
+    let (keys, _keys_dir) = write_jwks(&[&signer], None);
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = with_clients(config(dir.path()));
     config.access_token_keys = keys;
@@ -194,27 +197,28 @@ async fn no_introspection_and_no_fresh_view_admits_what_check_access_denies() ->
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
     let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
-    let mut scene =
-        Scene { rig, signer, tenant, random: SeededEntropy::new(0), logins: Vec::new() };
+    let mut fixture =
+        Fixture { rig, signer, tenant, random: SeededEntropy::new(0), logins: Vec::new() };
     let seeds = std::env::var("JETON_AGREEMENT_SEEDS");
     for seed in 0..seeds.map_or(2, |seeds| seeds.parse().expect("a number")) {
-        scene.random = SeededEntropy::new(seed);
-        let mut ways: Vec<_> = (0..WAYS).collect();
+        fixture.random = SeededEntropy::new(seed);
+        let mut methods: Vec<_> = (0..REVOCATION_METHODS).collect();
         let mut results = Vec::new();
-        while !ways.is_empty() {
-            let way = ways.swap_remove(scene.below(ways.len()));
-            let first = scene.logins.len();
-            scene.log_in(None).await?;
-            scene.log_in((scene.below(2) == 0).then_some(first)).await?;
-            let suspended = scene.end(&scene.logins[first + scene.below(3) / 2], way).await?;
-            results.extend(scene.compare(&format!("seed {seed}, way {way}")).await?);
-            if let Some(what) = suspended {
-                scene.tenant.resume(what, PATIENCE).await?;
+        while !methods.is_empty() {
+            let method = methods.swap_remove(fixture.random_below(methods.len()));
+            let first = fixture.logins.len();
+            fixture.log_in(None).await?;
+            fixture.log_in((fixture.random_below(2) == 0).then_some(first)).await?;
+            let suspended =
+                fixture.end(&fixture.logins[first + fixture.random_below(3) / 2], method).await?;
+            results.extend(fixture.compare(&format!("seed {seed}, way {method}")).await?);
+            if let Some(target) = suspended {
+                fixture.tenant.resume(target, TEST_TIMEOUT).await?;
             }
         }
         assert!(results.contains(&true) && results.contains(&false), "seed {seed}");
     }
-    drop(scene.tenant);
-    scene.rig.stop().await;
+    drop(fixture.tenant);
+    fixture.rig.stop().await;
     Ok(())
 }

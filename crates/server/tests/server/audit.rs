@@ -12,27 +12,27 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use crate::pipelines::{Pipeline, operation};
-use crate::rig::{PATIENCE, Rig, TENANT, config, id, soon};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, with_deadline};
 use crate::web::request;
 
 /// Polls the server's `audit.jsonl` until its lines satisfy `is_complete`, and returns them.
-pub async fn lines(rig: &Rig, enough: impl Fn(&[Value]) -> bool) -> Vec<Value> {
+pub async fn lines(rig: &Rig, is_complete: impl Fn(&[Value]) -> bool) -> Vec<Value> {
     let file = rig.dir.path().join("audit.jsonl");
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
         let text = std::fs::read_to_string(&file).expect("a log");
-        let whole = text.rfind('\n').map_or("", |end| &text[..end]);
+        let complete = text.rfind('\n').map_or("", |end| &text[..end]);
         let lines: Vec<Value> =
-            whole.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
-        if enough(&lines) {
+            complete.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
+        if is_complete(&lines) {
             return lines;
         }
-        assert!(Instant::now() < until, "these are too few: {text}");
+        assert!(Instant::now() < deadline, "these are too few: {text}");
         sleep(Duration::from_millis(10)).await;
     }
 }
 
-async fn audited() -> Rig {
+async fn start_with_audit_log() -> Rig {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.audit_log = dir.path().join("audit.jsonl");
@@ -43,8 +43,10 @@ async fn audited() -> Rig {
 
 /// A caller may not choose its address: the node trusts only a configured proxy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_line_names_the_caller_behind_a_proxy() {
-    for (proxies, named) in [(vec!["127.0.0.1".to_owned()], "203.0.113.9"), (vec![], "127.0.0.1")] {
+async fn audit_line_records_the_address_behind_a_trusted_proxy() {
+    for (proxies, expected_ip) in
+        [(vec!["127.0.0.1".to_owned()], "203.0.113.9"), (vec![], "127.0.0.1")]
+    {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = config(dir.path());
         config.audit_log = dir.path().join("audit.jsonl");
@@ -53,28 +55,34 @@ async fn a_line_names_the_caller_behind_a_proxy() {
         let headers = [("content-type", "application/json"), ("x-forwarded-for", "203.0.113.9")];
         let body = json!({ "tenant": "behind" }).to_string();
         let path = "/admin/v1/TenantService/CreateTenant";
-        let answer = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-        assert_eq!(answer.status, 200);
-        let made = |line: &Value| line["jeton.tenant"] == "behind";
-        let now = lines(&rig, |lines| lines.iter().any(made)).await;
-        let line = now.into_iter().find(made).expect("a line");
-        assert_eq!(line["source.ip"], named);
+        let response = request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+        assert_eq!(response.status, 200);
+        let is_creation = |line: &Value| line["jeton.tenant"] == "behind";
+        let entries = lines(&rig, |lines| lines.iter().any(is_creation)).await;
+        let line = entries.into_iter().find(is_creation).expect("a line");
+        assert_eq!(line["source.ip"], expected_ip);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_operators_do_and_what_revokes_much_has_its_line() {
-    let rig = audited().await;
+async fn admin_calls_and_bulk_revocations_are_audited() {
+    let rig = start_with_audit_log().await;
     // The line is written before the response, so the test doesn't wait.
-    let now = lines(&rig, |_| true).await;
-    let made = now.last().expect("a line");
+    let entries = lines(&rig, |_| true).await;
+    let creation = entries.last().expect("a line");
     assert_eq!(
-        (&made["event.action"], &made["event.outcome"]),
+        (&creation["event.action"], &creation["event.outcome"]),
         (&json!("CreateTenant"), &json!("success"))
     );
-    assert_eq!((&made["jeton.tenant"], &made["source.ip"]), (&json!(TENANT), &json!("127.0.0.1")));
-    let asked = json!({ "tenant": TENANT, "requestId": "fa".repeat(16) });
-    assert_eq!(made["jeton.request"], asked, "no field of bytes but the name of the request");
+    assert_eq!(
+        (&creation["jeton.tenant"], &creation["source.ip"]),
+        (&json!(TENANT), &json!("127.0.0.1"))
+    );
+    let expected = json!({ "tenant": TENANT, "requestId": "fa".repeat(16) });
+    assert_eq!(
+        creation["jeton.request"], expected,
+        "no field of bytes but the name of the request"
+    );
 
     let headers = [("content-type", "application/json")];
     let body = json!({ "tenant": "nobody", "settings": { "shadow": true } }).to_string();
@@ -82,23 +90,23 @@ async fn what_operators_do_and_what_revokes_much_has_its_line() {
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
     let parent = format!("00-{trace}-00f067aa0ba902b7-01");
     let traced = [headers[0], ("traceparent", &*parent)];
-    let answer = request(rig.addr, "POST", path, &traced, body.as_bytes()).await;
-    assert_ne!(answer.status, 200);
-    let now = lines(&rig, |_| true).await;
-    let failed = now.last().expect("a line");
+    let response = request(rig.addr, "POST", path, &traced, body.as_bytes()).await;
+    assert_ne!(response.status, 200);
+    let entries = lines(&rig, |_| true).await;
+    let failed = entries.last().expect("a line");
     assert_eq!(
         (&failed["event.action"], &failed["event.outcome"]),
         (&json!("SetTenant"), &json!("failure"))
     );
     assert_eq!(failed["jeton.request"]["settings"], json!({ "shadow": true }));
-    assert_eq!((&failed["trace.id"], &made["trace.id"]), (&json!(trace), &Value::Null));
+    assert_eq!((&failed["trace.id"], &creation["trace.id"]), (&json!(trace), &Value::Null));
 
     let stream = json!({ "tenant": TENANT, "id": "rp", "poll": true });
     let body = json!({ "stream": stream, "authorization": "QmVhcmVyIHNlY3JldA==" }).to_string();
     let path = "/admin/v1/SignalService/SetStream";
     request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-    let now = lines(&rig, |_| true).await;
-    let set = now.last().expect("a line");
+    let entries = lines(&rig, |_| true).await;
+    let set = entries.last().expect("a line");
     assert_eq!(set["jeton.request"], json!({ "stream": stream }), "what a receiver is shown");
 
     let revoke = v1::RevokeWhereRequest {
@@ -108,19 +116,19 @@ async fn what_operators_do_and_what_revokes_much_has_its_line() {
         reason: "a \"stolen\" laptop".to_owned(),
         ..Default::default()
     };
-    rig.revocations().revoke_where(soon(revoke)).await.expect("revoked");
+    rig.revocations().revoke_where(with_deadline(revoke)).await.expect("revoked");
     let is_revoked = |line: &Value| line["event.action"] == "RevokeWhere";
-    let now = lines(&rig, |lines| lines.iter().any(is_revoked)).await;
-    let revoked = now.iter().find(|line| is_revoked(line)).expect("a line");
+    let entries = lines(&rig, |lines| lines.iter().any(is_revoked)).await;
+    let revoked = entries.iter().find(|line| is_revoked(line)).expect("a line");
     assert_eq!(revoked["jeton.request"]["reason"], "a \"stolen\" laptop");
     assert!(revoked["jeton.position"].is_string(), "{revoked}");
-    let statuses = now.iter().filter(|line| line["event.action"] == "GetStatus");
+    let statuses = entries.iter().filter(|line| line["event.action"] == "GetStatus");
     assert_eq!(statuses.count(), 0, "what everybody asks all the time is left out");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_log_that_is_full_stops_operators_only_where_it_is_required() {
+async fn full_audit_log_blocks_admin_calls_only_if_required() {
     for required in [false, true] {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = config(dir.path());
@@ -132,13 +140,13 @@ async fn a_log_that_is_full_stops_operators_only_where_it_is_required() {
             request_id: id(250),
             ..Default::default()
         };
-        let made = rig.tenants().create_tenant(soon(tenant)).await;
+        let result = rig.tenants().create_tenant(with_deadline(tenant)).await;
         if required {
-            let status = made.expect_err("nothing may happen unseen");
+            let status = result.expect_err("nothing may happen unseen");
             assert_eq!(status.code(), Code::Unavailable);
             assert!(status.message().contains("audit log"), "{status}");
         } else {
-            drop(made.expect("the log need not be written"))
+            drop(result.expect("the log need not be written"))
         }
         let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
         let lost = page.lines().find(|line| line.contains("audit_lines_total{result=\"lost\"}"));
@@ -149,8 +157,8 @@ async fn a_log_that_is_full_stops_operators_only_where_it_is_required() {
 
 /// A call is executed even if its caller hangs up before the response.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_is_gone_leaves_its_line() {
-    let rig = audited().await;
+async fn call_is_audited_even_if_the_caller_disconnects() {
+    let rig = start_with_audit_log().await;
     for n in 0..30 {
         let body = json!({ "tenant": format!("t{n}") }).to_string();
         let head = [
@@ -159,27 +167,28 @@ async fn a_caller_that_is_gone_leaves_its_line() {
             "Content-Type: application/json",
         ];
         let head = head.join("\r\n");
-        let asked = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let mut stream = TcpStream::connect(rig.addr).await.expect("a connection");
-        stream.write_all(asked.as_bytes()).await.expect("sent");
+        stream.write_all(request.as_bytes()).await.expect("sent");
         sleep(Duration::from_millis(n % 7)).await;
     }
     let created = |line: &&Value| {
         line["event.action"] == "CreateTenant" && line["event.outcome"] == "success"
     };
     // Some calls may still be in flight.
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let asked = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
-        let made = rig.tenants().list_tenants(soon(asked)).await.expect("tenants").into_inner();
+        let request = admin::ListTenantsRequest { page_size: 100, ..Default::default() };
+        let listed =
+            rig.tenants().list_tenants(with_deadline(request)).await.expect("tenants").into_inner();
         let logged = lines(&rig, |_| true).await.iter().filter(created).count();
-        if logged == made.tenants.len() && logged > 1 {
+        if logged == listed.tenants.len() && logged > 1 {
             break;
         }
         assert!(
-            Instant::now() < until,
+            Instant::now() < deadline,
             "{} were made, and {logged} have lines",
-            made.tenants.len()
+            listed.tenants.len()
         );
         sleep(Duration::from_millis(20)).await;
     }
@@ -188,7 +197,7 @@ async fn a_caller_that_is_gone_leaves_its_line() {
 
 /// Guessing client secrets is throttled, while callers with the right secret are not delayed.
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_secrets_slow_down() {
+async fn wrong_client_secrets_are_throttled() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     let hash = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
@@ -203,17 +212,17 @@ async fn wrong_secrets_slow_down() {
         let form = format!("token=x&client_id=web&client_secret=guess{n}");
         async move { request(rig.addr, "POST", "/oauth2/revoke", &headers, form.as_bytes()).await }
     };
-    let began = Instant::now();
-    let answers = futures::future::join_all((0..16).map(guess)).await;
-    assert!(answers.iter().all(|answer| answer.json()["error"] == "invalid_client"));
-    assert!(began.elapsed() >= Duration::from_millis(600), "{:?}", began.elapsed());
+    let started = Instant::now();
+    let responses = futures::future::join_all((0..16).map(guess)).await;
+    assert!(responses.iter().all(|response| response.json()["error"] == "invalid_client"));
+    assert!(started.elapsed() >= Duration::from_millis(600), "{:?}", started.elapsed());
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_logouts_is_whole_in_the_log_of_a_node_that_stops_at_once() {
+async fn shutdown_flushes_a_burst_of_logouts_to_the_audit_log() {
     const LOGOUTS: u64 = 2_500;
-    let rig = audited().await;
+    let rig = start_with_audit_log().await;
     rig.family(1).await;
     let revoke = |tag: u64| {
         let name = v1::RequestName { id: u128::from(tag).to_be_bytes().to_vec().into(), age_ms: 0 };
@@ -227,7 +236,7 @@ async fn a_flood_of_logouts_is_whole_in_the_log_of_a_node_that_stops_at_once() {
     let tags: Vec<u64> = (1..=LOGOUTS).collect();
     for tags in tags.chunks(250) {
         pipeline.send(tags.iter().copied().map(revoke).collect()).await;
-        pipeline.answers(tags.len()).await;
+        pipeline.responses(tags.len()).await;
     }
     let dir = rig.stop().await;
     let text = std::fs::read_to_string(dir.path().join("audit.jsonl")).expect("a log");

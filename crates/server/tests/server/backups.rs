@@ -8,12 +8,12 @@ use jeton_server::offline;
 use jeton_server::passphrase::TypedPassphrase;
 use tokio::time::{Instant, sleep};
 
-use crate::rig::{PATIENCE, Rig, config};
+use crate::rig::{Rig, TEST_TIMEOUT, config};
 use crate::web::get;
 
 const PASSPHRASE: &str = "correct horse";
 
-fn names(folder: &Path) -> Vec<String> {
+fn file_names(folder: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(folder).into_iter().flatten();
     let names = entries.map(|entry| entry.expect("an entry").file_name().into_string());
     let mut names: Vec<_> = names.map(|name| name.expect("text")).collect();
@@ -22,8 +22,8 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 /// Waits until the node exports this metric.
-async fn shown(rig: &Rig, metric: &str) {
-    let deadline = Instant::now() + PATIENCE;
+async fn wait_for_metric(rig: &Rig, metric: &str) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !get(rig.addr, "/metrics").await.body.lines().any(|line| line.starts_with(metric)) {
         assert!(Instant::now() < deadline, "{metric} is not shown in time");
         sleep(std::time::Duration::from_millis(20)).await;
@@ -31,7 +31,7 @@ async fn shown(rig: &Rig, metric: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leader_makes_backups_tries_the_newest_and_removes_the_oldest() {
+async fn leader_makes_a_backup_restores_it_as_a_trial_and_prunes_old_ones() {
     let rig = Rig::start().await;
     let cluster = jeton_core::text::hex::encode(&rig.status().await.cluster_id);
     let dir = rig.stop().await;
@@ -55,30 +55,35 @@ async fn the_leader_makes_backups_tries_the_newest_and_removes_the_oldest() {
     config.backup_keep = 2;
     config.backup_passphrase_file = dir.path().join("passphrase");
     let rig = Rig::start_with(dir, config).await;
-    shown(&rig, "jeton_backup_trial_time_seconds ").await;
-    shown(&rig, "jeton_backup_time_seconds ").await;
-    let mut left = names(&folder);
-    left.retain(|name| !others.contains(&&**name) && !ahead.contains(name));
-    assert_eq!(left.len(), 2, "{left:?}");
-    assert_eq!(left[0], old(2022), "the newest of the old ones stays");
-    assert_eq!(names(&folder).len(), 6, "other files stay, and those of a wrong clock");
-    let given = TypedPassphrase::parse(PASSPHRASE.as_bytes()).unwrap();
-    let verified = given
-        .open(&offline::OperatorKeys::default(), |it| offline::verify(&folder.join(&left[1]), it))
+    wait_for_metric(&rig, "jeton_backup_trial_time_seconds ").await;
+    wait_for_metric(&rig, "jeton_backup_time_seconds ").await;
+    let mut remaining = file_names(&folder);
+    remaining.retain(|name| !others.contains(&&**name) && !ahead.contains(name));
+    assert_eq!(remaining.len(), 2, "{remaining:?}");
+    assert_eq!(remaining[0], old(2022), "the newest of the old ones stays");
+    assert_eq!(file_names(&folder).len(), 6, "other files stay, and those of a wrong clock");
+    let passphrase = TypedPassphrase::parse(PASSPHRASE.as_bytes()).unwrap();
+    let verified = passphrase
+        .open(&offline::OperatorKeys::default(), |key| {
+            offline::verify(&folder.join(&remaining[1]), key)
+        })
         .unwrap();
-    assert!(verified.encrypted && verified.survey.tenants.iter().any(|it| it.as_str() == "acme"));
+    assert!(
+        verified.encrypted
+            && verified.survey.tenants.iter().any(|tenant| tenant.as_str() == "acme")
+    );
     assert!(!rig.dir.path().join("backup-scratch.tmp").exists(), "the trial is removed");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_can_make_no_backup_reports_it() {
+async fn backup_failure_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("file"), "").unwrap();
     let mut config = config(&dir.path().join("data"));
     config.backup_to = dir.path().join("file/backups").display().to_string();
     let rig = Rig::start_with(dir, config).await;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let problem = loop {
         let problems = rig.status().await.problems;
         match problems.into_iter().find(|problem| problem.kind == "backup_failed") {
@@ -92,7 +97,7 @@ async fn a_node_that_can_make_no_backup_reports_it() {
 }
 
 #[tokio::test]
-async fn a_file_that_hangs_is_reported_and_holds_up_neither_the_node_nor_later_backups() {
+async fn hung_file_is_reported_without_blocking_the_node_or_later_backups() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("passphrase");
     let folder = dir.path().join("backups");
@@ -102,24 +107,24 @@ async fn a_file_that_hangs_is_reported_and_holds_up_neither_the_node_nor_later_b
     config.backup_passphrase_file = pipe.clone();
     let rig = Rig::start_with(dir, config).await;
     // Opening the write end blocks until the node opens the pipe. Nothing is ever written.
-    let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|it| (it, pipe));
+    let open = move || std::fs::OpenOptions::new().write(true).open(&pipe).map(|file| (file, pipe));
     let (_writer, pipe) = tokio::task::spawn_blocking(open).await.unwrap().unwrap();
-    let pass = async |seconds| {
+    let advance = async |seconds| {
         tokio::time::pause();
         tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
         tokio::time::resume();
     };
-    pass(30).await;
-    shown(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
+    advance(30).await;
+    wait_for_metric(&rig, "jeton_problems{problem=\"backup_failed\",severity=\"warning\"} 1").await;
     std::fs::remove_file(&pipe).unwrap();
     std::fs::write(&pipe, PASSPHRASE).unwrap();
     // First the step times out, then the retry delay elapses.
     for seconds in [90, 60] {
-        pass(seconds).await;
+        advance(seconds).await;
         assert_eq!(get(rig.addr, "/livez").await.status, 200);
     }
-    let deadline = Instant::now() + PATIENCE;
-    while names(&folder).is_empty() {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while file_names(&folder).is_empty() {
         assert!(Instant::now() < deadline, "the next backup begins");
         sleep(std::time::Duration::from_millis(20)).await;
     }

@@ -11,12 +11,16 @@ use tokio::time::timeout;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
-use crate::rig::{PATIENCE, Rig, creation, id, soon, within};
+use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, id, with_deadline, with_grpc_timeout};
 
-fn expect_failure(status: &Status, code: Code, reason: &str, words: &str) {
+fn expect_failure(status: &Status, code: Code, reason: &str, expected: &str) {
     let failure = Failure::from(status);
     assert_eq!((status.code(), &*failure.reason), (code, reason), "{status:?}");
-    assert!(status.message().contains(words), "{:?} does not say {words:?}", status.message());
+    assert!(
+        status.message().contains(expected),
+        "{:?} does not say {expected:?}",
+        status.message()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -24,22 +28,38 @@ async fn a_call_needs_a_deadline_that_has_not_passed() {
     let rig = Rig::start().await;
     let mut tokens = rig.tokens();
 
-    let none = tokens.create_family(Request::new(creation(1))).await.expect_err("no deadline");
-    expect_failure(&none, Code::InvalidArgument, "DEADLINE_MISSING", "set one in your gRPC client");
-    assert!(Failure::from(&none).not_executed);
+    let missing = tokens
+        .create_family(Request::new(create_family_request(1)))
+        .await
+        .expect_err("no deadline");
+    expect_failure(
+        &missing,
+        Code::InvalidArgument,
+        "DEADLINE_MISSING",
+        "set one in your gRPC client",
+    );
+    assert!(Failure::from(&missing).not_executed);
 
-    let odd = tokens.create_family(within(creation(1), "soon")).await.expect_err("no timeout");
-    expect_failure(&odd, Code::InvalidArgument, "INVALID_REQUEST", "grpc-timeout is malformed");
+    let malformed = tokens
+        .create_family(with_grpc_timeout(create_family_request(1), "soon"))
+        .await
+        .expect_err("no timeout");
+    expect_failure(
+        &malformed,
+        Code::InvalidArgument,
+        "INVALID_REQUEST",
+        "grpc-timeout is malformed",
+    );
 
     let get = admin::GetTenantRequest { tenant: "acme".into() };
-    let none = rig.tenants().get_tenant(Request::new(get)).await.expect_err("no deadline");
-    expect_failure(&none, Code::InvalidArgument, "DEADLINE_MISSING", "deadline");
+    let missing = rig.tenants().get_tenant(Request::new(get)).await.expect_err("no deadline");
+    expect_failure(&missing, Code::InvalidArgument, "DEADLINE_MISSING", "deadline");
 
     // None of the calls was executed.
-    let seen =
+    let lookup =
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
-    let seen = tokens.get_family(soon(seen)).await.expect("an answer").into_inner();
-    assert!(matches!(seen.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
+    let lookup = tokens.get_family(with_deadline(lookup)).await.expect("an answer").into_inner();
+    assert!(matches!(lookup.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
     rig.stop().await;
 }
 
@@ -50,29 +70,30 @@ async fn an_operation_in_a_pipeline_needs_a_deadline() {
     // tonic's client won't send an expired unary call, so use a pipeline.
     let operation = v1::Operation {
         tag: 5,
-        request: Some(v1::operation::Request::CreateFamily(creation(1))),
+        request: Some(v1::operation::Request::CreateFamily(create_family_request(1))),
         ..v1::Operation::default()
     };
     let message = v1::PipelineRequest { operations: vec![operation] };
     let stream = tokio_stream::iter([message]);
-    let mut answers = rig.pipelines().pipeline(stream).await.expect("a stream").into_inner();
-    let answer = answers.next().await.expect("an answer").expect("no failure of the stream");
-    let Some(v1::operation_result::Response::Failure(failure)) = answer.results[0].response.clone()
+    let mut responses = rig.pipelines().pipeline(stream).await.expect("a stream").into_inner();
+    let response = responses.next().await.expect("an answer").expect("no failure of the stream");
+    let Some(v1::operation_result::Response::Failure(failure)) =
+        response.results[0].response.clone()
     else {
-        panic!("not failed: {answer:?}")
+        panic!("not failed: {response:?}")
     };
-    assert_eq!((answer.results[0].tag, failure.code), (5, Code::InvalidArgument as i32));
+    assert_eq!((response.results[0].tag, failure.code), (5, Code::InvalidArgument as i32));
     assert_eq!(failure.violations[0].field, "deadline_ms");
     assert!(failure.not_executed);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fields_that_are_wrong_are_named() {
+async fn invalid_fields_are_named_in_the_error() {
     let rig = Rig::start().await;
     let mut tokens = rig.tokens();
-    type Spoil = fn(&mut v1::CreateFamilyRequest);
-    let table: [(&str, &str, Spoil); 6] = [
+    type Corruption = fn(&mut v1::CreateFamilyRequest);
+    let table: [(&str, &str, Corruption); 6] = [
         ("payload", "65537 bytes: the limit is 65536", |r| r.payload = vec![0; 65_537].into()),
         ("tenant", "is empty", |r| r.tenant.clear()),
         ("subject", "is empty", |r| r.subject.clear()),
@@ -80,11 +101,11 @@ async fn fields_that_are_wrong_are_named() {
         ("request", "missing", |r| r.request = None),
         ("secret_digest", "exactly 16", |r| r.secret_digest = vec![0; 32].into()),
     ];
-    for (field, words, spoil) in table {
-        let mut request = creation(1);
-        spoil(&mut request);
-        let status = tokens.create_family(soon(request)).await.expect_err("it was spoilt");
-        expect_failure(&status, Code::InvalidArgument, "INVALID_REQUEST", words);
+    for (field, expected, corrupt) in table {
+        let mut request = create_family_request(1);
+        corrupt(&mut request);
+        let status = tokens.create_family(with_deadline(request)).await.expect_err("it was spoilt");
+        expect_failure(&status, Code::InvalidArgument, "INVALID_REQUEST", expected);
         assert_eq!(Failure::from(&status).violations[0].field, field);
     }
     rig.stop().await;
@@ -92,19 +113,19 @@ async fn fields_that_are_wrong_are_named() {
 
 /// A `CreateFamilyRequest` whose tenant may be invalid UTF-8.
 #[derive(Clone, PartialEq, prost::Message)]
-struct RawCreation {
+struct RawCreateFamilyRequest {
     #[prost(bytes = "vec", tag = "1")]
     tenant: Vec<u8>,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn text_that_is_not_utf8_is_the_callers_fault() {
+async fn invalid_utf8_is_refused_as_invalid_argument() {
     let rig = Rig::start().await;
     let mut grpc = tonic::client::Grpc::new(rig.channel.clone());
     grpc.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/jeton.v1.TokenService/CreateFamily");
-    let codec = tonic_prost::ProstCodec::<RawCreation, v1::CreateFamilyResponse>::new();
-    let request = soon(RawCreation { tenant: vec![0xff, 0xfe] });
+    let codec = tonic_prost::ProstCodec::<RawCreateFamilyRequest, v1::CreateFamilyResponse>::new();
+    let request = with_deadline(RawCreateFamilyRequest { tenant: vec![0xff, 0xfe] });
     let status = grpc.unary(request, path, codec).await.expect_err("not UTF-8");
     expect_failure(
         &status,
@@ -119,9 +140,9 @@ async fn text_that_is_not_utf8_is_the_callers_fault() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_beyond_the_limit_is_refused_before_it_is_read() {
     let rig = Rig::start().await;
-    let mut request = creation(1);
+    let mut request = create_family_request(1);
     request.payload = vec![0; 5 * 1024 * 1024].into();
-    let status = rig.tokens().create_family(soon(request)).await.expect_err("too large");
+    let status = rig.tokens().create_family(with_deadline(request)).await.expect_err("too large");
     assert_eq!(status.code(), Code::OutOfRange, "{status:?}");
     assert!(status.message().contains("4194304"), "{status:?}");
     rig.family(1).await;
@@ -134,23 +155,24 @@ async fn a_call_to_an_unknown_service_is_refused() {
     let mut grpc = tonic::client::Grpc::new(rig.channel.clone());
     grpc.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/jeton.v9.Oracle/Ask");
-    let codec = tonic_prost::ProstCodec::<RawCreation, RawCreation>::new();
-    let asked = grpc.unary(soon(RawCreation { tenant: Vec::new() }), path, codec).await;
-    let status = asked.expect_err("no such service");
+    let codec = tonic_prost::ProstCodec::<RawCreateFamilyRequest, RawCreateFamilyRequest>::new();
+    let result =
+        grpc.unary(with_deadline(RawCreateFamilyRequest { tenant: Vec::new() }), path, codec).await;
+    let status = result.expect_err("no such service");
     assert_eq!(status.code(), Code::Unimplemented);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_that_are_no_http2_end_their_own_connection_only() {
+async fn garbage_bytes_close_only_their_own_connection() {
     let rig = Rig::start().await;
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], b"\x00\x01\x02\x03 not a preface at all", b""] {
         let mut raw = TcpStream::connect(rig.addr).await.expect("a connection");
         raw.write_all(garbage).await.expect("sent");
         raw.shutdown().await.expect("closed");
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // Either a reset or a clean close is acceptable.
-        let ended = timeout(PATIENCE, raw.read_to_end(&mut answer)).await;
+        let ended = timeout(TEST_TIMEOUT, raw.read_to_end(&mut response)).await;
         assert!(ended.is_ok(), "the connection was left open");
     }
     rig.family(1).await;

@@ -6,18 +6,18 @@ use tokio::net::TcpListener;
 
 use crate::rig::{Rig, config};
 
-fn words(error: &StartError) -> String {
-    let mut words = error.to_string();
+fn error_chain(error: &StartError) -> String {
+    let mut message = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {
-        words.push_str(": ");
-        words.push_str(&cause.to_string());
+        message.push_str(": ");
+        message.push_str(&cause.to_string());
         source = cause.source();
     }
-    words
+    message
 }
 
-async fn fails(config: jeton_server::Config) -> StartError {
+async fn expect_start_error(config: jeton_server::Config) -> StartError {
     match App::build(config).await {
         Err(error) => error,
         Ok(_) => panic!("it started"),
@@ -25,7 +25,7 @@ async fn fails(config: jeton_server::Config) -> StartError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_port_in_use_is_named_with_its_setting() {
+async fn port_in_use_error_names_the_setting() {
     let taken = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = taken.local_addr().expect("its address");
     for key in ["client_listen", "peer_listen"] {
@@ -35,8 +35,8 @@ async fn a_port_in_use_is_named_with_its_setting() {
             "client_listen" => config.client_listen = addr,
             _ => config.peer_listen = addr,
         }
-        let error = fails(config).await;
-        let message = words(&error);
+        let error = expect_start_error(config).await;
+        let message = error_chain(&error);
         assert!(matches!(error, StartError::PortInUse { .. }), "{message}");
         assert!(message.contains(&addr.to_string()) && message.contains(key), "{message}");
         assert!(message.contains("choose another port"), "{message}");
@@ -47,10 +47,10 @@ async fn a_port_in_use_is_named_with_its_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_in_use_is_named() {
+async fn directory_in_use_error_names_the_path() {
     let rig = Rig::start().await;
-    let error = fails(config(rig.dir.path())).await;
-    let message = words(&error);
+    let error = expect_start_error(config(rig.dir.path())).await;
+    let message = error_chain(&error);
     assert!(matches!(error, StartError::Node(jeton_raft::StartError::InUse(_))), "{message}");
     assert!(message.contains("in use"), "{message}");
     assert!(message.contains(&rig.dir.path().display().to_string()), "{message}");
@@ -61,8 +61,8 @@ async fn a_directory_in_use_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_cannot_be_made_is_an_error_not_a_panic() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let error = fails(config(&file.path().join("below"))).await;
-    let message = words(&error);
+    let error = expect_start_error(config(&file.path().join("below"))).await;
+    let message = error_chain(&error);
     assert!(matches!(error, StartError::Node(_)), "{message}");
     assert_ne!(error.exit_code(), 0);
 }
@@ -72,9 +72,9 @@ async fn a_bad_setting_is_reported_before_anything_is_opened() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.heartbeat_ms = Some(1);
-    let error = fails(config).await;
+    let error = expect_start_error(config).await;
     assert!(matches!(error, StartError::Config(ConfigError::Invalid { .. })));
-    assert!(words(&error).contains("heartbeat_ms is 1"), "{}", words(&error));
+    assert!(error_chain(&error).contains("heartbeat_ms is 1"), "{}", error_chain(&error));
     assert_eq!(error.exit_code(), 78);
     assert!(dir.path().read_dir().expect("the directory").next().is_none());
 }

@@ -6,20 +6,20 @@ use crate::redis::Redis;
 use crate::rig::{Rig, TENANT};
 use crate::web::call;
 
-async fn ask(rig: &Rig, path: &str, mut request: Value) -> Value {
+async fn call_ok(rig: &Rig, path: &str, mut request: Value) -> Value {
     request["tenant"] = TENANT.into();
-    let answer = call(rig.addr, path, &request).await;
-    assert_eq!(answer.status, 200, "{path}: {answer:?}");
-    answer.json()
+    let response = call(rig.addr, path, &request).await;
+    assert_eq!(response.status, 200, "{path}: {response:?}");
+    response.json()
 }
 
 async fn browse(rig: &Rig, method: &str, request: Value) -> Value {
-    ask(rig, &format!("/admin/v1/BrowseService/{method}"), request).await
+    call_ok(rig, &format!("/admin/v1/BrowseService/{method}"), request).await
 }
 
 async fn log_in(rig: &Rig, subject: &str, client: &str) -> Value {
     let login = json!({ "subject": subject, "client": client, "mint": true, "graceMs": "0" });
-    ask(rig, "/v1/TokenService/CreateFamily", login).await["token"].take()
+    call_ok(rig, "/v1/TokenService/CreateFamily", login).await["token"].take()
 }
 
 fn column(list: &Value, field: &str) -> Vec<String> {
@@ -28,7 +28,7 @@ fn column(list: &Value, field: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logins_are_listed_newest_first_and_found_by_the_beginning_of_a_name() {
+async fn logins_are_listed_newest_first_and_subjects_are_found_by_prefix() {
     let rig = Rig::start().await;
     let others = ["ma", "mari", "maria@example.com", "Marie", "mars", "lmaria", "märi"];
     let mut names: Vec<_> =
@@ -39,16 +39,20 @@ async fn logins_are_listed_newest_first_and_found_by_the_beginning_of_a_name() {
     let mut listed = Vec::new();
     let mut token = json!("");
     while listed.is_empty() || token != "" {
-        let asked = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": token });
-        let mut page = browse(&rig, "ListLogins", asked).await;
+        let request = json!({ "kind": "LOGIN_KIND_FAMILY", "pageToken": token });
+        let mut page = browse(&rig, "ListLogins", request).await;
         listed.extend(column(&page["items"], "subject"));
         token = page["nextPageToken"].take();
     }
     names.reverse();
     assert_eq!(listed, names);
 
-    ask(&rig, "/v1/SessionService/CreateSession", json!({ "subject": "marion", "session": "s" }))
-        .await;
+    call_ok(
+        &rig,
+        "/v1/SessionService/CreateSession",
+        json!({ "subject": "marion", "session": "s" }),
+    )
+    .await;
     let found = browse(&rig, "FindSubjects", json!({ "prefix": "MARI" })).await;
     assert_eq!(found["subjects"], json!(["mari", "Marie", "marion", "maria@example.com"]));
     assert_eq!(browse(&rig, "FindSubjects", json!({ "prefix": "user" })).await["more"], true);
@@ -56,25 +60,26 @@ async fn logins_are_listed_newest_first_and_found_by_the_beginning_of_a_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_theft_leads_to_its_user_until_that_user_is_erased() {
+async fn theft_event_names_its_subject_until_erasure() {
     let rig = Rig::start().await;
     let token = log_in(&rig, "alice", "app").await;
     for ip in ["198.51.100.1", "203.0.113.7"] {
-        let asked = json!({ "client": "app", "token": { "text": token }, "origin": { "ip": ip } });
-        ask(&rig, "/v1/TokenService/Rotate", asked).await;
+        let request =
+            json!({ "client": "app", "token": { "text": token }, "origin": { "ip": ip } });
+        call_ok(&rig, "/v1/TokenService/Rotate", request).await;
     }
     let rig = Rig::start_in(rig.stop().await).await;
     let thefts = json!({ "kind": "EVENT_KIND_THEFT" });
     let alice = json!({ "subject": "alice" });
     let listed = browse(&rig, "ListEvents", thefts.clone()).await;
     assert_eq!(column(&listed["events"], "subject"), ["alice"]);
-    let story = browse(&rig, "GetTimeline", alice.clone()).await;
+    let timeline = browse(&rig, "GetTimeline", alice.clone()).await;
     let kinds = ["EVENT_KIND_SIGN_IN", "EVENT_KIND_REFRESH", "EVENT_KIND_THEFT"];
-    assert_eq!(column(&story["events"], "kind"), kinds);
-    assert_eq!(column(&story["events"], "ip"), ["", "198.51.100.1", "203.0.113.7"]);
+    assert_eq!(column(&timeline["events"], "kind"), kinds);
+    assert_eq!(column(&timeline["events"], "ip"), ["", "198.51.100.1", "203.0.113.7"]);
 
     assert_eq!(
-        ask(&rig, "/v1/SubjectService/EraseSubject", alice.clone()).await["nextPageToken"],
+        call_ok(&rig, "/v1/SubjectService/EraseSubject", alice.clone()).await["nextPageToken"],
         ""
     );
     assert_eq!(column(&browse(&rig, "ListEvents", thefts).await["events"], "subject"), [""]);
@@ -83,14 +88,14 @@ async fn a_theft_leads_to_its_user_until_that_user_is_erased() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_state_has_its_cause_and_each_revocation_is_listed_once() {
+async fn listings_show_revocation_causes_and_no_duplicate_events() {
     let rig = Rig::start().await;
     for name in ["ann", "ben", "eve"] {
         log_in(&rig, name, "web").await;
     }
-    ask(&rig, "/v1/RevocationService/Suspend", json!({ "what": { "subject": "ben" } })).await;
+    call_ok(&rig, "/v1/RevocationService/Suspend", json!({ "what": { "subject": "ben" } })).await;
     for criteria in [json!({ "subject": "eve", "reason": "left" }), json!({ "ip": "10.0.0.0/8" })] {
-        ask(&rig, "/v1/RevocationService/RevokeWhere", criteria).await;
+        call_ok(&rig, "/v1/RevocationService/RevokeWhere", criteria).await;
     }
     let logins = browse(&rig, "ListLogins", json!({ "kind": "LOGIN_KIND_FAMILY" })).await;
     let states = ["LOGIN_STATE_REVOKED", "LOGIN_STATE_SUSPENDED", "LOGIN_STATE_ACTIVE"];
@@ -99,13 +104,13 @@ async fn each_state_has_its_cause_and_each_revocation_is_listed_once() {
     let ended = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_REVOCATION" })).await;
     assert_eq!(column(&ended["events"], "ip"), ["10.0.0.0/8", ""]);
     assert_eq!(column(&ended["events"], "reason"), ["", "left"]);
-    let held = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_SUSPENSION" })).await;
-    assert_eq!(column(&held["events"], "subject"), ["ben"]);
+    let suspensions = browse(&rig, "ListEvents", json!({ "kind": "EVENT_KIND_SUSPENSION" })).await;
+    assert_eq!(column(&suspensions["events"], "subject"), ["ben"]);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_apps_of_a_deleted_tenant_reach_no_other_one() {
+async fn clients_of_a_deleted_tenant_do_not_fall_back_to_another_tenant() {
     let rig = Rig::start().await;
     let create = async |name| {
         call(rig.addr, "/admin/v1/TenantService/CreateTenant", &json!({ "tenant": name }))
@@ -116,14 +121,14 @@ async fn the_apps_of_a_deleted_tenant_reach_no_other_one() {
     let token = log_in(&rig, "alice", "web").await;
     let delete = "/admin/v1/TenantService/DeleteTenant";
     assert_eq!(call(rig.addr, delete, &json!({ "tenant": TENANT })).await.status, 400);
-    ask(&rig, delete, json!({ "forever": true })).await;
+    call_ok(&rig, delete, json!({ "forever": true })).await;
 
-    let asked = json!({ "client": "web", "token": { "text": token } });
-    let rotated = ask(&rig, "/v1/TokenService/Rotate", asked).await;
+    let request = json!({ "client": "web", "token": { "text": token } });
+    let rotated = call_ok(&rig, "/v1/TokenService/Rotate", request).await;
     assert_eq!(rotated["refusal"]["code"], "CODE_TENANT_UNKNOWN");
     let mut redis = Redis::connect(&rig).await;
-    redis.ask(&["AUTH", TENANT, "any"]).await;
-    assert!(redis.ask(&["SET", "a", "1"]).await.contains("there is no tenant acme"));
+    redis.execute(&["AUTH", TENANT, "any"]).await;
+    assert!(redis.execute(&["SET", "a", "1"]).await.contains("there is no tenant acme"));
     assert_eq!(create(TENANT).await, 400);
     rig.stop().await;
 }

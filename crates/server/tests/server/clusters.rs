@@ -5,12 +5,12 @@ use jeton_harness::ports::free_address;
 use jeton_server::Config;
 use jeton_wire::pb::v1;
 
-use crate::rig::{Rig, config, rotated, soon};
+use crate::rig::{Rig, config, rotated, with_deadline};
 
 /// Returns a list of free peer addresses for each of three nodes, with the node's own first.
 pub fn peers() -> [Vec<String>; 3] {
     let peers = [(); 3].map(|()| free_address().expect("a free port").to_string());
-    [0, 1, 2].map(|first| (0..3).map(|at| peers[(first + at) % 3].clone()).collect())
+    [0, 1, 2].map(|first| (0..3).map(|offset| peers[(first + offset) % 3].clone()).collect())
 }
 
 /// Configures a member of a three-node cluster that listens on `peers[0]`.
@@ -21,12 +21,12 @@ pub fn member(mut config: Config, peers: &[String]) -> Config {
     config
 }
 
-async fn three() -> Vec<Rig> {
-    three_with(|config| config).await
+async fn start_cluster() -> Vec<Rig> {
+    start_cluster_with(|config| config).await
 }
 
 /// Starts a three-node cluster, applying `change` to each node's configuration.
-pub async fn three_with(change: fn(Config) -> Config) -> Vec<Rig> {
+pub async fn start_cluster_with(change: fn(Config) -> Config) -> Vec<Rig> {
     let starting = peers().map(|peers| {
         let dir = tempfile::tempdir().expect("a directory");
         let config = change(member(config(dir.path()), &peers));
@@ -36,8 +36,8 @@ pub async fn three_with(change: fn(Config) -> Config) -> Vec<Rig> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_is_made_on_one_node_rotated_on_another_and_seen_on_the_third() {
-    let rigs = three().await;
+async fn token_can_be_created_rotated_and_validated_on_different_nodes() {
+    let rigs = start_cluster().await;
     let leader = rigs[0].status().await.leader_id;
     let mut followers = Vec::new();
     for rig in &rigs {
@@ -45,19 +45,21 @@ async fn a_token_is_made_on_one_node_rotated_on_another_and_seen_on_the_third() 
             followers.push(rig);
         }
     }
-    let one = followers[0];
-    let two = followers[1];
+    let follower_a = followers[0];
+    let follower_b = followers[1];
     // The second follower may not have the tenant, key or family yet, and must catch up.
-    one.create_tenant().await;
-    let first = two.family(1).await;
-    let answer = one.tokens().rotate(soon(first.rotate(10))).await.expect("an answer");
-    let second = first.next(&rotated(answer.into_inner()));
+    follower_a.create_tenant().await;
+    let first = follower_b.family(1).await;
+    let response =
+        follower_a.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+    let second = first.next(&rotated(response.into_inner()));
     for rig in &rigs {
-        let seen = rig.tokens().validate(soon(second.validate())).await.expect("an answer");
-        let outcome = seen.into_inner().outcome;
+        let validated =
+            rig.tokens().validate(with_deadline(second.validate())).await.expect("an answer");
+        let outcome = validated.into_inner().outcome;
         assert!(matches!(outcome, Some(v1::validate_response::Outcome::Active(_))), "{outcome:?}");
-        let again = rig.tokens().rotate(soon(first.rotate(10))).await.expect("an answer");
-        let outcome = again.into_inner().outcome;
+        let retry = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+        let outcome = retry.into_inner().outcome;
         let Some(v1::rotate_response::Outcome::Replayed(replayed)) = outcome else {
             panic!("not replayed: {outcome:?}")
         };

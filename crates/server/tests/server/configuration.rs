@@ -21,15 +21,15 @@ fn error(layers: &Layers) -> String {
 fn the_default_file_documents_every_key_and_loads_as_the_defaults() {
     let text = Config::default_file();
     for key in KEYS {
-        let shown = [format!("\n{} = ", key.name), format!("\n# {} = ", key.name)];
-        assert!(shown.iter().any(|line| text.contains(line)), "{}", key.name);
+        let forms = [format!("\n{} = ", key.name), format!("\n# {} = ", key.name)];
+        assert!(forms.iter().any(|line| text.contains(line)), "{}", key.name);
         assert!(key.doc.iter().any(|line| line.contains("Default")), "{}", key.name);
     }
     assert_eq!(file(&text).load().expect("it loads"), Config::default());
 }
 
 #[test]
-fn timers_are_as_the_distance_needs_them_but_for_those_that_are_set() {
+fn timers_follow_the_timing_preset_unless_overridden() {
     // Copying the default file must not pin the timers.
     let text = Config::default_file();
     for line in ["\n# heartbeat_ms = 80\n", "\n# election_min_ms = 250\n"] {
@@ -51,7 +51,7 @@ fn timers_are_as_the_distance_needs_them_but_for_those_that_are_set() {
 }
 
 #[test]
-fn the_environment_wins_over_the_file_and_flags_over_both() {
+fn environment_overrides_the_file_and_flags_override_both() {
     let mut layers = file("drain_ms = 1\nheartbeat_ms = 20\nlog_format = \"json\"");
     layers.environment = pairs(&[
         ("JETON_DRAIN_MS", "2"),
@@ -69,7 +69,7 @@ fn the_environment_wins_over_the_file_and_flags_over_both() {
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_place_and_its_neighbour() {
+fn unknown_key_error_names_its_origin_and_suggests_a_key() {
     let message = error(&file("heartbeet_ms = 20"));
     assert!(
         message.contains("unknown key `heartbeet_ms` in the file /etc/jeton.toml"),
@@ -92,8 +92,8 @@ fn an_unknown_key_is_named_with_its_place_and_its_neighbour() {
 }
 
 #[test]
-fn values_of_the_wrong_type_say_what_they_must_be() {
-    for (text, words) in [
+fn type_errors_state_the_expected_type() {
+    for (text, expected) in [
         (
             "drain_ms = \"soon\"",
             "must be a whole number without a sign, but is the string \"soon\"",
@@ -111,7 +111,7 @@ fn values_of_the_wrong_type_say_what_they_must_be() {
     ] {
         let message = error(&file(text));
         assert!(
-            message.contains(words) && message.contains("/etc/jeton.toml"),
+            message.contains(expected) && message.contains("/etc/jeton.toml"),
             "{text}: {message}"
         );
     }
@@ -130,7 +130,7 @@ fn an_error_in_the_toml_names_its_line() {
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_named() {
+fn unreadable_file_error_names_the_path() {
     let missing = PathBuf::from("/nonexistent/jeton.toml");
     let error = Layers::default().with_file(&missing).expect_err("no such file");
     assert!(error.to_string().contains("/nonexistent/jeton.toml"), "{error}");
@@ -180,16 +180,16 @@ fn values_out_of_bounds_are_all_reported_at_once() {
             "does not name this node, 127.0.0.1:7402",
         ),
     ];
-    for (text, words) in table {
+    for (text, expected) in table {
         let message = error(&file(text));
-        assert!(message.contains(words), "{text}: {message}");
+        assert!(message.contains(expected), "{text}: {message}");
     }
     let message = error(&file("heartbeat_ms = 1\ndrain_ms = 700000"));
     assert!(message.contains("heartbeat_ms") && message.contains("drain_ms"), "{message}");
 }
 
 #[test]
-fn a_good_cluster_of_three_is_accepted() {
+fn valid_three_node_configuration_is_accepted() {
     let text = "bootstrap_expect = 3\n\
                 join = [\"n1:7402\", \"n2:7402\", \"n3:7402\"]\n\
                 client_listen = \"0.0.0.0:7401\"\n\
@@ -201,7 +201,7 @@ fn a_good_cluster_of_three_is_accepted() {
 }
 
 #[test]
-fn one_name_may_stand_for_all_nodes() {
+fn join_accepts_one_dns_name_for_all_nodes() {
     for name in ["jeton:7402", "dns+srv://_peer._tcp.jeton"] {
         let text = format!("bootstrap_expect = 3\njoin = [\"{name}\"]\n");
         assert_eq!(file(&text).load().expect("good").join, [name]);
@@ -211,7 +211,7 @@ fn one_name_may_stand_for_all_nodes() {
 /// Nodes that belong to a cluster may restart at any address: the flags of the first start don't
 /// matter then.
 #[test]
-fn a_list_without_this_node_is_refused_at_its_first_start_only() {
+fn join_list_must_include_this_node_only_on_first_start() {
     let dir = tempfile::tempdir().unwrap();
     let text = format!(
         "data_dir = {:?}\nbootstrap_expect = 2\njoin = [\"a:1\", \"b:1\"]\n",

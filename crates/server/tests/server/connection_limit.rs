@@ -15,11 +15,11 @@ use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::rig::{PATIENCE, Rig, config, soon, within};
+use crate::rig::{Rig, TEST_TIMEOUT, config, with_deadline, with_grpc_timeout};
 use crate::web::{call, get};
 
 /// Starts a server with this connection limit. The test's own channel uses one connection.
-async fn server(connections_max: usize) -> Rig {
+async fn start_server(connections_max: usize) -> Rig {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.connections_max = connections_max;
@@ -35,14 +35,14 @@ async fn idle_client(rig: &Rig) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_full_of_clients_is_alive_and_ready_and_says_that_it_is_full() {
-    let rig = server(2).await;
+async fn node_at_its_connection_limit_stays_ready_and_reports_the_problem() {
+    let rig = start_server(2).await;
     let idle = idle_client(&rig).await;
     // The newest excess connections are served, however many there are.
     let more = join_all((0..100).map(|_| TcpStream::connect(rig.addr))).await;
     for path in ["/livez", "/readyz"] {
-        let answer = timeout(PATIENCE / 10, get(rig.addr, path)).await.expect("at once");
-        assert_eq!((answer.status, answer.body.as_str()), (200, "ok\n"), "{path}");
+        let response = timeout(TEST_TIMEOUT / 10, get(rig.addr, path)).await.expect("at once");
+        assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
     }
     let page = get(rig.addr, "/metrics").await.body;
     let full = "jeton_problems{problem=\"connections_exhausted\",severity=\"warning\"} 1";
@@ -50,13 +50,14 @@ async fn a_node_full_of_clients_is_alive_and_ready_and_says_that_it_is_full() {
         assert!(page.lines().any(|l| l == line), "{line} is not in\n{page}");
     }
     let late = rig.connect().await;
-    let health = HealthClient::new(late.clone()).check(soon(HealthCheckRequest::default())).await;
+    let health =
+        HealthClient::new(late.clone()).check(with_deadline(HealthCheckRequest::default())).await;
     health.expect("load balancers are answered, too");
     let mut cluster = ClusterServiceClient::new(late.clone());
-    let status = cluster.get_status(soon(admin::GetStatusRequest {})).await;
+    let status = cluster.get_status(with_deadline(admin::GetStatusRequest {})).await;
     assert!(status.expect("and operators").into_inner().ready);
-    let hurried = within(admin::ListTenantsRequest::default(), "300m");
-    let refused = TenantServiceClient::new(late).list_tenants(hurried).await;
+    let request = with_grpc_timeout(admin::ListTenantsRequest::default(), "300m");
+    let refused = TenantServiceClient::new(late).list_tenants(request).await;
     let refused = Failure::from(&refused.expect_err("there is no room for others"));
     assert_eq!((refused.code, &*refused.reason), (Code::ResourceExhausted, "OVERLOADED"));
     assert!(refused.not_executed && refused.message.contains("connections_max"), "{refused}");
@@ -65,24 +66,24 @@ async fn a_node_full_of_clients_is_alive_and_ready_and_says_that_it_is_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_late_gets_the_place_of_one_that_leaves() {
-    let rig = server(2).await;
+async fn waiting_connection_gets_the_next_free_slot() {
+    let rig = start_server(2).await;
     let idle = idle_client(&rig).await;
     let addr = rig.addr;
-    let waits =
+    let pending =
         tokio::spawn(
             async move { call(addr, "/admin/v1/TenantService/ListTenants", &json!({})).await },
         );
     let excess = "jeton_client_connections_over_limit 2";
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     // The two excess connections are the waiting call and the metrics request.
     while !get(addr, "/metrics").await.body.lines().any(|line| line == excess) {
-        assert!(tokio::time::Instant::now() < until, "it never came");
+        assert!(tokio::time::Instant::now() < deadline, "it never came");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(!waits.is_finished());
+    assert!(!pending.is_finished());
     drop(idle);
-    let answer = timeout(PATIENCE, waits).await.expect("in time").expect("no panic");
-    assert_eq!(answer.status, 200, "{answer:?}");
+    let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("no panic");
+    assert_eq!(response.status, 200, "{response:?}");
     rig.stop().await;
 }

@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::{PATIENCE, Rig, TENANT, name, soon};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, name, with_deadline};
 use crate::web::{call, get, request};
 
 const PATH: &str = "/v1/WatchService/Watch";
@@ -37,7 +37,10 @@ impl EventSource {
         let mut lines = Vec::new();
         while lines.last().is_none_or(|line: &String| !line.trim().is_empty()) {
             let mut line = String::new();
-            timeout(PATIENCE, stream.read_line(&mut line)).await.expect("in time").expect("a line");
+            timeout(TEST_TIMEOUT, stream.read_line(&mut line))
+                .await
+                .expect("in time")
+                .expect("a line");
             lines.push(line.to_ascii_lowercase());
         }
         assert!(lines[0].contains(" 200 "), "{lines:?}");
@@ -53,8 +56,8 @@ impl EventSource {
     /// Reads the next block, which may be a comment. Returns `None` at the end of the stream.
     async fn block(&mut self) -> Option<String> {
         loop {
-            if let Some(at) = self.text.find("\n\n") {
-                let rest = self.text.split_off(at + 2);
+            if let Some(offset) = self.text.find("\n\n") {
+                let rest = self.text.split_off(offset + 2);
                 return Some(std::mem::replace(&mut self.text, rest));
             }
             // Chunked encoding: a length line, the data, and a CRLF.
@@ -73,7 +76,7 @@ impl EventSource {
     /// Reads the next event, skipping comments. Returns `None` at the end of the stream.
     async fn try_next(&mut self) -> Option<Event> {
         loop {
-            let block = timeout(PATIENCE, self.block()).await.expect("in time")?;
+            let block = timeout(TEST_TIMEOUT, self.block()).await.expect("in time")?;
             let mut event = Event::default();
             for line in block.lines() {
                 match line.split_once(": ").or(line.split_once(':')) {
@@ -95,7 +98,7 @@ impl EventSource {
     }
 
     /// Reads the next event, skipping `fresh` events.
-    async fn news(&mut self) -> Event {
+    async fn next_skipping_fresh(&mut self) -> Event {
         loop {
             let event = self.next().await;
             if event.event != "fresh" {
@@ -105,33 +108,33 @@ impl EventSource {
     }
 }
 
-async fn cut(rig: &Rig, subject: &str, number: u8) -> u64 {
+async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
     let cut = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
         subject: subject.to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let response = rig.revocations().revoke_where(soon(cut)).await.expect("an answer");
+    let response = rig.revocations().revoke_where(with_deadline(cut)).await.expect("an answer");
     response.into_inner().position
 }
 
 /// Asserts that the event is a cutoff of `subject` at `position`.
-fn is_cut(event: &Event, subject: &str, position: u64) {
+fn assert_cutoff(event: &Event, subject: &str, position: u64) {
     assert_eq!(event.event, "revocation", "{event:?}");
     assert_eq!(event.data["changes"][0]["cutoff"]["subject"], subject, "{event:?}");
     assert_eq!(event.data["at"]["position"], position.to_string(), "{event:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_have_their_place_as_id_and_who_comes_back_goes_on_behind_it() {
+async fn reconnecting_client_resumes_after_its_last_event_id() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let started = source.next().await;
     assert_eq!(started.event, "started");
-    let first = cut(&rig, "alice", 20).await;
-    let alice = source.news().await;
-    is_cut(&alice, "alice", first);
+    let first = revoke_subject(&rig, "alice", 20).await;
+    let alice = source.next_skipping_fresh().await;
+    assert_cutoff(&alice, "alice", first);
     // The node sends `fresh` events unprompted. Their ids are valid cursors, too.
     let fresh = source.next().await;
     assert_eq!(fresh.event, "fresh");
@@ -140,31 +143,32 @@ async fn events_have_their_place_as_id_and_who_comes_back_goes_on_behind_it() {
     let age_ms = fresh.data["ageMs"].as_str().expect("text").parse::<u64>();
     assert!(age_ms.is_ok(), "how old that knowledge was: {fresh:?}");
     drop(source);
-    let second = cut(&rig, "bob", 21).await;
+    let second = revoke_subject(&rig, "bob", 21).await;
 
-    let mut again = EventSource::open(&rig, "tenant=acme&snapshot=true", alice.id.as_deref()).await;
-    assert_eq!(again.next().await.event, "started", "no snapshot: it knows where it was");
-    is_cut(&again.news().await, "bob", second);
+    let mut resumed =
+        EventSource::open(&rig, "tenant=acme&snapshot=true", alice.id.as_deref()).await;
+    assert_eq!(resumed.next().await.event, "started", "no snapshot: it knows where it was");
+    assert_cutoff(&resumed.next_skipping_fresh().await, "bob", second);
     let from = format!("tenant=acme&from={}", started.id.expect("an id"));
     let mut third = EventSource::open(&rig, &from, None).await;
     assert_eq!(third.next().await.event, "started");
-    is_cut(&third.news().await, "alice", first);
-    is_cut(&third.news().await, "bob", second);
+    assert_cutoff(&third.next_skipping_fresh().await, "alice", first);
+    assert_cutoff(&third.next_skipping_fresh().await, "bob", second);
     rig.stop().await;
 }
 
 /// Follows the recipe in `docs/reference/http.md`: a read returns a position that covers all
 /// acknowledged writes, and the client waits until the stream reaches it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_learns_by_a_read_of_its_own_how_fresh_it_is() {
+async fn stream_reaches_the_position_of_an_earlier_read() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
-    let revoked = cut(&rig, "alice", 20).await;
+    let revoked = revoke_subject(&rig, "alice", 20).await;
     let body = json!({ "tenant": TENANT, "tokens": [{ "subject": "bob", "client": "web" }] });
-    let answer = call(rig.addr, "/v1/RevocationService/CheckAccess", &body).await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let answer: Value = serde_json::from_str(&answer.body).expect("JSON");
-    let text = answer["read"]["position"].as_str().expect("a position");
+    let response = call(rig.addr, "/v1/RevocationService/CheckAccess", &body).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    let response: Value = serde_json::from_str(&response.body).expect("JSON");
+    let text = response["read"]["position"].as_str().expect("a position");
     let read = text.parse::<u64>().expect("a number");
     assert!(read >= revoked, "what was acknowledged before is at or before it");
     let mut positions = Vec::new();
@@ -182,32 +186,32 @@ async fn a_reader_learns_by_a_read_of_its_own_how_fresh_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_may_begin_with_all_that_is_in_force() {
+async fn stream_can_start_with_a_snapshot() {
     let rig = Rig::start().await;
     let mut positions = Vec::new();
     for number in 0..130_u8 {
-        positions.push(cut(&rig, &format!("subject {number}"), number + 10).await);
+        positions.push(revoke_subject(&rig, &format!("subject {number}"), number + 10).await);
     }
     let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", None).await;
     assert_eq!(source.next().await.event, "snapshot");
     for (number, position) in positions.iter().enumerate() {
         let event = source.next().await;
-        is_cut(&event, &format!("subject {number}"), *position);
+        assert_cutoff(&event, &format!("subject {number}"), *position);
         assert_eq!(event.id, None, "nobody can go on in the middle of it");
     }
     let complete = source.next().await;
     assert_eq!(complete.event, "complete");
-    let next = cut(&rig, "later", 200).await;
-    is_cut(&source.news().await, "later", next);
-    let mut again =
+    let next = revoke_subject(&rig, "later", 200).await;
+    assert_cutoff(&source.next_skipping_fresh().await, "later", next);
+    let mut resumed =
         EventSource::open(&rig, "tenant=acme&snapshot=true", complete.id.as_deref()).await;
-    assert_eq!(again.next().await.event, "started");
-    is_cut(&again.news().await, "later", next);
+    assert_eq!(resumed.next().await.event, "started");
+    assert_cutoff(&resumed.next_skipping_fresh().await, "later", next);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_can_not_resume_gets_an_event_that_clears_its_position() {
+async fn unusable_cursor_gets_a_compacted_event_that_clears_the_id() {
     let rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     let id = source.next().await.id.expect("an id");
@@ -215,12 +219,12 @@ async fn a_client_that_can_not_resume_gets_an_event_that_clears_its_position() {
     let mut part = || parts.next().expect("three parts");
     let cluster = part();
     let position = part();
-    let at = part();
-    let long_ago = at.parse::<u64>().expect("a number") - 24 * 60 * 60 * 1_000;
+    let timestamp = part();
+    let long_ago = timestamp.parse::<u64>().expect("a number") - 24 * 60 * 60 * 1_000;
     let old = format!("{cluster}.{position}.{long_ago}");
-    let elsewhere = format!("{}.{position}.{at}", "09".repeat(16));
-    for (place, reason) in [(old, "COMPACTED"), (elsewhere, "WRONG_CLUSTER")] {
-        let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", Some(&place)).await;
+    let other_cluster = format!("{}.{position}.{timestamp}", "09".repeat(16));
+    for (cursor, reason) in [(old, "COMPACTED"), (other_cluster, "WRONG_CLUSTER")] {
+        let mut source = EventSource::open(&rig, "tenant=acme&snapshot=true", Some(&cursor)).await;
         let event = source.next().await;
         assert_eq!((event.event.as_str(), event.id.as_deref()), ("compacted", Some("")));
         assert_eq!(event.data["reason"], reason);
@@ -234,34 +238,38 @@ async fn a_client_that_can_not_resume_gets_an_event_that_clears_its_position() {
         ("tenant=nobody", 404),
         ("tenant=nobody&snapshot=true", 404),
     ] {
-        let answer = get(rig.addr, &format!("{PATH}?{query}")).await;
-        assert_eq!(answer.status, status, "{query}: {answer:?}");
-        assert!(!answer.body.contains("secret"), "{answer:?}");
+        let response = get(rig.addr, &format!("{PATH}?{query}")).await;
+        assert_eq!(response.status, status, "{query}: {response:?}");
+        assert!(!response.body.contains("secret"), "{response:?}");
     }
-    let answer = request(rig.addr, "POST", PATH, &[], b"").await;
-    assert_eq!((answer.status, answer.header("allow")), (405, Some("GET,HEAD")), "{answer:?}");
+    let response = request(rig.addr, "POST", PATH, &[], b"").await;
+    assert_eq!(
+        (response.status, response.header("allow")),
+        (405, Some("GET,HEAD")),
+        "{response:?}"
+    );
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_position_in_the_address_that_is_too_old_is_reported_once() {
+async fn stale_cursor_in_the_url_is_reported_once() {
     let rig = Rig::start().await;
-    let position = cut(&rig, "alice", 20).await;
+    let position = revoke_subject(&rig, "alice", 20).await;
     let query = format!("tenant=acme&from={}.1.1", "09".repeat(16));
     let mut source = EventSource::open(&rig, &query, None).await;
     assert_eq!(source.next().await.event, "compacted");
     assert_eq!(source.next().await.event, "snapshot", "what it has missed, at once");
-    is_cut(&source.next().await, "alice", position);
+    assert_cutoff(&source.next().await, "alice", position);
     let complete = source.next().await;
     assert_eq!(complete.event, "complete");
-    let mut again = EventSource::open(&rig, &query, complete.id.as_deref()).await;
-    assert_eq!(again.next().await.event, "started", "as a browser comes back");
+    let mut resumed = EventSource::open(&rig, &query, complete.id.as_deref()).await;
+    assert_eq!(resumed.next().await.event, "started", "as a browser comes back");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_temporary_failure_is_an_event_of_the_stream() {
-    let mut rigs = crate::clusters::three_with(|config| config).await;
+async fn temporary_failure_is_sent_as_an_end_event() {
+    let mut rigs = crate::clusters::start_cluster_with(|config| config).await;
     rigs[0].create_tenant().await;
     let last = rigs.pop().expect("three nodes");
     for rig in rigs {
@@ -277,12 +285,12 @@ async fn a_temporary_failure_is_an_event_of_the_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_stops_says_so_at_the_end() {
+async fn shutdown_sends_an_end_event() {
     let mut rig = Rig::start().await;
     let mut source = EventSource::open(&rig, "tenant=acme", None).await;
     assert_eq!(source.next().await.event, "started");
     rig.request_stop();
-    let end = source.news().await;
+    let end = source.next_skipping_fresh().await;
     assert_eq!((end.event.as_str(), &end.data["reason"]), ("end", &"SHUTTING_DOWN".into()));
     assert_eq!(source.try_next().await, None);
     rig.stop().await;

@@ -16,20 +16,20 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Status};
 
 use crate::clusters::{member, peers};
-use crate::oauth::{API, INTROSPECT, post, with_clients};
-use crate::rig::{PATIENCE, Rig, TENANT, config, id, name, soon};
-use crate::signed::{Signer, published};
+use crate::oauth::{API_AUTH, INTROSPECT, post, with_clients};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, id, name, with_deadline};
+use crate::signed::{Signer, write_jwks};
 
 /// The number of 32 KiB entries that exceeds the log's remaining capacity.
-const ENOUGH: u8 = 100;
+const ENTRIES_TO_FILL_LOG: u8 = 100;
 
 fn key(number: u64) -> ApiKey {
     ApiKey::random(&SeededEntropy::new(number)).expect("a key")
 }
 
 /// Builds a request with this API key.
-fn by<T>(key: &ApiKey, message: T) -> Request<T> {
-    let mut request = soon(message);
+fn with_key<T>(key: &ApiKey, message: T) -> Request<T> {
+    let mut request = with_deadline(message);
     let header = format!("Bearer {}", key.reveal()).parse().expect("a header");
     request.metadata_mut().insert("authorization", header);
     request
@@ -46,7 +46,7 @@ fn identity(name: &str, key: &ApiKey, role: admin::Role) -> admin::SetIdentityRe
     admin::SetIdentityRequest { identity: Some(identity) }
 }
 
-fn note(number: u8) -> v1::PutRecordRequest {
+fn large_record(number: u8) -> v1::PutRecordRequest {
     v1::PutRecordRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
@@ -62,15 +62,15 @@ fn access(rig: &Rig) -> AccessServiceClient<tonic::transport::Channel> {
     AccessServiceClient::new(rig.channel.clone())
 }
 
-async fn who(rig: &Rig, key: &ApiKey) -> Result<String, Status> {
-    let known = access(rig).who_am_i(by(key, admin::WhoAmIRequest {})).await?;
-    Ok(known.into_inner().name)
+async fn who_am_i(rig: &Rig, key: &ApiKey) -> Result<String, Status> {
+    let response = access(rig).who_am_i(with_key(key, admin::WhoAmIRequest {})).await?;
+    Ok(response.into_inner().name)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
+async fn member_with_a_full_disk_still_authenticates_callers_and_serves_reads() {
     let signer = Signer::new("1", Algorithm::ES256);
-    let (keys, _beside) = published(&[&signer], None);
+    let (keys, _keys_dir) = write_jwks(&[&signer], None);
     let disks = [(); 3].map(|()| MemDisk::new());
     let peers = peers();
     let start = async |access_control: bool, key: Option<&ApiKey>| {
@@ -88,35 +88,39 @@ async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
     let rigs = start(false, None).await;
     rigs[0].create_tenant().await;
     let set = identity("operator", &operator, admin::Role::Operator);
-    access(&rigs[0]).set_identity(soon(set)).await.expect("an identity");
+    access(&rigs[0]).set_identity(with_deadline(set)).await.expect("an identity");
     join_all(rigs.into_iter().map(Rig::stop)).await;
     let rigs = start(true, Some(&operator)).await;
 
-    let now = rigs[0].status().await;
-    let (full, other) = if now.leader_id == now.node_id { (1, 0) } else { (0, 1) };
+    let status = rigs[0].status().await;
+    let (full, other) = if status.leader_id == status.node_id { (1, 0) } else { (0, 1) };
     let set = identity("writer", &key(3), admin::Role::AuthServer);
-    access(&rigs[other]).set_identity(by(&operator, set)).await.expect("an identity");
+    access(&rigs[other]).set_identity(with_key(&operator, set)).await.expect("an identity");
     disks[full].limit(Some(0));
     let mut records = RecordServiceClient::new(rigs[other].channel.clone());
-    for number in 0..ENOUGH {
-        let put =
-            records.put_record(by(&key(3), note(number))).await.expect("an answer").into_inner();
+    for number in 0..ENTRIES_TO_FILL_LOG {
+        let put = records
+            .put_record(with_key(&key(3), large_record(number)))
+            .await
+            .expect("an answer")
+            .into_inner();
         assert_eq!(put.refusal, None);
     }
 
     // The full member gets no new entries, so it asks the leader for the caller's identity.
     let set = identity("server", &server, admin::Role::AuthServer);
-    let set = access(&rigs[other]).set_identity(by(&operator, set)).await.expect("an identity");
+    let set =
+        access(&rigs[other]).set_identity(with_key(&operator, set)).await.expect("an identity");
     let version = set.into_inner().identity.expect("the stored identity").version;
     let before = rigs[other].status().await.applied_index;
-    let until = Instant::now() + PATIENCE;
-    while let Err(unknown) = who(&rigs[full], &server).await {
-        assert!(Instant::now() < until, "{unknown}");
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while let Err(error) = who_am_i(&rigs[full], &server).await {
+        assert!(Instant::now() < deadline, "{error}");
         sleep(std::time::Duration::from_millis(50)).await;
     }
     let tenant = admin::GetTenantRequest { tenant: TENANT.to_owned() };
     let mut tenants = TenantServiceClient::new(rigs[full].channel.clone());
-    tenants.get_tenant(by(&server, tenant.clone())).await.expect("the tenant's settings");
+    tenants.get_tenant(with_key(&server, tenant.clone())).await.expect("the tenant's settings");
     let read = v1::GetRecordRequest {
         tenant: TENANT.to_owned(),
         kind: "note".to_owned(),
@@ -125,27 +129,27 @@ async fn a_member_that_can_not_keep_up_knows_who_calls_and_answers_reads() {
     };
     let mut records = RecordServiceClient::new(rigs[full].channel.clone());
     let record =
-        records.get_record(by(&server, read.clone())).await.expect("an answer").into_inner();
+        records.get_record(with_key(&server, read.clone())).await.expect("an answer").into_inner();
     let Some(v1::get_record_response::Outcome::Record(record)) = record.outcome else {
         panic!("it is not there: {record:?}")
     };
-    assert_eq!(record.value[..], [ENOUGH - 1; 32 << 10]);
+    assert_eq!(record.value[..], [ENTRIES_TO_FILL_LOG - 1; 32 << 10]);
     // Token expiry is evaluated against the cluster clock.
     let token = format!("token={}", signer.sign(json!({})));
-    assert_eq!(post(&rigs[full], INTROSPECT, API, &token).await.json()["active"], true);
-    let ended = format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
-    assert_eq!(post(&rigs[full], INTROSPECT, API, &ended).await.json()["active"], false);
+    assert_eq!(post(&rigs[full], INTROSPECT, API_AUTH, &token).await.json()["active"], true);
+    let expired = format!("token={}", signer.sign(json!({ "iat": 1_000_000, "exp": 1_000_600 })));
+    assert_eq!(post(&rigs[full], INTROSPECT, API_AUTH, &expired).await.json()["active"], false);
 
     // The full member rejects a removed identity immediately.
-    let gone = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
-    access(&rigs[other]).remove_identity(by(&operator, gone)).await.expect("removed");
-    let refused = records.get_record(by(&server, read)).await.expect_err("it was removed");
+    let removal = admin::RemoveIdentityRequest { name: "server".to_owned(), version };
+    access(&rigs[other]).remove_identity(with_key(&operator, removal)).await.expect("removed");
+    let refused = records.get_record(with_key(&server, read)).await.expect_err("it was removed");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    let refused = tenants.get_tenant(by(&server, tenant)).await.expect_err("it was removed");
+    let refused = tenants.get_tenant(with_key(&server, tenant)).await.expect_err("it was removed");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
-    assert_eq!(who(&rigs[full], &operator).await.expect("it is still known"), "operator");
-    let now = rigs[full].status().await.applied_index;
-    assert!(now < before, "it kept up, so nothing was shown here: {now}, {before}");
+    assert_eq!(who_am_i(&rigs[full], &operator).await.expect("it is still known"), "operator");
+    let applied = rigs[full].status().await.applied_index;
+    assert!(applied < before, "it kept up, so nothing was shown here: {applied}, {before}");
     disks[full].limit(None);
     join_all(rigs.into_iter().map(Rig::stop)).await;
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 
-use crate::rig::{PATIENCE, Rig, creation, id, soon};
+use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, id, with_deadline};
 
 const CREATE: &str = "jeton.v1.TokenService/CreateFamily";
 
@@ -32,16 +32,16 @@ fn send(
     rig: &Rig,
     http2: &mut SendRequest<Bytes>,
     path: &str,
-    time: &str,
+    grpc_timeout: &str,
     body: Option<&impl Message>,
 ) -> (ResponseFuture, h2::SendStream<Bytes>) {
     let request = Request::post(format!("http://{}/{path}", rig.addr))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .header("grpc-timeout", time)
+        .header("grpc-timeout", grpc_timeout)
         .body(())
         .expect("a request");
-    let (answer, mut stream) = http2.send_request(request, false).expect("headers sent");
+    let (pending, mut stream) = http2.send_request(request, false).expect("headers sent");
     if let Some(message) = body {
         let mut frame = BytesMut::new();
         frame.put_u8(0);
@@ -50,32 +50,33 @@ fn send(
         // The server may already have responded to the headers and closed the stream.
         let _ = stream.send_data(frame.freeze(), true);
     }
-    (answer, stream)
+    (pending, stream)
 }
 
 /// Returns the failure in a trailers-only gRPC response.
-async fn failure_of(answer: ResponseFuture) -> Failure {
-    let answered = timeout(PATIENCE, answer).await.expect("an answer in time");
-    let response: Response<_> = answered.expect("an answer and no reset");
+async fn read_failure(pending: ResponseFuture) -> Failure {
+    let result = timeout(TEST_TIMEOUT, pending).await.expect("an answer in time");
+    let response: Response<_> = result.expect("an answer and no reset");
     let status = Status::from_header_map(response.headers()).expect("a status and no message");
     Failure::from(&status)
 }
 
-fn assert_expired(failure: &Failure, time: &str) {
-    assert_eq!(failure.code, Code::DeadlineExceeded, "{time}: {failure:?}");
-    assert_eq!(failure.reason, "DEADLINE_EXCEEDED", "{time}");
-    assert!(failure.not_executed, "{time}");
+fn assert_expired(failure: &Failure, grpc_timeout: &str) {
+    assert_eq!(failure.code, Code::DeadlineExceeded, "{grpc_timeout}: {failure:?}");
+    assert_eq!(failure.reason, "DEADLINE_EXCEEDED", "{grpc_timeout}");
+    assert!(failure.not_executed, "{grpc_timeout}");
     assert!(failure.message.contains("had passed when the request came in"), "{failure:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mutation_that_comes_too_late_is_refused_and_changes_nothing() {
+async fn expired_mutation_is_refused_and_changes_nothing() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
     let before = rig.status().await;
-    for (number, time) in (1..).zip(["0S", "0n", "1n", "1u", "999u", "999999n"]) {
-        let (answer, _stream) = send(&rig, &mut http2, CREATE, time, Some(&creation(number)));
-        assert_expired(&failure_of(answer).await, time);
+    for (number, grpc_timeout) in (1..).zip(["0S", "0n", "1n", "1u", "999u", "999999n"]) {
+        let (pending, _stream) =
+            send(&rig, &mut http2, CREATE, grpc_timeout, Some(&create_family_request(number)));
+        assert_expired(&read_failure(pending).await, grpc_timeout);
     }
     let tenant = admin::CreateTenantRequest {
         tenant: "late".into(),
@@ -83,42 +84,44 @@ async fn a_mutation_that_comes_too_late_is_refused_and_changes_nothing() {
         ..admin::CreateTenantRequest::default()
     };
     let path = "jeton.admin.v1.TenantService/CreateTenant";
-    let (answer, _stream) = send(&rig, &mut http2, path, "1n", Some(&tenant));
-    assert_expired(&failure_of(answer).await, "1n");
+    let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&tenant));
+    assert_expired(&read_failure(pending).await, "1n");
 
     let after = rig.status().await;
     assert_eq!(after.commands_applied, before.commands_applied);
     for number in 1..=6 {
         let family_id = id(number);
-        let seen = v1::GetFamilyRequest { tenant: "acme".into(), family_id, ..Default::default() };
-        let seen = rig.tokens().get_family(soon(seen)).await.expect("an answer").into_inner();
-        assert!(matches!(seen.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
+        let lookup =
+            v1::GetFamilyRequest { tenant: "acme".into(), family_id, ..Default::default() };
+        let lookup =
+            rig.tokens().get_family(with_deadline(lookup)).await.expect("an answer").into_inner();
+        assert!(matches!(lookup.outcome, Some(v1::get_family_response::Outcome::Refusal(_))));
     }
     // The connection stays open, and the same request in time is treated as a new one.
-    let (answer, _stream) = send(&rig, &mut http2, CREATE, "30S", Some(&creation(1)));
-    let response = timeout(PATIENCE, answer).await.expect("in time").expect("an answer");
+    let (pending, _stream) = send(&rig, &mut http2, CREATE, "30S", Some(&create_family_request(1)));
+    let response = timeout(TEST_TIMEOUT, pending).await.expect("in time").expect("an answer");
     assert!(Status::from_header_map(response.headers()).is_none(), "{response:?}");
     assert_eq!(rig.status().await.commands_applied, before.commands_applied + 1);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_is_too_late_is_answered_before_its_body_has_come() {
+async fn expired_call_is_refused_before_its_body_arrives() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
-    let (answer, _open) = send(&rig, &mut http2, CREATE, "1n", None::<&v1::CreateFamilyRequest>);
-    assert_expired(&failure_of(answer).await, "1n");
+    let (pending, _open) = send(&rig, &mut http2, CREATE, "1n", None::<&v1::CreateFamilyRequest>);
+    assert_expired(&read_failure(pending).await, "1n");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_comes_too_late_is_refused() {
+async fn expired_read_is_refused() {
     let rig = Rig::start().await;
     let mut http2 = connect(&rig).await;
     let get =
         v1::GetFamilyRequest { tenant: "acme".into(), family_id: id(1), ..Default::default() };
     let path = "jeton.v1.TokenService/GetFamily";
-    let (answer, _stream) = send(&rig, &mut http2, path, "1n", Some(&get));
-    assert_expired(&failure_of(answer).await, "1n");
+    let (pending, _stream) = send(&rig, &mut http2, path, "1n", Some(&get));
+    assert_expired(&read_failure(pending).await, "1n");
     rig.stop().await;
 }

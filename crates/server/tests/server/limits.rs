@@ -7,10 +7,10 @@ use jeton_wire::pb::v1;
 use tokio::time::{Duration, Instant};
 use tonic::Code;
 
-use crate::rig::{CLIENT, Rig, TENANT, config, creation, name, soon};
+use crate::rig::{CLIENT, Rig, TENANT, config, create_family_request, name, with_deadline};
 use crate::web::request;
 
-async fn limited(limits: &str) -> Rig {
+async fn start_with_limits(limits: &str) -> Rig {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     let flags = vec![("limits".to_owned(), limits.to_owned())];
@@ -21,12 +21,14 @@ async fn limited(limits: &str) -> Rig {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_beyond_its_limit_is_refused_and_can_still_revoke() {
-    let rig = limited("[{ identity = \"*\", per_second = 3 }]").await;
-    let asked = Instant::now();
+async fn rate_limited_caller_can_still_revoke() {
+    let rig = start_with_limits("[{ identity = \"*\", per_second = 3 }]").await;
+    let started = Instant::now();
     let mut refusal = None;
     for number in 1..=50 {
-        if let Err(status) = rig.tokens().create_family(soon(creation(number))).await {
+        if let Err(status) =
+            rig.tokens().create_family(with_deadline(create_family_request(number))).await
+        {
             refusal = Some(status);
             break;
         }
@@ -38,7 +40,7 @@ async fn a_caller_beyond_its_limit_is_refused_and_can_still_revoke() {
         "{failure:?}"
     );
     assert!(failure.retry_after.is_some() && failure.not_executed, "{failure:?}");
-    assert!(asked.elapsed() >= Duration::from_millis(100), "the refusal comes after a pause");
+    assert!(started.elapsed() >= Duration::from_millis(100), "the refusal comes after a pause");
 
     let revoke = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
@@ -46,7 +48,10 @@ async fn a_caller_beyond_its_limit_is_refused_and_can_still_revoke() {
         subject: "alice".to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    rig.revocations().revoke_where(soon(revoke)).await.expect("revocations are refused last");
+    rig.revocations()
+        .revoke_where(with_deadline(revoke))
+        .await
+        .expect("revocations are refused last");
     let page = request(rig.addr, "GET", "/metrics", &[], b"").await.body;
     assert!(page.contains("jeton_limited_total{limit=\"identity_per_second\"} 1"), "{page}");
     assert!(page.contains("jeton_near_limit_total{limit=\"identity_per_second\"}"), "{page}");
@@ -54,23 +59,23 @@ async fn a_caller_beyond_its_limit_is_refused_and_can_still_revoke() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn receivers_of_signals_are_counted_too() {
-    let rig = limited(&format!("[{{ tenant = \"{TENANT}\", per_second = 1 }}]")).await;
-    let ask = async || {
+async fn signal_receivers_count_towards_the_tenant_rate_limit() {
+    let rig = start_with_limits(&format!("[{{ tenant = \"{TENANT}\", per_second = 1 }}]")).await;
+    let get_status = async || {
         let path = format!("/t/{TENANT}/ssf/stream");
         request(rig.addr, "GET", &path, &[], b"").await.status
     };
-    let asked = [ask().await, ask().await, ask().await];
-    assert!(asked.contains(&429), "{asked:?}");
+    let statuses = [get_status().await, get_status().await, get_status().await];
+    assert!(statuses.contains(&429), "{statuses:?}");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_a_pipeline_each_operation_is_counted_by_itself() {
+async fn each_pipeline_operation_counts_towards_the_rate_limit() {
     let limits = format!("[{{ tenant = \"{TENANT}\", per_second = 2 }}]");
-    let rig = limited(&limits).await;
+    let rig = start_with_limits(&limits).await;
     let operation = |tag: u64| {
-        let holder = crate::rig::Holder::first(1);
+        let holder = crate::rig::TokenHolder::first(1);
         let request = v1::operation::Request::Validate(v1::ValidateRequest {
             client: CLIENT.to_owned(),
             ..holder.validate()
@@ -79,22 +84,22 @@ async fn on_a_pipeline_each_operation_is_counted_by_itself() {
         v1::Operation { tag, deadline_ms: 10_000, request, ..v1::Operation::default() }
     };
     let message = v1::PipelineRequest { operations: (0..6).map(operation).collect() };
-    let asked = tokio_stream::once(message);
-    let mut answers = rig.pipelines().pipeline(asked).await.expect("a stream").into_inner();
-    let mut taken = 0;
+    let requests = tokio_stream::once(message);
+    let mut responses = rig.pipelines().pipeline(requests).await.expect("a stream").into_inner();
+    let mut admitted = 0;
     let mut refused = 0;
-    while let Some(answer) = answers.message().await.expect("no error") {
-        for result in answer.results {
+    while let Some(response) = responses.message().await.expect("no error") {
+        for result in response.results {
             match result.response {
                 Some(v1::operation_result::Response::Failure(failure))
                     if failure.message.contains("the tenant \"acme\"") =>
                 {
                     refused += 1;
                 }
-                _ => taken += 1,
+                _ => admitted += 1,
             }
         }
     }
-    assert_eq!((taken, refused), (2, 4));
+    assert_eq!((admitted, refused), (2, 4));
     rig.stop().await;
 }

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::pipelines::{Pipeline, create, operation};
-use crate::rig::{PATIENCE, Rig, TENANT, id, name, soon};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, id, name, with_deadline};
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
@@ -23,7 +23,7 @@ fn locks(rig: &Rig) -> LockServiceClient<Channel> {
     LockServiceClient::new(rig.channel.clone())
 }
 
-fn asking(number: u8, wait_ms: u64) -> v1::AcquireRequest {
+fn acquire_request(number: u8, wait_ms: u64) -> v1::AcquireRequest {
     v1::AcquireRequest {
         tenant: TENANT.into(),
         request: name(number),
@@ -35,10 +35,13 @@ fn asking(number: u8, wait_ms: u64) -> v1::AcquireRequest {
 }
 
 async fn acquire(rig: &Rig, number: u8, wait_ms: u64) -> Result<v1::AcquireResponse, Status> {
-    locks(rig).acquire(soon(asking(number, wait_ms))).await.map(tonic::Response::into_inner)
+    locks(rig)
+        .acquire(with_deadline(acquire_request(number, wait_ms)))
+        .await
+        .map(tonic::Response::into_inner)
 }
 
-fn granted(response: v1::AcquireResponse) -> v1::LockGrant {
+fn expect_grant(response: v1::AcquireResponse) -> v1::LockGrant {
     match response.outcome {
         Some(Acquired::Granted(granted)) => granted,
         other => panic!("not granted: {other:?}"),
@@ -46,32 +49,33 @@ fn granted(response: v1::AcquireResponse) -> v1::LockGrant {
 }
 
 /// Spawns a blocking `Acquire`, and waits until the queue has `waiters` entries.
-async fn waits(
+async fn spawn_waiter(
     rig: &Rig,
     number: u8,
     waiters: u32,
 ) -> JoinHandle<Result<v1::AcquireResponse, Status>> {
     let mut locks = locks(rig);
-    let asked = soon(asking(number, 15_000));
+    let request = with_deadline(acquire_request(number, 15_000));
     let waiting =
-        tokio::spawn(async move { locks.acquire(asked).await.map(tonic::Response::into_inner) });
-    queue(rig, waiters).await;
+        tokio::spawn(async move { locks.acquire(request).await.map(tonic::Response::into_inner) });
+    wait_for_queue_length(rig, waiters).await;
     waiting
 }
 
 /// Waits until the lock has exactly `waiters` waiters.
-async fn queue(rig: &Rig, waiters: u32) {
-    let until = Instant::now() + PATIENCE;
-    while look(rig).await.waiters != waiters {
-        assert!(Instant::now() < until, "there were never {waiters} who wait");
+async fn wait_for_queue_length(rig: &Rig, waiters: u32) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while get_lock(rig).await.waiters != waiters {
+        assert!(Instant::now() < deadline, "there were never {waiters} who wait");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn look(rig: &Rig) -> v1::Lock {
+async fn get_lock(rig: &Rig) -> v1::Lock {
     let request = v1::GetLockRequest { tenant: TENANT.into(), lock: "l".into(), consistency: None };
-    let seen = locks(rig).get_lock(soon(request)).await.expect("an answer").into_inner();
-    match seen.outcome {
+    let response =
+        locks(rig).get_lock(with_deadline(request)).await.expect("an answer").into_inner();
+    match response.outcome {
         Some(v1::get_lock_response::Outcome::Lock(lock)) => lock,
         other => panic!("no lock: {other:?}"),
     }
@@ -84,112 +88,114 @@ fn lease(holder: u8, fence: u64) -> Option<v1::LeaseName> {
 async fn release(rig: &Rig, number: u8, holder: u8, fence: u64) -> Option<v1::Refusal> {
     let lease = lease(holder, fence);
     let request = v1::ReleaseRequest { tenant: TENANT.into(), request: name(number), lease };
-    locks(rig).release(soon(request)).await.expect("an answer").into_inner().refusal
+    locks(rig).release(with_deadline(request)).await.expect("an answer").into_inner().refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_waits_is_answered_when_the_lock_is_its_own() {
+async fn waiters_acquire_the_lock_in_order() {
     let rig = Rig::start().await;
-    let first = granted(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
     assert!(!first.waited);
-    let second = waits(&rig, 2, 1).await;
-    let third = waits(&rig, 3, 2).await;
+    let second = spawn_waiter(&rig, 2, 1).await;
+    let third = spawn_waiter(&rig, 3, 2).await;
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    let second = granted(second.await.expect("no panic").expect("an answer"));
+    let second = expect_grant(second.await.expect("no panic").expect("an answer"));
     assert!(second.waited && second.fence > first.fence, "{second:?}");
     assert!(!third.is_finished(), "one at a time");
     let late = release(&rig, 11, 1, first.fence).await.expect("it is not the first's any more");
     assert_eq!(late.code(), v1::refusal::Code::Lost);
     assert_eq!(release(&rig, 12, 2, second.fence).await, None);
-    let third = granted(third.await.expect("no panic").expect("an answer"));
+    let third = expect_grant(third.await.expect("no panic").expect("an answer"));
     assert!(third.fence > second.fence);
     // A retry gets the same grant, and does not join the queue.
-    let again = granted(acquire(&rig, 3, 15_000).await.expect("an answer"));
-    assert_eq!(again, third);
-    assert_eq!(look(&rig).await.waiters, 0);
+    let retried = expect_grant(acquire(&rig, 3, 15_000).await.expect("an answer"));
+    assert_eq!(retried, third);
+    assert_eq!(get_lock(&rig).await.waiters, 0);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wait_ends_with_the_one_who_holds_the_lock() {
+async fn timed_out_acquire_reports_the_current_holder() {
     let rig = Rig::start().await;
-    granted(acquire(&rig, 1, 0).await.expect("an answer"));
+    expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
     for (number, wait_ms) in [(2, 0), (3, 150)] {
-        let began = Instant::now();
+        let started = Instant::now();
         let response = acquire(&rig, number, wait_ms).await.expect("an answer");
         let Some(Acquired::Refusal(refusal)) = response.outcome else { panic!("{response:?}") };
         assert_eq!(refusal.code(), v1::refusal::Code::Held);
         let held = refusal.held.expect("who holds it");
         assert_eq!(held.holder, "holder 1");
         assert!(held.remaining_ms > HOUR_MS / 2);
-        assert!(began.elapsed() >= Duration::from_millis(wait_ms), "it did not wait");
+        assert!(started.elapsed() >= Duration::from_millis(wait_ms), "it did not wait");
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_that_has_gone_is_skipped_and_one_that_came_back_keeps_its_place() {
+async fn disconnected_waiter_is_skipped_and_a_retry_keeps_its_queue_position() {
     let rig = Rig::start().await;
-    let first = granted(acquire(&rig, 1, 0).await.expect("an answer"));
-    let gone = waits(&rig, 2, 1).await;
-    let back = waits(&rig, 3, 2).await;
-    let last = waits(&rig, 4, 3).await;
-    gone.abort();
-    back.abort();
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let disconnected = spawn_waiter(&rig, 2, 1).await;
+    let reconnected = spawn_waiter(&rig, 3, 2).await;
+    let last = spawn_waiter(&rig, 4, 3).await;
+    disconnected.abort();
+    reconnected.abort();
     // One caller retries immediately with the same request id.
     let mut locks = locks(&rig);
-    let back = tokio::spawn(async move { locks.acquire(soon(asking(3, 15_000))).await });
+    let reconnected =
+        tokio::spawn(async move { locks.acquire(with_deadline(acquire_request(3, 15_000))).await });
     // The other disconnected caller is removed from the queue shortly afterwards.
-    queue(&rig, 2).await;
+    wait_for_queue_length(&rig, 2).await;
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    let back = granted(back.await.expect("no panic").expect("an answer").into_inner());
+    let reconnected =
+        expect_grant(reconnected.await.expect("no panic").expect("an answer").into_inner());
     assert!(!last.is_finished());
-    assert_eq!(release(&rig, 11, 3, back.fence).await, None);
-    granted(last.await.expect("no panic").expect("an answer"));
+    assert_eq!(release(&rig, 11, 3, reconnected.fence).await, None);
+    expect_grant(last.await.expect("no panic").expect("an answer"));
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_grant_for_a_caller_that_has_gone_is_the_next_ones() {
+async fn grant_to_a_disconnected_waiter_passes_to_the_next_waiter() {
     let rig = Rig::start().await;
-    let first = granted(acquire(&rig, 1, 0).await.expect("an answer"));
-    let gone = waits(&rig, 2, 1).await;
-    let next = waits(&rig, 3, 2).await;
-    gone.abort();
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let disconnected = spawn_waiter(&rig, 2, 1).await;
+    let next = spawn_waiter(&rig, 3, 2).await;
+    disconnected.abort();
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
     // The lease lasts an hour, so this handover can't be caused by its expiry.
-    let next = granted(next.await.expect("no panic").expect("an answer"));
+    let next = expect_grant(next.await.expect("no panic").expect("an answer"));
     assert!(next.fence > first.fence);
-    assert_eq!(look(&rig).await.held.expect("it is held").holder, "holder 3");
+    assert_eq!(get_lock(&rig).await.held.expect("it is held").holder, "holder 3");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wait_holds_up_nothing_else_on_its_stream() {
+async fn waiting_acquire_does_not_block_its_pipeline() {
     let rig = Rig::start().await;
-    let first = granted(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![operation(7, Ask::Acquire(asking(2, 15_000))), create(8)]).await;
-    let answers = pipeline.answers(1).await;
-    assert!(matches!(answers[&8], Answer::CreateFamily(_)), "{answers:?}");
-    queue(&rig, 1).await;
+    pipeline.send(vec![operation(7, Ask::Acquire(acquire_request(2, 15_000))), create(8)]).await;
+    let responses = pipeline.responses(1).await;
+    assert!(matches!(responses[&8], Answer::CreateFamily(_)), "{responses:?}");
+    wait_for_queue_length(&rig, 1).await;
     let released = v1::ReleaseRequest {
         tenant: TENANT.into(),
         request: name(9),
         lease: lease(1, first.fence),
     };
     pipeline.send(vec![operation(9, Ask::Release(released))]).await;
-    let mut answers = pipeline.answers(2).await;
-    let Some(Answer::Acquire(response)) = answers.remove(&7) else { panic!("{answers:?}") };
-    granted(response);
+    let mut responses = pipeline.responses(2).await;
+    let Some(Answer::Acquire(response)) = responses.remove(&7) else { panic!("{responses:?}") };
+    expect_grant(response);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn those_who_wait_are_sent_elsewhere_by_a_server_that_stops() {
+async fn waiters_get_unavailable_on_shutdown() {
     let mut rig = Rig::start().await;
-    granted(acquire(&rig, 1, 0).await.expect("an answer"));
-    let waiting = waits(&rig, 2, 1).await;
+    expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
+    let waiting = spawn_waiter(&rig, 2, 1).await;
     rig.request_stop();
     let status = waiting.await.expect("no panic").expect_err("nobody waits here any more");
     let failure = Failure::from(status);
@@ -197,15 +203,15 @@ async fn those_who_wait_are_sent_elsewhere_by_a_server_that_stops() {
     rig.stop().await;
 }
 
-fn awaiting(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
+fn await_request(after_fence: u64, wait_ms: u64) -> v1::AwaitRequest {
     let tenant = TENANT.into();
     let lock = "l".into();
     v1::AwaitRequest { tenant, lock, after_fence, wait_ms, consistency: None }
 }
 
 async fn wait_for_result(rig: &Rig, after: u64, wait_ms: u64) -> Awaited {
-    let answer = locks(rig).r#await(soon(awaiting(after, wait_ms))).await;
-    answer.expect("an answer").into_inner().outcome.expect("an outcome")
+    let reply = locks(rig).r#await(with_deadline(await_request(after, wait_ms))).await;
+    reply.expect("an answer").into_inner().outcome.expect("an outcome")
 }
 
 async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1::Refusal> {
@@ -217,25 +223,25 @@ async fn publish(rig: &Rig, number: u8, fence: u64, release: bool) -> Option<v1:
         ttl_ms: HOUR_MS,
         release,
     };
-    locks(rig).publish(soon(request)).await.expect("an answer").into_inner().refusal
+    locks(rig).publish(with_deadline(request)).await.expect("an answer").into_inner().refusal
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_result_reaches_all_who_wait_for_it() {
+async fn published_result_reaches_all_waiters() {
     let rig = Rig::start().await;
     assert_eq!(wait_for_result(&rig, 0, 15_000).await, Awaited::Grounded(true));
-    let first = granted(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
     let flying = wait_for_result(&rig, 0, 100).await;
     assert!(matches!(&flying, Awaited::Flying(held) if held.fence == first.fence), "{flying:?}");
 
     let mut pipeline = Pipeline::open(&rig).await;
-    let all = (1..=100).map(|tag| operation(tag, Ask::Await(awaiting(0, 15_000))));
+    let awaits = (1..=100).map(|tag| operation(tag, Ask::Await(await_request(0, 15_000))));
     // The response to a later operation proves that the earlier ones are waiting.
-    pipeline.send(all.chain([create(200)]).collect()).await;
-    pipeline.answers(1).await;
+    pipeline.send(awaits.chain([create(200)]).collect()).await;
+    pipeline.responses(1).await;
     assert_eq!(publish(&rig, 9, first.fence, true).await, None);
-    for (tag, answer) in pipeline.answers(100).await {
-        let Answer::Await(response) = answer else { panic!("{tag}: {answer:?}") };
+    for (tag, reply) in pipeline.responses(100).await {
+        let Answer::Await(response) = reply else { panic!("{tag}: {reply:?}") };
         let Some(Awaited::Landed(result)) = response.outcome else { panic!("{tag}: no result") };
         assert_eq!((result.fence, result.sealed_result), (first.fence, id(9)));
     }
@@ -247,15 +253,15 @@ async fn a_result_reaches_all_who_wait_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flight_that_fails_frees_those_who_wait_to_try_themselves() {
+async fn release_without_a_result_wakes_waiters() {
     let rig = Rig::start().await;
-    let first = granted(acquire(&rig, 1, 0).await.expect("an answer"));
+    let first = expect_grant(acquire(&rig, 1, 0).await.expect("an answer"));
     let mut pipeline = Pipeline::open(&rig).await;
-    pipeline.send(vec![operation(1, Ask::Await(awaiting(0, 15_000))), create(2)]).await;
-    pipeline.answers(1).await;
+    pipeline.send(vec![operation(1, Ask::Await(await_request(0, 15_000))), create(2)]).await;
+    pipeline.responses(1).await;
     assert_eq!(release(&rig, 10, 1, first.fence).await, None);
-    let answers = pipeline.answers(1).await;
-    let Answer::Await(response) = &answers[&1] else { panic!("{answers:?}") };
+    let responses = pipeline.responses(1).await;
+    let Answer::Await(response) = &responses[&1] else { panic!("{responses:?}") };
     assert_eq!(response.outcome, Some(Awaited::Grounded(true)));
     rig.stop().await;
 }

@@ -5,44 +5,45 @@ use jeton_wire::pb::v1;
 use serde_json::json;
 use tokio::time::{Duration, Instant};
 
-use crate::rig::{PATIENCE, Rig, TENANT, create, soon};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, create, with_deadline};
 use crate::web::{call, get};
 
 /// Waits until the node has counted these families and sessions.
-async fn counted(rig: &Rig, families: u64, sessions: u64) -> admin::ActiveLogins {
-    let until = Instant::now() + PATIENCE;
+async fn wait_for_counts(rig: &Rig, families: u64, sessions: u64) -> admin::ActiveLogins {
+    let deadline = Instant::now() + TEST_TIMEOUT;
     loop {
-        let asked = soon(admin::GetTenantRequest { tenant: TENANT.to_owned() });
-        let answer = rig.tenants().get_tenant(asked).await.expect("a tenant").into_inner();
-        let logins = answer.tenant.expect("a tenant").logins;
+        let request = with_deadline(admin::GetTenantRequest { tenant: TENANT.to_owned() });
+        let response = rig.tenants().get_tenant(request).await.expect("a tenant").into_inner();
+        let logins = response.tenant.expect("a tenant").logins;
         if let Some(logins) = &logins
             && (logins.families, logins.sessions) == (families, sessions)
         {
             return logins.clone();
         }
-        assert!(Instant::now() < until, "not {families} and {sessions}: {logins:?}");
+        assert!(Instant::now() < deadline, "not {families} and {sessions}: {logins:?}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn active_logins_are_counted_and_counted_again_after_a_restart() {
+async fn active_login_counts_follow_revocations_and_survive_a_restart() {
     let rig = Rig::start().await;
     let session = json!({ "tenant": TENANT, "session": "browser", "subject": "alice" });
-    let made = call(rig.addr, "/v1/SessionService/CreateSession", &session).await;
-    assert_eq!(made.status, 200, "{made:?}");
+    let created = call(rig.addr, "/v1/SessionService/CreateSession", &session).await;
+    assert_eq!(created.status, 200, "{created:?}");
     for number in 1..=5 {
-        let mut login = create(number, &crate::rig::Holder::first(number));
+        let mut login = create(number, &crate::rig::TokenHolder::first(number));
         login.client = if number < 4 { "web" } else { "mobile" }.to_owned();
         login.subject = if number < 5 { "alice" } else { "bob" }.to_owned();
-        let made = rig.tokens().create_family(soon(login)).await.expect("an answer").into_inner();
-        let Some(v1::create_family_response::Outcome::Created(_)) = made.outcome else {
-            panic!("{made:?}");
+        let created =
+            rig.tokens().create_family(with_deadline(login)).await.expect("an answer").into_inner();
+        let Some(v1::create_family_response::Outcome::Created(_)) = created.outcome else {
+            panic!("{created:?}");
         };
     }
-    let logins = counted(&rig, 5, 1).await;
+    let logins = wait_for_counts(&rig, 5, 1).await;
     let clients: Vec<_> =
-        logins.clients.iter().map(|it| (it.client.as_str(), it.families)).collect();
+        logins.clients.iter().map(|entry| (entry.client.as_str(), entry.families)).collect();
     assert_eq!(clients, [("web", 3), ("mobile", 2)]);
     assert!(logins.position > 0 && logins.at_unix_ms % 1_000 == 0, "{logins:?}");
 
@@ -52,23 +53,23 @@ async fn active_logins_are_counted_and_counted_again_after_a_restart() {
         r#"jeton_active_families{tenant="acme",client=""} 0"#,
         r#"jeton_active_sessions{tenant="acme"} 1"#,
     ] {
-        assert!(page.lines().any(|it| it == line), "{line} is not in\n{page}");
+        assert!(page.lines().any(|entry| entry == line), "{line} is not in\n{page}");
     }
 
-    let all = json!({ "tenant": TENANT, "subject": "alice" });
-    let revoked = call(rig.addr, "/v1/RevocationService/RevokeWhere", &all).await;
+    let criteria = json!({ "tenant": TENANT, "subject": "alice" });
+    let revoked = call(rig.addr, "/v1/RevocationService/RevokeWhere", &criteria).await;
     assert_eq!(revoked.status, 200, "{revoked:?}");
-    let before = counted(&rig, 1, 0).await;
+    let before = wait_for_counts(&rig, 1, 0).await;
     assert!(before.position > logins.position);
 
     let rig = Rig::start_in(rig.stop().await).await;
-    let after = counted(&rig, 1, 0).await;
+    let after = wait_for_counts(&rig, 1, 0).await;
     assert_eq!(after.clients, before.clients);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reuses_are_listed_by_release_without_naming_anybody() {
+async fn reuses_are_listed_by_release_without_personal_data() {
     let rig = Rig::start().await;
     let history = "/v1/SubjectService/GetLoginHistory";
     for (subject, release) in [("alice", "4.1"), ("bob", "4.2")] {
@@ -76,24 +77,24 @@ async fn reuses_are_listed_by_release_without_naming_anybody() {
             "tenant": TENANT, "subject": subject, "client": "app", "device": "phone", "mint": true,
             "attributes": { "release": release }, "graceMs": "0",
         });
-        let made = call(rig.addr, "/v1/TokenService/CreateFamily", &login).await.json();
-        let token = &made["token"];
+        let created = call(rig.addr, "/v1/TokenService/CreateFamily", &login).await.json();
+        let token = &created["token"];
         let presented = json!({
             "tenant": TENANT, "client": "app", "token": { "text": token },
             "origin": { "device": "phone", "ip": "203.0.113.7" },
         });
         for refused in [false, true] {
-            let answer = call(rig.addr, "/v1/TokenService/Rotate", &presented).await.json();
-            assert_eq!(answer["refusal"].is_object(), refused, "{answer}");
+            let response = call(rig.addr, "/v1/TokenService/Rotate", &presented).await.json();
+            assert_eq!(response["refusal"].is_object(), refused, "{response}");
         }
     }
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     let reuses = loop {
-        let all = json!({ "tenant": TENANT, "reuses": true });
-        let answer = call(rig.addr, history, &all).await.json();
-        match answer["events"].as_array() {
+        let criteria = json!({ "tenant": TENANT, "reuses": true });
+        let response = call(rig.addr, history, &criteria).await.json();
+        match response["events"].as_array() {
             Some(events) if events.len() == 2 => break events.clone(),
-            _ => assert!(Instant::now() < until, "{answer}"),
+            _ => assert!(Instant::now() < deadline, "{response}"),
         }
     };
     for (event, release) in reuses.iter().zip(["4.1", "4.2"]) {

@@ -10,11 +10,9 @@ mod backups;
 mod bad_callers;
 mod bad_starts;
 mod browse;
-mod by_text;
 mod clusters;
 mod configuration;
 mod connection_limit;
-mod crowded;
 mod event_stream;
 mod examples;
 mod full_disk;
@@ -32,9 +30,11 @@ mod oauth;
 mod older_tokens;
 mod openapi;
 mod pipelines;
+mod predicate_limit;
 mod probes;
 mod receivers;
 mod redis;
+mod text_tokens;
 #[allow(dead_code, reason = "the command that makes the pages uses the rest")]
 #[path = "../../examples/reference"]
 mod reference {
@@ -46,13 +46,13 @@ mod rig;
 mod signals;
 mod signed;
 mod stopping;
-mod strangers;
 mod stream_owners;
 mod tenants;
 mod tokens;
 mod traces;
 mod transactions;
 mod transmitter;
+mod unidentified;
 mod waiting;
 mod watches;
 mod web;

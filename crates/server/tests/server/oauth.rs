@@ -10,24 +10,27 @@ use jeton_wire::pb::v1;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
-use crate::rig::{CLIENT, Holder, Rig, TENANT, config, creation, refused, rotated, soon, tenant};
-use crate::web::{Answer, request, send};
+use crate::rig::{
+    CLIENT, Rig, TENANT, TokenHolder, config, create_family_request, refused, rotated, tenant,
+    with_deadline,
+};
+use crate::web::{HttpResponse, request, send};
 
 pub const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 pub const REVOKE: &str = "/oauth2/revoke";
 pub const INTROSPECT: &str = "/oauth2/introspect";
 
 /// `base64("web:web-secret-0123456789abcdef")`: may revoke and introspect its own tokens.
-pub const WEB: &str = "Basic d2ViOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
+pub const WEB_AUTH: &str = "Basic d2ViOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 /// `base64("api:api-secret-0123456789abcdef")`: may introspect any token.
-pub const API: &str = "Basic YXBpOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
+pub const API_AUTH: &str = "Basic YXBpOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 /// `base64("photos:api-secret-0123456789abcdef")`: a resource server.
-pub const PHOTOS: &str = "Basic cGhvdG9zOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
+pub const PHOTOS_AUTH: &str = "Basic cGhvdG9zOmFwaS1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 /// `base64("ops:ops-secret-0123456789abcdef")`: may revoke any token.
-pub const OPS: &str = "Basic b3BzOm9wcy1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
+pub const OPS_AUTH: &str = "Basic b3BzOm9wcy1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 /// `base64("app:web-secret-0123456789abcdef")`: may revoke and introspect its own tokens, but has
 /// none.
-pub const APP: &str = "Basic YXBwOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
+pub const APP_AUTH: &str = "Basic YXBwOndlYi1zZWNyZXQtMDEyMzQ1Njc4OWFiY2RlZg==";
 
 pub const CLIENTS: &str = "[
   { id = \"web\", tenant = \"acme\", revoke = \"own\", introspect = \"own\", \
@@ -64,7 +67,7 @@ pub async fn start() -> Rig {
 }
 
 /// Formats the holder's token as text.
-fn text(holder: &Holder) -> String {
+fn token_text(holder: &TokenHolder) -> String {
     let mut secret = [holder.family; 32];
     secret[31] = holder.secret;
     let token = NativeToken {
@@ -78,47 +81,56 @@ fn text(holder: &Holder) -> String {
     token.format().expose().to_owned()
 }
 
-pub async fn post(rig: &Rig, path: &str, client: &str, form: &str) -> Answer {
+pub async fn post(rig: &Rig, path: &str, client: &str, form: &str) -> HttpResponse {
     let headers = [FORM, ("Authorization", client)];
-    let answer = request(rig.addr, "POST", path, &headers, form.as_bytes()).await;
-    assert!(!answer.body.contains("jrt_"), "a token is repeated: {answer:?}");
-    assert_eq!(answer.header("cache-control"), Some("no-store"), "{answer:?}");
-    assert_eq!(answer.header("pragma"), Some("no-cache"), "{answer:?}");
-    answer
+    let response = request(rig.addr, "POST", path, &headers, form.as_bytes()).await;
+    assert!(!response.body.contains("jrt_"), "a token is repeated: {response:?}");
+    assert_eq!(response.header("cache-control"), Some("no-store"), "{response:?}");
+    assert_eq!(response.header("pragma"), Some("no-cache"), "{response:?}");
+    response
 }
 
-pub fn error(answer: &Answer, status: u16, error: &str) {
-    assert_eq!((answer.status, &answer.json()["error"]), (status, &json!(error)), "{answer:?}");
-    assert!(answer.json()["error_description"].is_string(), "{answer:?}");
+pub fn error(response: &HttpResponse, status: u16, error: &str) {
+    assert_eq!(
+        (response.status, &response.json()["error"]),
+        (status, &json!(error)),
+        "{response:?}"
+    );
+    assert!(response.json()["error_description"].is_string(), "{response:?}");
 }
 
-pub fn succeeded(answer: &Answer) {
-    assert_eq!((answer.status, answer.body.as_str()), (200, ""), "{answer:?}");
+pub fn assert_revocation_ok(response: &HttpResponse) {
+    assert_eq!((response.status, response.body.as_str()), (200, ""), "{response:?}");
 }
 
-pub fn inactive(answer: &Answer) {
-    let status_and_body = (answer.status, answer.body.as_str());
-    assert_eq!(status_and_body, (200, "{\"active\":false}"), "{answer:?}");
+pub fn assert_token_inactive(response: &HttpResponse) {
+    let status_and_body = (response.status, response.body.as_str());
+    assert_eq!(status_and_body, (200, "{\"active\":false}"), "{response:?}");
 }
 
 /// Returns whether the family's newest token is still active.
-async fn is_alive(rig: &Rig, head: &Holder) -> bool {
-    let seen = rig.tokens().validate(soon(head.validate())).await.expect("an answer").into_inner();
-    matches!(seen.outcome, Some(v1::validate_response::Outcome::Active(_)))
+async fn is_active(rig: &Rig, head: &TokenHolder) -> bool {
+    let validated = rig
+        .tokens()
+        .validate(with_deadline(head.validate()))
+        .await
+        .expect("an answer")
+        .into_inner();
+    matches!(validated.outcome, Some(v1::validate_response::Outcome::Active(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
     let rig = start().await;
     let first = rig.family(1).await;
-    let answer = rig.tokens().rotate(soon(first.rotate(10))).await.expect("an answer");
-    let head = first.next(&rotated(answer.into_inner()));
+    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+    let head = first.next(&rotated(response.into_inner()));
     // A spent token also revokes its family, and the type hint is ignored.
-    let form = format!("token={}&token_type_hint=access_token", text(&first));
-    succeeded(&post(&rig, REVOKE, WEB, &form).await);
-    let answer = rig.tokens().rotate(soon(head.rotate(11))).await.expect("an answer");
-    assert_eq!(refused(answer.into_inner()).code(), v1::refusal::Code::Revoked);
-    succeeded(&post(&rig, REVOKE, WEB, &form).await);
+    let form = format!("token={}&token_type_hint=access_token", token_text(&first));
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
+    let response = rig.tokens().rotate(with_deadline(head.rotate(11))).await.expect("an answer");
+    assert_eq!(refused(response.into_inner()).code(), v1::refusal::Code::Revoked);
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
     rig.stop().await;
 }
 
@@ -126,57 +138,60 @@ async fn a_client_revokes_its_own_token_and_a_retry_succeeds() {
 async fn another_clients_token_is_refused_unless_the_client_may_revoke_any() {
     let rig = start().await;
     let head = rig.family(1).await;
-    let form = format!("token={}", text(&head));
-    error(&post(&rig, REVOKE, APP, &form).await, 400, "invalid_grant");
-    error(&post(&rig, REVOKE, API, &form).await, 400, "unauthorized_client");
-    assert!(is_alive(&rig, &head).await, "nothing changed");
-    succeeded(&post(&rig, REVOKE, OPS, &form).await);
-    assert!(!is_alive(&rig, &head).await);
+    let form = format!("token={}", token_text(&head));
+    error(&post(&rig, REVOKE, APP_AUTH, &form).await, 400, "invalid_grant");
+    error(&post(&rig, REVOKE, API_AUTH, &form).await, 400, "unauthorized_client");
+    assert!(is_active(&rig, &head).await, "nothing changed");
+    assert_revocation_ok(&post(&rig, REVOKE, OPS_AUTH, &form).await);
+    assert!(!is_active(&rig, &head).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_public_client_revokes_its_own_tokens_by_its_name() {
+async fn public_client_revokes_its_own_tokens_with_only_its_id() {
     let rig = start().await;
-    let family = v1::CreateFamilyRequest { client: "phone".to_owned(), ..creation(1) };
+    let family = v1::CreateFamilyRequest { client: "phone".to_owned(), ..create_family_request(1) };
     let text = "rt-5d0c7e2f9a8b4c3d1e6f";
     let digest = jeton_core::token::opaque_digest(text).expect("long enough");
     let secret_digest = digest.0.to_vec().into();
     let family = v1::CreateFamilyRequest { opaque: true, secret_digest, ..family };
-    rig.tokens().create_family(soon(family)).await.expect("an answer");
+    rig.tokens().create_family(with_deadline(family)).await.expect("an answer");
     let others = rig.family(2).await;
     let post = async |path: &str, form: String| {
         request(rig.addr, "POST", path, &[FORM], form.as_bytes()).await
     };
-    let its_own = format!("client_id=phone&token={text}");
-    error(&post(INTROSPECT, its_own.clone()).await, 400, "unauthorized_client");
-    let foreign = format!("client_id=phone&token={}", self::text(&others));
+    let own_form = format!("client_id=phone&token={text}");
+    error(&post(INTROSPECT, own_form.clone()).await, 400, "unauthorized_client");
+    let foreign = format!("client_id=phone&token={}", self::token_text(&others));
     error(&post(REVOKE, foreign).await, 400, "invalid_grant");
-    assert!(is_alive(&rig, &others).await);
-    assert_eq!(self::post(&rig, INTROSPECT, API, &its_own[16..]).await.json()["active"], true);
-    succeeded(&post(REVOKE, its_own.clone()).await);
-    inactive(&self::post(&rig, INTROSPECT, API, &its_own[16..]).await);
+    assert!(is_active(&rig, &others).await);
+    assert_eq!(
+        self::post(&rig, INTROSPECT, API_AUTH, &own_form[16..]).await.json()["active"],
+        true
+    );
+    assert_revocation_ok(&post(REVOKE, own_form.clone()).await);
+    assert_token_inactive(&self::post(&rig, INTROSPECT, API_AUTH, &own_form[16..]).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_signed_token_is_not_said_to_be_revoked() {
+async fn revoking_an_unverifiable_jwt_returns_unsupported_token_type() {
     let rig = start().await;
     let signed = "eyJhbGciOiJSUzI1NiIsInR5cCI6ImF0K2p3dCJ9.eyJqdGkiOiIxIn0.c2lnbmF0dXJl";
-    let answer = post(&rig, REVOKE, WEB, &format!("token={signed}")).await;
-    error(&answer, 400, "unsupported_token_type");
+    let response = post(&rig, REVOKE, WEB_AUTH, &format!("token={signed}")).await;
+    error(&response, 400, "unsupported_token_type");
     for other in ["opaque-text.with.two-dots-in-it", "e30.only-one-dot-is-in-this-one"] {
-        succeeded(&post(&rig, REVOKE, WEB, &format!("token={other}")).await);
+        assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &format!("token={other}")).await);
     }
-    inactive(&post(&rig, INTROSPECT, API, &format!("token={signed}")).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &format!("token={signed}")).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whatever_is_no_token_here_is_revoked_already_and_inactive() {
+async fn unknown_token_is_inactive_and_revoking_it_succeeds() {
     let rig = start().await;
     let head = rig.family(1).await;
-    let good = text(&head);
+    let good = token_text(&head);
     let mut forged = head.clone();
     forged.token.mac = vec![0; 16].into();
     let mut unknown = head.clone();
@@ -189,27 +204,27 @@ async fn whatever_is_no_token_here_is_revoked_already_and_inactive() {
         good[..good.len() - 1].to_owned(),
         format!("{good}A"),
         "%C3%A9".repeat(200),
-        text(&forged),
-        text(&unknown),
+        token_text(&forged),
+        token_text(&unknown),
         other_tenant.format().expose().to_owned(),
     ] {
         let form = format!("token={token}");
-        for client in [WEB, OPS] {
-            succeeded(&post(&rig, REVOKE, client, &form).await);
+        for client in [WEB_AUTH, OPS_AUTH] {
+            assert_revocation_ok(&post(&rig, REVOKE, client, &form).await);
         }
-        for client in [WEB, API] {
-            inactive(&post(&rig, INTROSPECT, client, &form).await);
+        for client in [WEB_AUTH, API_AUTH] {
+            assert_token_inactive(&post(&rig, INTROSPECT, client, &form).await);
         }
     }
-    assert!(is_alive(&rig, &head).await, "nobody was hurt");
+    assert!(is_active(&rig, &head).await, "nobody was hurt");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_with_something_around_it_is_not_taken_for_revoked() {
+async fn revoking_a_quoted_or_padded_token_is_an_error() {
     let rig = start().await;
     let head = rig.family(1).await;
-    let native = text(&head);
+    let native = token_text(&head);
     for token in [native.as_str(), "tGzv3JOkF0XG5Qx2TlKWIA"] {
         for pasted in [
             format!("%22{token}%22"),
@@ -218,30 +233,32 @@ async fn a_token_with_something_around_it_is_not_taken_for_revoked() {
             format!("{token}%0D%0A"),
             format!("+{token}"),
         ] {
-            for client in [WEB, OPS] {
-                let answer = post(&rig, REVOKE, client, &format!("token={pasted}")).await;
-                error(&answer, 400, "invalid_request");
-                assert!(answer.body.contains("nothing was revoked"), "{answer:?}");
+            for client in [WEB_AUTH, OPS_AUTH] {
+                let response = post(&rig, REVOKE, client, &format!("token={pasted}")).await;
+                error(&response, 400, "invalid_request");
+                assert!(response.body.contains("nothing was revoked"), "{response:?}");
             }
             // Resource servers get `active: false`, as for any other text.
-            inactive(&post(&rig, INTROSPECT, API, &format!("token={pasted}")).await);
+            assert_token_inactive(
+                &post(&rig, INTROSPECT, API_AUTH, &format!("token={pasted}")).await,
+            );
         }
     }
-    assert!(is_alive(&rig, &head).await);
+    assert!(is_active(&rig, &head).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_active_token_is_described_and_others_are_not() {
+async fn introspection_returns_claims_only_for_active_tokens() {
     let rig = start().await;
     let first = rig.family(1).await;
-    let answer = rig.tokens().rotate(soon(first.rotate(10))).await.expect("an answer");
-    let issued = rotated(answer.into_inner());
+    let response = rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("an answer");
+    let issued = rotated(response.into_inner());
     let head = first.next(&issued);
-    let form = format!("token={}", text(&head));
-    let answer = post(&rig, INTROSPECT, API, &form).await;
-    assert_eq!(answer.header("content-type"), Some("application/json"));
-    let members = answer.json();
+    let form = format!("token={}", token_text(&head));
+    let response = post(&rig, INTROSPECT, API_AUTH, &form).await;
+    assert_eq!(response.header("content-type"), Some("application/json"));
+    let members = response.json();
     let family = "01".repeat(16);
     for (member, value) in [
         ("active", json!(true)),
@@ -259,19 +276,21 @@ async fn an_active_token_is_described_and_others_are_not() {
     assert!(members["iat"].as_u64() <= members["exp"].as_u64());
     assert!(members["jeton_position"].as_str().is_some_and(|text| text.parse::<u64>().is_ok()));
 
-    assert_eq!(post(&rig, INTROSPECT, WEB, &form).await.json()["active"], true);
-    inactive(&post(&rig, INTROSPECT, APP, &form).await);
-    error(&post(&rig, INTROSPECT, OPS, &form).await, 400, "unauthorized_client");
-    inactive(&post(&rig, INTROSPECT, API, &format!("token={}", text(&first))).await);
-    succeeded(&post(&rig, REVOKE, WEB, &form).await);
-    inactive(&post(&rig, INTROSPECT, API, &form).await);
+    assert_eq!(post(&rig, INTROSPECT, WEB_AUTH, &form).await.json()["active"], true);
+    assert_token_inactive(&post(&rig, INTROSPECT, APP_AUTH, &form).await);
+    error(&post(&rig, INTROSPECT, OPS_AUTH, &form).await, 400, "unauthorized_client");
+    assert_token_inactive(
+        &post(&rig, INTROSPECT, API_AUTH, &format!("token={}", token_text(&first))).await,
+    );
+    assert_revocation_ok(&post(&rig, REVOKE, WEB_AUTH, &form).await);
+    assert_token_inactive(&post(&rig, INTROSPECT, API_AUTH, &form).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_prove_who_they_are_in_one_way() {
+async fn client_must_use_exactly_one_authentication_method() {
     let rig = start().await;
-    let token = text(&rig.family(1).await);
+    let token = token_text(&rig.family(1).await);
     let send = async |path: &str, headers: &[(&str, &str)], form: &str| {
         request(rig.addr, "POST", path, headers, form.as_bytes()).await
     };
@@ -281,36 +300,36 @@ async fn clients_prove_who_they_are_in_one_way() {
     assert_eq!(posted.json()["active"], true, "{posted:?}");
     for (path, status) in [("/t/acme/oauth2/introspect", 200), ("/t/%61cme/oauth2/introspect", 200)]
     {
-        let answer = send(path, &[FORM, ("Authorization", WEB)], &token).await;
-        assert_eq!(answer.status, status, "{answer:?}");
+        let response = send(path, &[FORM, ("Authorization", WEB_AUTH)], &token).await;
+        assert_eq!(response.status, status, "{response:?}");
     }
     for (path, headers, form) in [
         (REVOKE, &[FORM][..], token.clone()),
         (REVOKE, &[FORM], format!("{token}&client_id=web&client_secret=wrong")),
         (REVOKE, &[FORM, ("Authorization", "Basic d2ViOndyb25n")], token.clone()),
         (REVOKE, &[FORM, ("Authorization", "Bearer jrt_x")], token.clone()),
-        ("/t/other/oauth2/revoke", &[FORM, ("Authorization", WEB)], token.clone()),
-        ("/t//oauth2/revoke", &[FORM, ("Authorization", WEB)], token.clone()),
+        ("/t/other/oauth2/revoke", &[FORM, ("Authorization", WEB_AUTH)], token.clone()),
+        ("/t//oauth2/revoke", &[FORM, ("Authorization", WEB_AUTH)], token.clone()),
     ] {
-        let answer = send(path, headers, &form).await;
-        if answer.status == 404 {
-            assert!(path.starts_with("/t//"), "{answer:?}");
+        let response = send(path, headers, &form).await;
+        if response.status == 404 {
+            assert!(path.starts_with("/t//"), "{response:?}");
             continue;
         }
-        error(&answer, 401, "invalid_client");
-        let asked = answer.header("www-authenticate");
-        assert!(asked.is_some_and(|text| text.starts_with("Basic realm=")), "{answer:?}");
+        error(&response, 401, "invalid_client");
+        let challenge = response.header("www-authenticate");
+        assert!(challenge.is_some_and(|text| text.starts_with("Basic realm=")), "{response:?}");
     }
-    let both = [FORM, ("Authorization", WEB)];
+    let both = [FORM, ("Authorization", WEB_AUTH)];
     let both = send(INTROSPECT, &both, &format!("{token}&{secret}")).await;
     error(&both, 400, "invalid_request");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn forms_that_are_none_are_refused() {
+async fn malformed_forms_are_refused() {
     let rig = start().await;
-    let auth = ("Authorization", WEB);
+    let auth = ("Authorization", WEB_AUTH);
     let send_form = async |headers: &[(&str, &str)], form: &[u8]| {
         request(rig.addr, "POST", REVOKE, headers, form).await
     };
@@ -323,17 +342,17 @@ async fn forms_that_are_none_are_refused() {
     let doubled = b"token=a&foo=1&foo=2";
     error(&send_form(&[auth, FORM], doubled).await, 400, "invalid_request");
     let large = [&b"token="[..], &[b'a'; 16 * 1024 - 6]].concat();
-    succeeded(&send_form(&[auth, FORM], &large).await);
+    assert_revocation_ok(&send_form(&[auth, FORM], &large).await);
     let larger = [&large[..], b"a"].concat();
     error(&send_form(&[auth, FORM], &larger).await, 413, "invalid_request");
     let late = ("Jeton-Deadline-Ms", "never");
     error(&send_form(&[auth, FORM, late], b"token=a").await, 400, "invalid_request");
     for path in [REVOKE, INTROSPECT] {
-        let answer = request(rig.addr, "GET", path, &[auth], b"").await;
+        let response = request(rig.addr, "GET", path, &[auth], b"").await;
         assert_eq!(
-            (answer.status, answer.header("allow")),
+            (response.status, response.header("allow")),
             (405, Some("POST,OPTIONS")),
-            "{answer:?}"
+            "{response:?}"
         );
     }
     let head = format!(
@@ -342,33 +361,33 @@ async fn forms_that_are_none_are_refused() {
     );
     error(&send(rig.addr, head.as_bytes()).await, 400, "invalid_request");
     let alive = rig.family(1).await;
-    assert!(is_alive(&rig, &alive).await);
+    assert!(is_active(&rig, &alive).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_clients_learn_when_to_retry() {
-    let mut rigs = crate::clusters::three_with(with_clients).await;
+async fn quorum_loss_returns_503_with_retry_after() {
+    let mut rigs = crate::clusters::start_cluster_with(with_clients).await;
     rigs[0].create_tenant().await;
-    let token = text(&rigs[0].family(1).await);
+    let token = token_text(&rigs[0].family(1).await);
     let last = rigs.pop().expect("three nodes");
     for rig in rigs {
         rig.stop().await;
     }
-    let headers = [FORM, ("Authorization", WEB), ("Jeton-Deadline-Ms", "300")];
+    let headers = [FORM, ("Authorization", WEB_AUTH), ("Jeton-Deadline-Ms", "300")];
     for path in [REVOKE, INTROSPECT] {
         let form = format!("token={token}");
-        let answer = request(last.addr, "POST", path, &headers, form.as_bytes()).await;
-        error(&answer, 503, "temporarily_unavailable");
-        assert!(answer.header("retry-after").is_some(), "{answer:?}");
+        let response = request(last.addr, "POST", path, &headers, form.as_bytes()).await;
+        error(&response, 503, "temporarily_unavailable");
+        assert!(response.header("retry-after").is_some(), "{response:?}");
     }
     assert_eq!(crate::web::get(last.addr, "/livez").await.status, 200);
-    crate::probes::says_not_ready(&last).await;
+    crate::probes::wait_until_not_ready(&last).await;
     last.stop().await;
 }
 
 /// Stores an OAuth client with these secrets in the cluster. Returns its new version.
-async fn keep(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, tonic::Status> {
+async fn store_client(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, tonic::Status> {
     let keys = secrets.iter().map(|secret| admin::ApiKey {
         sha256: Sha256::digest(secret).to_vec().into(),
         ..admin::ApiKey::default()
@@ -382,30 +401,32 @@ async fn keep(rig: &Rig, version: u64, secrets: &[&str]) -> Result<u64, tonic::S
         ..admin::OauthClient::default()
     };
     let mut clients = OauthClientServiceClient::new(rig.channel.clone());
-    let request = soon(admin::SetOauthClientRequest { client: Some(client) });
+    let request = with_deadline(admin::SetOauthClientRequest { client: Some(client) });
     let set = clients.set_oauth_client(request).await?.into_inner();
     Ok(set.client.expect("the client").version)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_the_cluster_keeps_revokes_beside_those_of_the_settings() {
+async fn stored_and_configured_clients_can_both_revoke() {
     let rig = start().await;
     let first = rig.family(1).await;
     let second = rig.family(2).await;
     let form = |holder, secret| {
-        format!("token={}&client_id={CLIENT}&client_secret={secret}", text(holder))
+        format!("token={}&client_id={CLIENT}&client_secret={secret}", token_text(holder))
     };
     let revoke =
         async |form: &str| request(rig.addr, "POST", REVOKE, &[FORM], form.as_bytes()).await;
     error(&revoke(&form(&first, "kept-secret")).await, 401, "invalid_client");
-    assert_eq!(keep(&rig, 0, &["kept-secret"]).await.expect("made"), 1);
-    succeeded(&revoke(&form(&first, "kept-secret")).await);
-    assert!(!is_alive(&rig, &first).await);
-    assert!(is_alive(&rig, &second).await);
+    assert_eq!(store_client(&rig, 0, &["kept-secret"]).await.expect("made"), 1);
+    assert_revocation_ok(&revoke(&form(&first, "kept-secret")).await);
+    assert!(!is_active(&rig, &first).await);
+    assert!(is_active(&rig, &second).await);
 
-    assert!(keep(&rig, 0, &["other"]).await.is_err(), "another caller has changed it");
-    assert_eq!(keep(&rig, 1, &["newer-secret"]).await.expect("changed"), 2);
+    assert!(store_client(&rig, 0, &["other"]).await.is_err(), "another caller has changed it");
+    assert_eq!(store_client(&rig, 1, &["newer-secret"]).await.expect("changed"), 2);
     error(&revoke(&form(&second, "kept-secret")).await, 401, "invalid_client");
-    succeeded(&post(&rig, REVOKE, WEB, &format!("token={}", text(&second))).await);
+    assert_revocation_ok(
+        &post(&rig, REVOKE, WEB_AUTH, &format!("token={}", token_text(&second))).await,
+    );
     rig.stop().await;
 }

@@ -5,22 +5,22 @@ use jeton_client::{
     ViewOptions,
 };
 
-use crate::rig::{CLIENT, PATIENCE, Rig, TENANT};
+use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_token_with_a_position_from_before_the_forming_is_denied() -> Result<(), Error> {
+async fn token_from_a_previous_cluster_is_denied() -> Result<(), Error> {
     let rig = Rig::start().await;
     let tenant = Client::connect(Config::new([rig.addr.to_string()])).await?.tenant(TENANT)?;
-    let own = tenant.create_family(NewFamily::new("alice", CLIENT), PATIENCE).await?;
+    let issued = tenant.create_family(NewFamily::new("alice", CLIENT), TEST_TIMEOUT).await?;
     let now_ms = jsonwebtoken::get_current_timestamp() * 1_000;
     let old = Claims {
         subject: Some("alice"),
-        position: Some(own.position),
+        position: Some(issued.position),
         issued_at: Some(UnixMs(now_ms - 120_000)),
         ..Claims::default()
     };
     let view = tenant.view(ViewOptions::default())?;
-    view.fresh(own.position, PATIENCE).await?;
+    view.fresh(issued.position, TEST_TIMEOUT).await?;
     for (claims, is_active) in [
         (old, false),
         (Claims { position: Some(Position(1 << 40)), ..old }, false),
@@ -30,13 +30,18 @@ async fn a_token_with_a_position_from_before_the_forming_is_denied() -> Result<(
         // A token issued before its authorization server adopted Jeton.
         (Claims { position: None, ..old }, true),
         // An import gives a family the same id in each cluster.
-        (Claims { family: Some(own.family), ..old }, false),
+        (Claims { family: Some(issued.family), ..old }, false),
     ] {
         for tokens in [&[claims][..], &[claims, claims]] {
-            let checked = tenant.check_access(tokens, Consistency::Linearizable, PATIENCE).await?;
+            let checked =
+                tenant.check_access(tokens, Consistency::Linearizable, TEST_TIMEOUT).await?;
             assert_eq!(checked.value[0] == Access::Active, is_active, "{claims:?}");
         }
-        assert_eq!(view.check_or_ask(&claims, PATIENCE).await?.allows(), is_active, "{claims:?}");
+        assert_eq!(
+            view.check_or_ask(&claims, TEST_TIMEOUT).await?.allows(),
+            is_active,
+            "{claims:?}"
+        );
     }
     drop((view, tenant));
     rig.stop().await;

@@ -5,52 +5,52 @@ use serde_json::Value;
 use crate::rig::Rig;
 use crate::web::{get, request};
 
-const WRITTEN: &str = include_str!("../../../../docs/openapi.json");
+const COMMITTED_DOCUMENT: &str = include_str!("../../../../docs/openapi.json");
 
 #[test]
-fn the_written_document_is_up_to_date() {
+fn committed_openapi_document_is_up_to_date() {
     assert!(
-        WRITTEN == jeton_server::openapi(),
+        COMMITTED_DOCUMENT == jeton_server::openapi(),
         "run: cargo run --example reference -- openapi > docs/openapi.json"
     );
 }
 
 #[test]
-fn every_reference_leads_somewhere_and_everything_is_described() {
-    fn visit(value: &Value, document: &Value, seen: &mut usize) {
+fn all_refs_resolve_and_all_items_have_descriptions() {
+    fn visit(value: &Value, document: &Value, count: &mut usize) {
         if let Some(target) = value.get("$ref").and_then(Value::as_str) {
             let pointer = target.strip_prefix('#').expect("within the document");
             assert!(document.pointer(pointer).is_some(), "{target} leads nowhere");
-            *seen += 1;
+            *count += 1;
         }
         match value {
-            Value::Object(members) => members.values().for_each(|v| visit(v, document, seen)),
-            Value::Array(items) => items.iter().for_each(|v| visit(v, document, seen)),
+            Value::Object(members) => members.values().for_each(|v| visit(v, document, count)),
+            Value::Array(items) => items.iter().for_each(|v| visit(v, document, count)),
             _ => {}
         }
     }
-    let document: Value = serde_json::from_str(WRITTEN).expect("JSON");
+    let document: Value = serde_json::from_str(COMMITTED_DOCUMENT).expect("JSON");
     let mut references = 0;
     visit(&document, &document, &mut references);
     assert!(references > 50, "only {references} references");
     for (path, operations) in document["paths"].as_object().expect("paths") {
         for operation in operations.as_object().expect("operations").values() {
-            let words = operation["description"].as_str().unwrap_or_default();
-            assert!(words.ends_with('.'), "{path}: {words:?}");
+            let description = operation["description"].as_str().unwrap_or_default();
+            assert!(description.ends_with('.'), "{path}: {description:?}");
         }
     }
     for (name, schema) in document["components"]["schemas"].as_object().expect("schemas") {
-        let words = schema["description"].as_str().unwrap_or_default();
-        assert!(!words.is_empty(), "{name} is not described");
+        let description = schema["description"].as_str().unwrap_or_default();
+        assert!(!description.is_empty(), "{name} is not described");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_path_of_the_document_answers() {
+async fn every_documented_path_is_served() {
     let rig = Rig::start().await;
     let served = get(rig.addr, "/openapi.json").await;
-    assert_eq!((served.status, served.body.as_str()), (200, WRITTEN));
-    let document: Value = serde_json::from_str(WRITTEN).expect("JSON");
+    assert_eq!((served.status, served.body.as_str()), (200, COMMITTED_DOCUMENT));
+    let document: Value = serde_json::from_str(COMMITTED_DOCUMENT).expect("JSON");
     for (path, operations) in document["paths"].as_object().expect("paths") {
         let path = path.replace("{tenant}", "acme");
         for (method, operation) in operations.as_object().expect("operations") {
@@ -60,18 +60,18 @@ async fn every_path_of_the_document_answers() {
             headers.extend(content.map(|content| ("Content-Type", content.as_str())));
             let body: &[u8] = if path.contains("oauth2") { b"" } else { b"{}" };
             let method = method.to_ascii_uppercase();
-            let answer = request(rig.addr, &method, &path, &headers, body).await;
-            let expected = match answer.status {
+            let response = request(rig.addr, &method, &path, &headers, body).await;
+            let expected = match response.status {
                 200 => true,
-                400 => answer.json()["reason"] == "INVALID_REQUEST",
-                401 => {
-                    ["invalid_client", "UNAUTHENTICATED"].iter().any(|it| answer.body.contains(it))
-                }
+                400 => response.json()["reason"] == "INVALID_REQUEST",
+                401 => ["invalid_client", "UNAUTHENTICATED"]
+                    .iter()
+                    .any(|code| response.body.contains(code)),
                 // Some operations can't succeed on a single node, but their path must exist.
-                404 | 409 | 503 => !answer.body.contains("/openapi.json lists all paths"),
+                404 | 409 | 503 => !response.body.contains("/openapi.json lists all paths"),
                 _ => false,
             };
-            assert!(expected, "{method} {path}: {answer:?}");
+            assert!(expected, "{method} {path}: {response:?}");
         }
     }
     rig.stop().await;

@@ -12,16 +12,16 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::{PATIENCE, Rig, TENANT, config, soon};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, config, with_deadline};
 
 /// A Redis connection that renders replies as text: `[a b]` is an array, and `-ERR …` an error.
 pub struct Redis(BufReader<TcpStream>);
 
 /// Encodes a command as a RESP array.
-fn command(words: &[&str]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+fn command(args: &[&str]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
     }
     bytes
 }
@@ -34,7 +34,7 @@ impl Redis {
     /// Connects and authenticates as [`TENANT`].
     async fn log_in(rig: &Rig) -> Self {
         let mut redis = Self::connect(rig).await;
-        assert_eq!(redis.ask(&["AUTH", TENANT, "any"]).await, "OK");
+        assert_eq!(redis.execute(&["AUTH", TENANT, "any"]).await, "OK");
         redis
     }
 
@@ -44,72 +44,72 @@ impl Redis {
 
     async fn line(&mut self) -> String {
         let mut line = String::new();
-        timeout(PATIENCE, self.0.read_line(&mut line)).await.expect("in time").expect("a line");
+        timeout(TEST_TIMEOUT, self.0.read_line(&mut line)).await.expect("in time").expect("a line");
         line.trim_end().to_owned()
     }
 
-    async fn answer(&mut self) -> String {
+    async fn read_reply(&mut self) -> String {
         // `remaining` counts the unread elements of each open array.
-        let mut shown = String::new();
-        let mut left = vec![1_usize];
+        let mut rendered = String::new();
+        let mut remaining = vec![1_usize];
         loop {
-            while left.last() == Some(&0) {
-                left.pop();
-                shown.truncate(shown.trim_end().len());
-                if left.is_empty() {
-                    return shown;
+            while remaining.last() == Some(&0) {
+                remaining.pop();
+                rendered.truncate(rendered.trim_end().len());
+                if remaining.is_empty() {
+                    return rendered;
                 }
-                shown.push_str("] ");
+                rendered.push_str("] ");
             }
-            *left.last_mut().expect("one has begun") -= 1;
+            *remaining.last_mut().expect("one has begun") -= 1;
             let line = self.line().await;
             let Some((kind, rest)) = line.split_at_checked(1) else { return "(closed)".into() };
             match (kind, rest) {
-                ("$" | "*", "-1") | ("_", "") => shown.push_str("nil"),
+                ("$" | "*", "-1") | ("_", "") => rendered.push_str("nil"),
                 ("$", length) => {
                     let mut text = vec![0; length.parse::<usize>().expect("a length") + 2];
                     self.0.read_exact(&mut text).await.expect("a text");
-                    shown.push_str(String::from_utf8_lossy(&text).trim_end());
+                    rendered.push_str(String::from_utf8_lossy(&text).trim_end());
                 }
                 ("*" | "~" | "%", count) => {
                     let count: usize = count.parse().expect("a count");
-                    left.push(if kind == "%" { count * 2 } else { count });
-                    shown.push('[');
+                    remaining.push(if kind == "%" { count * 2 } else { count });
+                    rendered.push('[');
                     continue;
                 }
-                ("+" | ":" | ",", rest) => shown.push_str(rest),
-                _ => shown.push_str(&line),
+                ("+" | ":" | ",", rest) => rendered.push_str(rest),
+                _ => rendered.push_str(&line),
             }
-            shown.push(' ');
+            rendered.push(' ');
         }
     }
 
-    pub async fn ask(&mut self, words: &[&str]) -> String {
-        self.send(&command(words)).await;
-        self.answer().await
+    pub async fn execute(&mut self, args: &[&str]) -> String {
+        self.send(&command(args)).await;
+        self.read_reply().await
     }
 
     /// Sends each command and asserts its reply. An expected error matches by prefix.
-    async fn talk(&mut self, lines: &[(&str, &str)]) {
+    async fn assert_replies(&mut self, lines: &[(&str, &str)]) {
         for (line, expected) in lines {
-            let words: Vec<&str> = line.split(' ').collect();
-            let answer = self.ask(&words).await;
-            let fits = if expected.starts_with('-') {
-                answer.starts_with(expected)
+            let args: Vec<&str> = line.split(' ').collect();
+            let reply = self.execute(&args).await;
+            let is_match = if expected.starts_with('-') {
+                reply.starts_with(expected)
             } else {
-                answer == *expected
+                reply == *expected
             };
-            assert!(fits, "{line}: {answer}, not {expected}");
+            assert!(is_match, "{line}: {reply}, not {expected}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_of_all_types_are_kept_over_a_restart() {
+async fn keys_of_all_types_survive_a_restart() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     redis
-        .talk(&[
+        .assert_replies(&[
             ("PING", "PONG"),
             ("SET sess:1 {} EX 60", "OK"),
             ("SET sess:1 other NX", "nil"),
@@ -128,21 +128,23 @@ async fn keys_of_all_types_are_kept_over_a_restart() {
             ("GET sess:1", "nil"),
         ])
         .await;
-    let hello = redis.ask(&["HELLO", "3"]).await;
+    let hello = redis.execute(&["HELLO", "3"]).await;
     assert!(hello.contains("server redis") && hello.contains("proto 3"), "{hello}");
-    redis.talk(&[("GET sess:1", "nil"), ("SELECT 0", "OK")]).await;
+    redis.assert_replies(&[("GET sess:1", "nil"), ("SELECT 0", "OK")]).await;
     let known = "[[get 2 [readonly] 1 1 1] nil [evalsha -3 [noscript] 0 0 0]]";
-    redis.talk(&[("COMMAND INFO get nonsense evalsha", known)]).await;
-    redis.talk(&[("CLIENT MAINT_NOTIFICATIONS ON", "OK")]).await;
+    redis.assert_replies(&[("COMMAND INFO get nonsense evalsha", known)]).await;
+    redis.assert_replies(&[("CLIENT MAINT_NOTIFICATIONS ON", "OK")]).await;
 
     let rig = Rig::start_in(rig.stop().await).await;
     let mut redis = Redis::log_in(&rig).await;
-    redis.talk(&[("GET sess:1", "{}"), ("GET hits", "5"), ("LRANGE list 0 -1", "[a b]")]).await;
+    redis
+        .assert_replies(&[("GET sess:1", "{}"), ("GET hits", "5"), ("LRANGE list 0 -1", "[a b]")])
+        .await;
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pipeline_in_pieces_is_answered_in_order() {
+async fn fragmented_pipeline_gets_replies_in_order() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     let mut bytes = Vec::new();
@@ -152,118 +154,132 @@ async fn a_pipeline_in_pieces_is_answered_in_order() {
         bytes.extend(command(&["GET", &key]));
         bytes.extend(command(&["ECHO", &number.to_string()]));
     }
-    for piece in bytes.chunks(1_009) {
-        redis.send(piece).await;
+    for chunk in bytes.chunks(1_009) {
+        redis.send(chunk).await;
     }
     for number in 0..300 {
-        let answers = [redis.answer().await, redis.answer().await, redis.answer().await];
-        assert_eq!(answers, ["OK".to_owned(), number.to_string(), number.to_string()]);
+        let replies =
+            [redis.read_reply().await, redis.read_reply().await, redis.read_reply().await];
+        assert_eq!(replies, ["OK".to_owned(), number.to_string(), number.to_string()]);
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_is_done_whole_or_not_at_all() {
+async fn transaction_is_atomic() {
     let rig = Rig::start().await;
-    let mut one = Redis::log_in(&rig).await;
+    let mut client = Redis::log_in(&rig).await;
     let mut other = Redis::log_in(&rig).await;
-    one.talk(&[
-        ("WATCH stock", "OK"),
-        ("MULTI", "OK"),
-        ("INCR stock", "QUEUED"),
-        ("SET last me", "QUEUED"),
-        ("EXEC", "[1 OK]"),
-        ("WATCH stock", "OK"),
-        ("GET stock", "1"),
-    ])
-    .await;
-    other.talk(&[("INCR stock", "2")]).await;
-    one.talk(&[
-        ("MULTI", "OK"),
-        ("DEL last", "QUEUED"),
-        ("UNWATCH", "QUEUED"),
-        ("EXEC", "nil"),
-        ("GET last", "me"),
-        ("WATCH stock", "OK"),
-        ("SELECT 1", "OK"),
-        ("MULTI", "OK"),
-        ("SET last other", "QUEUED"),
-        ("EXEC", "-EXECABORT a key of database 0 is watched"),
-        ("SELECT 0", "OK"),
-        ("MULTI", "OK"),
-        ("SET last", "-ERR wrong number of arguments"),
-        ("EXEC", "-EXECABORT"),
-        ("MULTI", "OK"),
-        ("SET last you", "QUEUED"),
-        ("DISCARD", "OK"),
-        ("EXEC", "-ERR EXEC without MULTI"),
-        ("GET last", "me"),
-        ("MULTI", "OK"),
-    ])
-    .await;
+    client
+        .assert_replies(&[
+            ("WATCH stock", "OK"),
+            ("MULTI", "OK"),
+            ("INCR stock", "QUEUED"),
+            ("SET last me", "QUEUED"),
+            ("EXEC", "[1 OK]"),
+            ("WATCH stock", "OK"),
+            ("GET stock", "1"),
+        ])
+        .await;
+    other.assert_replies(&[("INCR stock", "2")]).await;
+    client
+        .assert_replies(&[
+            ("MULTI", "OK"),
+            ("DEL last", "QUEUED"),
+            ("UNWATCH", "QUEUED"),
+            ("EXEC", "nil"),
+            ("GET last", "me"),
+            ("WATCH stock", "OK"),
+            ("SELECT 1", "OK"),
+            ("MULTI", "OK"),
+            ("SET last other", "QUEUED"),
+            ("EXEC", "-EXECABORT a key of database 0 is watched"),
+            ("SELECT 0", "OK"),
+            ("MULTI", "OK"),
+            ("SET last", "-ERR wrong number of arguments"),
+            ("EXEC", "-EXECABORT"),
+            ("MULTI", "OK"),
+            ("SET last you", "QUEUED"),
+            ("DISCARD", "OK"),
+            ("EXEC", "-ERR EXEC without MULTI"),
+            ("GET last", "me"),
+            ("MULTI", "OK"),
+        ])
+        .await;
     let large = "x".repeat(300_000);
-    assert_eq!(one.ask(&["SET", "last", &large]).await, "QUEUED");
-    assert!(one.ask(&["SET", "last", &large]).await.starts_with("-ERR a transaction has at most"));
-    one.talk(&[("EXEC", "-EXECABORT"), ("MULTI", "OK"), ("SET last you", "QUEUED")]).await;
-    assert!(one.ask(&["SET", "a", &large.repeat(2)]).await.starts_with("-ERR a command has"));
-    one.talk(&[("EXEC", "-EXECABORT"), ("GET last", "me")]).await;
+    assert_eq!(client.execute(&["SET", "last", &large]).await, "QUEUED");
+    assert!(
+        client
+            .execute(&["SET", "last", &large])
+            .await
+            .starts_with("-ERR a transaction has at most")
+    );
+    client
+        .assert_replies(&[("EXEC", "-EXECABORT"), ("MULTI", "OK"), ("SET last you", "QUEUED")])
+        .await;
+    assert!(
+        client.execute(&["SET", "a", &large.repeat(2)]).await.starts_with("-ERR a command has")
+    );
+    client.assert_replies(&[("EXEC", "-EXECABORT"), ("GET last", "me")]).await;
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watched_key_that_was_absent_or_ends_stops_the_transaction() {
+async fn creation_or_expiry_of_a_watched_key_aborts_the_transaction() {
     let rig = Rig::start().await;
-    let mut one = Redis::log_in(&rig).await;
+    let mut client = Redis::log_in(&rig).await;
     let mut other = Redis::log_in(&rig).await;
     let failing =
         [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "nil"), ("EXISTS mine", "0")];
     let passing = [("MULTI", "OK"), ("SET mine 1", "QUEUED"), ("EXEC", "[OK]"), ("DEL mine", "1")];
-    one.talk(&[("WATCH code", "OK"), ("GET code", "nil")]).await;
-    other.talk(&[("SET code a", "OK")]).await;
-    one.talk(&failing).await;
+    client.assert_replies(&[("WATCH code", "OK"), ("GET code", "nil")]).await;
+    other.assert_replies(&[("SET code a", "OK")]).await;
+    client.assert_replies(&failing).await;
 
     // The key is absent again at `EXEC`, but the client has read it in between.
     for read in [&["GET", "code"][..], &["EVAL", "return redis.call('GET', KEYS[1])", "1", "code"]]
     {
-        other.talk(&[("DEL code", "1")]).await;
-        one.talk(&[("WATCH code", "OK")]).await;
-        other.talk(&[("SET code b", "OK")]).await;
-        assert_eq!(one.ask(read).await, "b");
-        other.talk(&[("DEL code", "1")]).await;
-        one.talk(&failing).await;
-        one.talk(&passing).await;
-        other.talk(&[("SET code c", "OK")]).await;
+        other.assert_replies(&[("DEL code", "1")]).await;
+        client.assert_replies(&[("WATCH code", "OK")]).await;
+        other.assert_replies(&[("SET code b", "OK")]).await;
+        assert_eq!(client.execute(read).await, "b");
+        other.assert_replies(&[("DEL code", "1")]).await;
+        client.assert_replies(&failing).await;
+        client.assert_replies(&passing).await;
+        other.assert_replies(&[("SET code c", "OK")]).await;
     }
 
     // Clients may send the transaction without waiting for the reply to `WATCH`.
-    let refused = one.ask(&["WATCH", "code", &"k".repeat(20_000)]).await;
+    let refused = client.execute(&["WATCH", "code", &"k".repeat(20_000)]).await;
     assert!(refused.starts_with('-'), "{refused}");
-    one.talk(&failing).await;
-    one.talk(&passing).await;
+    client.assert_replies(&failing).await;
+    client.assert_replies(&passing).await;
 
-    one.talk(&[("PSETEX code 300 d", "OK"), ("WATCH code", "OK"), ("GET code", "d")]).await;
-    while other.ask(&["GET", "code"]).await != "nil" {}
-    one.talk(&failing).await;
-    one.talk(&passing).await;
+    client
+        .assert_replies(&[("PSETEX code 300 d", "OK"), ("WATCH code", "OK"), ("GET code", "d")])
+        .await;
+    while other.execute(&["GET", "code"]).await != "nil" {}
+    client.assert_replies(&failing).await;
+    client.assert_replies(&passing).await;
     rig.stop().await;
 }
 
 /// A fixed-window rate limiter.
-const COUNT: &str = "local hits = redis.call('INCR', KEYS[1]) \
+const COUNTER_SCRIPT: &str = "local hits = redis.call('INCR', KEYS[1]) \
                      if hits == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end \
                      return {hits, redis.call('PTTL', KEYS[1]) > 0}";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scripts_run_whole_and_many_on_one_key_at_once() {
+async fn concurrent_scripts_on_one_key_are_atomic_and_batched() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
-    let digest = redis.ask(&["SCRIPT", "LOAD", COUNT]).await;
-    assert_eq!(redis.ask(&["EVALSHA", &digest, "1", "hits", "60000"]).await, "[1 1]");
-    let unknown = redis.ask(&["EVALSHA", &"0".repeat(40), "0"]).await;
+    let digest = redis.execute(&["SCRIPT", "LOAD", COUNTER_SCRIPT]).await;
+    assert_eq!(redis.execute(&["EVALSHA", &digest, "1", "hits", "60000"]).await, "[1 1]");
+    let unknown = redis.execute(&["EVALSHA", &"0".repeat(40), "0"]).await;
     assert!(unknown.starts_with("-NOSCRIPT"), "{unknown}");
-    let broken = redis.ask(&["EVAL", "return redis.call('GET')", "0"]).await;
+    let broken = redis.execute(&["EVAL", "return redis.call('GET')", "0"]).await;
     assert!(broken.starts_with("-ERR"), "{broken}");
-    let endless = redis.ask(&["EVAL", "while true do end", "1", "hits"]).await;
+    let endless = redis.execute(&["EVAL", "while true do end", "1", "hits"]).await;
     assert!(endless.starts_with("-ERR"), "{endless}");
     for text in [
         "return coroutine.wrap(function() while true do end end)()",
@@ -273,11 +289,11 @@ async fn scripts_run_whole_and_many_on_one_key_at_once() {
         "#!lua flags=no-writes\nreturn redis.call('SET', 'hits', 1)",
         "local text = ('a'):rep(5000000) return {text, text, text, text}",
     ] {
-        let refused = redis.ask(&["EVAL", text, "0"]).await;
+        let refused = redis.execute(&["EVAL", text, "0"]).await;
         assert!(refused.starts_with("-ERR"), "{text}: {refused}");
     }
-    let all = "return setmetatable({}, {__index = rawequal})";
-    assert_eq!(redis.ask(&["EVAL", all, "0"]).await, "[]");
+    let script = "return setmetatable({}, {__index = rawequal})";
+    assert_eq!(redis.execute(&["EVAL", script, "0"]).await, "[]");
 
     let before = rig.status().await.committed_index;
     let mut callers = Vec::new();
@@ -286,32 +302,34 @@ async fn scripts_run_whole_and_many_on_one_key_at_once() {
         let digest = digest.clone();
         callers.push(tokio::spawn(async move {
             for _ in 0..25 {
-                let answer = redis.ask(&["EVALSHA", &digest, "1", "hits", "60000"]).await;
-                assert!(answer.starts_with('['), "{answer}");
+                let reply = redis.execute(&["EVALSHA", &digest, "1", "hits", "60000"]).await;
+                assert!(reply.starts_with('['), "{reply}");
             }
         }));
     }
     for caller in callers {
         caller.await.expect("no panic");
     }
-    assert_eq!(redis.ask(&["GET", "hits"]).await, "401");
+    assert_eq!(redis.execute(&["GET", "hits"]).await, "401");
     let entries = rig.status().await.committed_index - before;
     assert!(entries < 400, "{entries} entries for 400 scripts");
     rig.stop().await;
 }
 
 /// A sliding-window rate limiter that uses `TIME` as the request id, as many libraries do.
-const LIMIT: &str = "local t = redis.call('TIME') \
+const SLIDING_WINDOW_SCRIPT: &str = "local t = redis.call('TIME') \
                      if redis.call('ZCARD', KEYS[1]) >= 10 then return 0 end \
                      redis.call('ZADD', KEYS[1], t[1], t[1] .. '.' .. t[2]) return 1";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limiter_that_names_requests_by_their_time_counts_each() {
+async fn time_is_unique_across_concurrent_rate_limiter_scripts() {
     let rig = Rig::start().await;
     let mut callers = Vec::new();
     for _ in 0..40 {
         let mut redis = Redis::log_in(&rig).await;
-        callers.push(tokio::spawn(async move { redis.ask(&["EVAL", LIMIT, "1", "calls"]).await }));
+        callers.push(tokio::spawn(async move {
+            redis.execute(&["EVAL", SLIDING_WINDOW_SCRIPT, "1", "calls"]).await
+        }));
     }
     let mut allowed = 0;
     for caller in callers {
@@ -322,56 +340,56 @@ async fn a_limiter_that_names_requests_by_their_time_counts_each() {
 }
 
 /// Acquires a lock with a write command, which runs even if the lock is taken.
-const LOCK: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then return false end \
+const LOCK_SCRIPT: &str = "if redis.call('MSETNX', KEYS[1], ARGV[1]) == 0 then return false end \
                     redis.call('PEXPIRE', KEYS[1], 60000) return redis.status_reply('OK')";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_that_change_nothing_write_no_entry() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
-    assert_eq!(redis.ask(&["EVAL", LOCK, "1", "lock", "me"]).await, "OK");
+    assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "me"]).await, "OK");
     let before = rig.status().await.committed_index;
     for _ in 0..100 {
-        assert_eq!(redis.ask(&["EVAL", LOCK, "1", "lock", "you"]).await, "nil");
-        assert_eq!(redis.ask(&["EVAL", "return redis.call('DEL', 'other')", "0"]).await, "0");
+        assert_eq!(redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await, "nil");
+        assert_eq!(redis.execute(&["EVAL", "return redis.call('DEL', 'other')", "0"]).await, "0");
     }
     let entries = rig.status().await.committed_index - before;
     assert!(entries < 50, "{entries} entries for 200 scripts");
 
-    redis.talk(&[("PEXPIRE lock 1", "1")]).await;
-    while redis.ask(&["EVAL", LOCK, "1", "lock", "you"]).await != "OK" {}
-    redis.talk(&[("GET lock", "you")]).await;
+    redis.assert_replies(&[("PEXPIRE lock 1", "1")]).await;
+    while redis.execute(&["EVAL", LOCK_SCRIPT, "1", "lock", "you"]).await != "OK" {}
+    redis.assert_replies(&[("GET lock", "you")]).await;
     // A transaction that deletes everything touches no single key.
-    redis.talk(&[("MULTI", "OK"), ("FLUSHDB", "QUEUED")]).await;
-    assert_eq!(redis.ask(&["EVAL", "return 1", "1", "lock"]).await, "QUEUED");
-    redis.talk(&[("EXEC", "[OK 1]"), ("GET lock", "nil")]).await;
+    redis.assert_replies(&[("MULTI", "OK"), ("FLUSHDB", "QUEUED")]).await;
+    assert_eq!(redis.execute(&["EVAL", "return 1", "1", "lock"]).await, "QUEUED");
+    redis.assert_replies(&[("EXEC", "[OK 1]"), ("GET lock", "nil")]).await;
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_ends_its_own_connection_and_unknown_commands_none() {
+async fn protocol_errors_close_the_connection_but_unknown_commands_do_not() {
     let rig = Rig::start().await;
-    let mut steady = Redis::log_in(&rig).await;
+    let mut healthy = Redis::log_in(&rig).await;
     let broken =
         ["*1\r\n:5\r\n", "*x\r\n", "*99999999\r\n", "*1\r\n$9999999999\r\n", "*1\r\n$-3\r\n"];
     for bytes in broken {
         let mut bad = Redis::log_in(&rig).await;
         bad.send(bytes.as_bytes()).await;
-        let answer = bad.answer().await;
-        assert!(answer.starts_with("-ERR"), "{bytes:?}: {answer}");
-        assert_eq!(bad.answer().await, "(closed)");
+        let reply = bad.read_reply().await;
+        assert!(reply.starts_with("-ERR"), "{bytes:?}: {reply}");
+        assert_eq!(bad.read_reply().await, "(closed)");
     }
     let large = "x".repeat(2 * 1024 * 1024);
-    let refused = steady.ask(&["SET", "page", &large]).await;
+    let refused = healthy.execute(&["SET", "page", &large]).await;
     assert!(refused.starts_with("-ERR"), "{refused}");
-    let refused = steady.ask(&["SADD"; 10_001]).await;
+    let refused = healthy.execute(&["SADD"; 10_001]).await;
     assert!(refused.starts_with("-ERR a command has at most 10000 words"), "{refused}");
-    let refused = steady.ask(&["EVAL", "return redis.call('XTRIM', 'q')", "0"]).await;
+    let refused = healthy.execute(&["EVAL", "return redis.call('XTRIM', 'q')", "0"]).await;
     assert!(refused.contains("no queues or streams"), "{refused}");
-    let masters = steady.ask(&["SENTINEL", "MASTERS"]).await;
+    let masters = healthy.execute(&["SENTINEL", "MASTERS"]).await;
     assert!(masters.contains("name mymaster"), "{masters}");
-    steady
-        .talk(&[
+    healthy
+        .assert_replies(&[
             ("XADD events * a b", "-ERR unknown command 'xadd': Jeton keeps sessions"),
             ("JSON.SET a $ 1", "-ERR unknown command 'json.set': Jeton has no bit fields"),
             ("CLIENT TRACKING on", "-ERR CLIENT TRACKING isn't supported"),
@@ -402,7 +420,7 @@ async fn with_access_control_the_password_is_an_api_key() {
         };
         let set = admin::SetIdentityRequest { identity: Some(identity) };
         let mut access = AccessServiceClient::new(rig.channel.clone());
-        access.set_identity(soon(set)).await.expect("an identity");
+        access.set_identity(with_deadline(set)).await.expect("an identity");
         keys.push(key);
     }
     let dir = rig.stop().await;
@@ -411,58 +429,64 @@ async fn with_access_control_the_password_is_an_api_key() {
     let rig = Rig::start_as(dir, config, Some(keys[0].clone())).await;
 
     let mut redis = Redis::connect(&rig).await;
-    let good = keys[0].reveal();
-    let poor = keys[1].reveal();
-    redis.talk(&[("GET a", "-NOAUTH"), ("MULTI", "-NOAUTH"), ("HELLO 3", "-NOAUTH")]).await;
-    redis.talk(&[("AUTH wrong", "-WRONGPASS")]).await;
-    let refused = redis.ask(&["AUTH", poor]).await;
+    let authorized = keys[0].reveal();
+    let unauthorized = keys[1].reveal();
+    redis
+        .assert_replies(&[("GET a", "-NOAUTH"), ("MULTI", "-NOAUTH"), ("HELLO 3", "-NOAUTH")])
+        .await;
+    redis.assert_replies(&[("AUTH wrong", "-WRONGPASS")]).await;
+    let refused = redis.execute(&["AUTH", unauthorized]).await;
     assert!(refused.starts_with("-NOPERM"), "{refused}");
-    let other = redis.ask(&["AUTH", "other", good]).await;
+    let other = redis.execute(&["AUTH", "other", authorized]).await;
     assert!(other.starts_with("-NOPERM"), "{other}");
-    redis.talk(&[("GET a", "-NOAUTH")]).await;
+    redis.assert_replies(&[("GET a", "-NOAUTH")]).await;
     // The key belongs to one tenant, so clients needn't name it.
-    for words in [&["AUTH", good][..], &["AUTH", TENANT, good], &["AUTH", "default", good]] {
+    for args in
+        [&["AUTH", authorized][..], &["AUTH", TENANT, authorized], &["AUTH", "default", authorized]]
+    {
         let mut redis = Redis::connect(&rig).await;
-        assert_eq!(redis.ask(words).await, "OK");
-        redis.talk(&[("SET a 1", "OK"), ("GET a", "1")]).await;
-        redis.talk(&[("RESET", "RESET"), ("GET a", "-NOAUTH")]).await;
+        assert_eq!(redis.execute(args).await, "OK");
+        redis.assert_replies(&[("SET a 1", "OK"), ("GET a", "1")]).await;
+        redis.assert_replies(&[("RESET", "RESET"), ("GET a", "-NOAUTH")]).await;
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_read_between_the_writes_of_a_pipeline_is_answered_in_its_place() {
+async fn large_read_between_pipelined_writes_keeps_its_order() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     let large = "x".repeat(200_000);
-    assert_eq!(redis.ask(&["SET", "a", &large]).await, "OK");
+    assert_eq!(redis.execute(&["SET", "a", &large]).await, "OK");
     let count = command(&["INCR", "n"]);
     redis.send(&[count.clone(), command(&["MGET", "a", "a", "n"]), count].concat()).await;
     for expected in ["1", &format!("[{large} {large} 1]"), "2"] {
-        let answer = redis.answer().await;
-        assert!(answer == expected, "{answer:.99}");
+        let reply = redis.read_reply().await;
+        assert!(reply == expected, "{reply:.99}");
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_number_of_sessions_is_listed_and_cleared_by_one_command() {
+async fn one_command_lists_or_deletes_thousands_of_sessions() {
     let rig = Rig::start().await;
     let mut redis = Redis::connect(&rig).await;
     redis.send(format!("AUTH {TENANT} \"any key\"\r\n").as_bytes()).await;
-    assert_eq!(redis.answer().await, "OK");
+    assert_eq!(redis.read_reply().await, "OK");
     let names: Vec<_> = (0..12_000).map(|number| format!("sess:{number}")).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     for part in names.chunks(3_000) {
         let pairs = part.iter().flat_map(|name| [*name; 2]);
-        assert_eq!(redis.ask(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).await, "OK");
+        assert_eq!(redis.execute(&Vec::from_iter(["MSET"].into_iter().chain(pairs))).await, "OK");
     }
-    let info = redis.ask(&["INFO", "keyspace"]).await;
+    let info = redis.execute(&["INFO", "keyspace"]).await;
     let estimate = info.split(['=', ',']).nth(1).and_then(|keys| keys.parse().ok());
     assert!(matches!(estimate, Some(11_000..13_000)), "{info}");
-    assert_eq!(redis.ask(&["KEYS", "sess:*"]).await.split(' ').count(), names.len());
-    assert!(redis.ask(&[&["MGET"], &names[..]].concat()).await == format!("[{}]", names.join(" ")));
-    assert_eq!(redis.ask(&[&["DEL"], &names[1..]].concat()).await, "11999");
-    assert!(redis.ask(&["INFO", "all"]).await.ends_with("db0:keys=1,expires=0,avg_ttl=0"));
+    assert_eq!(redis.execute(&["KEYS", "sess:*"]).await.split(' ').count(), names.len());
+    assert!(
+        redis.execute(&[&["MGET"], &names[..]].concat()).await == format!("[{}]", names.join(" "))
+    );
+    assert_eq!(redis.execute(&[&["DEL"], &names[1..]].concat()).await, "11999");
+    assert!(redis.execute(&["INFO", "all"]).await.ends_with("db0:keys=1,expires=0,avg_ttl=0"));
     rig.stop().await;
 }

@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 pub const TENANT: &str = "acme";
 pub const CLIENT: &str = "web";
 /// Timeout for any wait in these tests. A test that waits longer has failed.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns a single-node configuration that uses free ports and writes no background log entries.
 pub fn config(dir: &Path) -> Config {
@@ -76,7 +76,7 @@ impl Rig {
             age_ms: 0,
             reuse_name: false,
         };
-        self.tenants().create_tenant(soon(request)).await.expect("a new tenant");
+        self.tenants().create_tenant(with_deadline(request)).await.expect("a new tenant");
     }
 
     /// Starts a server on the existing contents of `dir`, without creating a tenant.
@@ -117,16 +117,17 @@ impl Rig {
         let endpoint = Endpoint::from_shared(format!("http://{addr}")).expect("a good address");
         let channel = endpoint.connect().await.expect("a connection");
         let rig = Self { addr, channel, dir, key, stop: Some(stop), running };
-        rig.ready().await;
+        rig.wait_until_ready().await;
         rig
     }
 
-    async fn ready(&self) {
-        let until = Instant::now() + PATIENCE;
+    async fn wait_until_ready(&self) {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         // Wait for the level to rise: that writes a log entry, and some tests count entries.
-        let settled = |now: &admin::GetStatusResponse| now.ready && now.level == Level::KNOWN.0;
-        while !self.try_status().await.is_ok_and(|now| settled(&now)) {
-            assert!(Instant::now() < until, "the node never became ready");
+        let is_settled =
+            |status: &admin::GetStatusResponse| status.ready && status.level == Level::KNOWN.0;
+        while !self.try_status().await.is_ok_and(|status| is_settled(&status)) {
+            assert!(Instant::now() < deadline, "the node never became ready");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -143,12 +144,12 @@ impl Rig {
 
     async fn try_status(&self) -> Result<admin::GetStatusResponse, Status> {
         let mut cluster = ClusterServiceClient::new(self.channel.clone());
-        let mut asked = soon(admin::GetStatusRequest {});
+        let mut request = with_deadline(admin::GetStatusRequest {});
         if let Some(key) = &self.key {
             let header = format!("Bearer {}", key.reveal()).parse().expect("a header");
-            asked.metadata_mut().insert("authorization", header);
+            request.metadata_mut().insert("authorization", header);
         }
-        cluster.get_status(asked).await.map(Response::into_inner)
+        cluster.get_status(request).await.map(Response::into_inner)
     }
 
     pub fn tokens(&self) -> TokenServiceClient<Channel> {
@@ -168,12 +169,12 @@ impl Rig {
     }
 
     /// Creates a family in [`TENANT`], and returns the holder of its first token.
-    pub async fn family(&self, number: u8) -> Holder {
-        let holder = Holder::first(number);
+    pub async fn family(&self, number: u8) -> TokenHolder {
+        let holder = TokenHolder::first(number);
         let request = create(number, &holder);
-        let created = self.tokens().create_family(soon(request)).await.expect("an answer");
+        let created = self.tokens().create_family(with_deadline(request)).await.expect("an answer");
         match created.into_inner().outcome {
-            Some(v1::create_family_response::Outcome::Created(token)) => holder.with(&token),
+            Some(v1::create_family_response::Outcome::Created(token)) => holder.with_issued(&token),
             other => panic!("the family was not created: {other:?}"),
         }
     }
@@ -188,21 +189,21 @@ impl Rig {
     /// Stops the server, and returns its data directory.
     pub async fn stop(mut self) -> TempDir {
         self.request_stop();
-        let ended = tokio::time::timeout(PATIENCE, self.running).await;
+        let ended = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
         ended.expect("it stops in time").expect("no panic").expect("it stops cleanly");
         self.dir
     }
 }
 
 /// Wraps `message` in a request with the default test timeout.
-pub fn soon<T>(message: T) -> Request<T> {
+pub fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TEST_TIMEOUT);
     request
 }
 
 /// Wraps `message` in a request with a raw `grpc-timeout` header, which may be malformed.
-pub fn within<T>(message: T, timeout: &str) -> Request<T> {
+pub fn with_grpc_timeout<T>(message: T, timeout: &str) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("grpc-timeout", timeout.parse().expect("a header value"));
     request
@@ -219,13 +220,13 @@ pub fn name(number: u8) -> Option<v1::RequestName> {
 
 /// The client-side state of one refresh token.
 #[derive(Clone)]
-pub struct Holder {
+pub struct TokenHolder {
     pub family: u8,
     pub secret: u8,
     pub token: v1::PresentedToken,
 }
 
-impl Holder {
+impl TokenHolder {
     /// Returns the holder for the first token of a family that has not been created yet.
     pub fn first(family: u8) -> Self {
         let token = v1::PresentedToken { family_id: id(family), ..v1::PresentedToken::default() };
@@ -233,7 +234,7 @@ impl Holder {
     }
 
     /// Fills in the token that the server issued for this holder's secret.
-    pub fn with(mut self, issued: &v1::IssuedToken) -> Self {
+    pub fn with_issued(mut self, issued: &v1::IssuedToken) -> Self {
         self.token.kid = issued.kid;
         self.token.generation = issued.generation;
         self.token.mac = issued.mac.clone();
@@ -243,12 +244,12 @@ impl Holder {
 
     /// Returns the holder of the successor token.
     pub fn next(&self, issued: &v1::IssuedToken) -> Self {
-        self.next_of(issued, self.secret + 1)
+        self.next_with_secret(issued, self.secret + 1)
     }
 
     /// Returns the holder of a successor token with the given secret.
-    pub fn next_of(&self, issued: &v1::IssuedToken, secret: u8) -> Self {
-        Self { secret, ..self.clone() }.with(issued)
+    pub fn next_with_secret(&self, issued: &v1::IssuedToken, secret: u8) -> Self {
+        Self { secret, ..self.clone() }.with_issued(issued)
     }
 
     /// Builds a rotation request with request id `number`.
@@ -292,7 +293,7 @@ fn digest(family: u8, secret: u8) -> Bytes {
 }
 
 /// Builds a request that creates the holder's family, with request id `number`.
-pub fn create(number: u8, holder: &Holder) -> v1::CreateFamilyRequest {
+pub fn create(number: u8, holder: &TokenHolder) -> v1::CreateFamilyRequest {
     v1::CreateFamilyRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
@@ -306,8 +307,8 @@ pub fn create(number: u8, holder: &Holder) -> v1::CreateFamilyRequest {
 }
 
 /// Builds a `CreateFamily` request for tests that need no holder.
-pub fn creation(number: u8) -> v1::CreateFamilyRequest {
-    create(number, &Holder::first(number))
+pub fn create_family_request(number: u8) -> v1::CreateFamilyRequest {
+    create(number, &TokenHolder::first(number))
 }
 
 /// Extracts the refusal from a rotation response. Panics on any other outcome.

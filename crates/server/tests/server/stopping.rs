@@ -10,58 +10,59 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::pipelines::{Pipeline, create, never};
-use crate::rig::{PATIENCE, Rig, creation, soon};
+use crate::pipelines::{Pipeline, blocked_read, create};
+use crate::rig::{Rig, TEST_TIMEOUT, create_family_request, with_deadline};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_says_serving_for_every_service() {
+async fn health_check_reports_serving_for_every_service() {
     let rig = Rig::start().await;
     let mut health = HealthClient::new(rig.channel.clone());
     for service in ["", "jeton.v1.TokenService", "jeton.v1.PipelineService"] {
-        let until = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         loop {
             let request = HealthCheckRequest { service: service.to_owned() };
-            let checked = health.check(soon(request)).await.expect("a known service");
+            let checked = health.check(with_deadline(request)).await.expect("a known service");
             if checked.into_inner().status() == ServingStatus::Serving {
                 break;
             }
-            assert!(Instant::now() < until, "{service} never served");
+            assert!(Instant::now() < deadline, "{service} never served");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
     let unknown = HealthCheckRequest { service: "jeton.v9.Oracle".to_owned() };
-    let status = health.check(soon(unknown)).await.expect_err("no such service");
+    let status = health.check(with_deadline(unknown)).await.expect_err("no such service");
     assert_eq!(status.code(), Code::NotFound);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_sent_before_the_stop_is_answered_and_the_stream_ends() {
+async fn shutdown_completes_earlier_requests_and_ends_the_stream() {
     let mut rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
     pipeline.send((1..=100).map(create).collect()).await;
-    let answers = pipeline.answers(100).await;
-    assert!(answers.values().all(|answer| matches!(answer, Answer::CreateFamily(_))));
+    let responses = pipeline.responses(100).await;
+    assert!(responses.values().all(|response| matches!(response, Answer::CreateFamily(_))));
 
     rig.request_stop();
     // The server ends the stream. Requests sent in the meantime are refused, not lost.
-    let ended = timeout(PATIENCE, async { while let Ok(Some(_)) = pipeline.message().await {} });
+    let ended =
+        timeout(TEST_TIMEOUT, async { while let Ok(Some(_)) = pipeline.message().await {} });
     ended.await.expect("the stream ends");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_drains_refuses_what_is_new_and_answers_what_is_old() {
+async fn draining_server_refuses_new_requests_and_completes_pending_ones() {
     let mut rig = Rig::start().await;
     let mut pipeline = Pipeline::open(&rig).await;
     // Keeps the server draining: a read that must wait for its deadline.
-    pipeline.send(vec![never(1_000, 1_500)]).await;
+    pipeline.send(vec![blocked_read(1_000, 1_500)]).await;
     pipeline.send(vec![create(1)]).await;
-    pipeline.answers(1).await;
+    pipeline.responses(1).await;
     rig.request_stop();
     for tag in 2.. {
         pipeline.send(vec![create(tag)]).await;
-        match pipeline.answers(1).await.remove(&tag) {
+        match pipeline.responses(1).await.remove(&tag) {
             Some(Answer::CreateFamily(_)) => {}
             Some(Answer::Failure(failure)) => {
                 assert_eq!(failure.reason, "SHUTTING_DOWN");
@@ -71,8 +72,10 @@ async fn a_server_that_drains_refuses_what_is_new_and_answers_what_is_old() {
             other => panic!("not an answer to {tag}: {other:?}"),
         }
     }
-    let old = pipeline.answers(1).await;
-    assert!(matches!(&old[&1_000], Answer::Failure(f) if f.code == Code::DeadlineExceeded as i32));
+    let in_flight = pipeline.responses(1).await;
+    assert!(
+        matches!(&in_flight[&1_000], Answer::Failure(f) if f.code == Code::DeadlineExceeded as i32)
+    );
     rig.stop().await;
 }
 
@@ -84,7 +87,10 @@ async fn a_stopped_server_refuses_connections_and_frees_port_and_directory() {
     let dir = rig.stop().await;
     assert!(tokio::net::TcpStream::connect(addr).await.is_err(), "nobody listens");
     let mut tokens = jeton_wire::pb::v1::token_service_client::TokenServiceClient::new(channel);
-    let status = tokens.create_family(soon(creation(1))).await.expect_err("nobody answers");
+    let status = tokens
+        .create_family(with_deadline(create_family_request(1)))
+        .await
+        .expect_err("nobody answers");
     let failure = Failure::from(&status);
     assert_eq!(status.code(), Code::Unavailable);
     assert!(!failure.not_executed, "a broken connection claims nothing");

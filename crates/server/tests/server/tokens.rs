@@ -6,14 +6,17 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::refusal::Code;
 use tonic::Code as Grpc;
 
-use crate::rig::{Holder, PATIENCE, Rig, TENANT, id, name, refused, rotated, soon};
+use crate::rig::{
+    Rig, TENANT, TEST_TIMEOUT, TokenHolder, id, name, refused, rotated, with_deadline,
+};
 
 async fn rotate(rig: &Rig, request: v1::RotateRequest) -> v1::RotateResponse {
-    rig.tokens().rotate(soon(request)).await.expect("an answer").into_inner()
+    rig.tokens().rotate(with_deadline(request)).await.expect("an answer").into_inner()
 }
 
-async fn validate(rig: &Rig, holder: &Holder) -> Result<v1::Family, v1::Refusal> {
-    let response = rig.tokens().validate(soon(holder.validate())).await.expect("an answer");
+async fn validate(rig: &Rig, holder: &TokenHolder) -> Result<v1::Family, v1::Refusal> {
+    let response =
+        rig.tokens().validate(with_deadline(holder.validate())).await.expect("an answer");
     match response.into_inner().outcome {
         Some(v1::validate_response::Outcome::Active(family)) => Ok(*family),
         Some(v1::validate_response::Outcome::Refusal(refusal)) => Err(refusal),
@@ -39,7 +42,7 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
         token: Some(first.token.clone()),
         client: "web".into(),
     };
-    let revoked = rig.revocations().revoke_token(soon(revoke)).await.expect("an answer");
+    let revoked = rig.revocations().revoke_token(with_deadline(revoke)).await.expect("an answer");
     let outcome = revoked.into_inner().outcome.expect("an outcome");
     let result = v1::RevocationResult::Revoked.into();
     assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(result));
@@ -51,17 +54,17 @@ async fn a_token_is_created_rotated_validated_and_revoked() {
 async fn a_retry_and_a_sibling_get_the_identical_successor() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let won = rotate(&rig, first.rotate(10)).await;
-    let token = rotated(won.clone());
+    let winner = rotate(&rig, first.rotate(10)).await;
+    let token = rotated(winner.clone());
 
-    for (what, request) in [("retry", first.rotate(10)), ("sibling", first.rotate_to(11, 99))] {
-        let again = rotate(&rig, request).await;
-        let Some(v1::rotate_response::Outcome::Replayed(replayed)) = again.outcome else {
-            panic!("{what}: not replayed: {:?}", again.outcome)
+    for (case, request) in [("retry", first.rotate(10)), ("sibling", first.rotate_to(11, 99))] {
+        let response = rotate(&rig, request).await;
+        let Some(v1::rotate_response::Outcome::Replayed(replayed)) = response.outcome else {
+            panic!("{case}: not replayed: {:?}", response.outcome)
         };
-        assert_eq!(replayed.token, Some(token.clone()), "{what}");
-        assert_eq!(&replayed.seal[..], b"sealed 1", "{what}: the winner's, not its own");
-        assert_eq!(again.position, won.position, "{what}");
+        assert_eq!(replayed.token, Some(token.clone()), "{case}");
+        assert_eq!(&replayed.seal[..], b"sealed 1", "{case}: the winner's, not its own");
+        assert_eq!(response.position, winner.position, "{case}");
     }
     // The returned MAC is valid for the winner's successor.
     assert!(validate(&rig, &first.next(&token)).await.is_ok());
@@ -69,7 +72,7 @@ async fn a_retry_and_a_sibling_get_the_identical_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forged_token_is_refused_without_an_entry_and_hurts_nobody() {
+async fn forged_token_is_refused_without_a_log_entry_or_side_effects() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let before = rig.status().await.commands_applied;
@@ -95,7 +98,7 @@ async fn a_forged_token_is_refused_without_an_entry_and_hurts_nobody() {
 /// RFC 7009 §2.2: an invalid token is not an error, because the purpose of the revocation is
 /// already achieved.
 #[tokio::test(flavor = "multi_thread")]
-async fn revoking_a_token_that_is_none_is_a_success_that_hurts_nobody() {
+async fn revoking_an_invalid_token_succeeds_without_side_effects() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let mut forged = holder.token.clone();
@@ -109,7 +112,8 @@ async fn revoking_a_token_that_is_none_is_a_success_that_hurts_nobody() {
             token: Some(token),
             client: "web".into(),
         };
-        let revoked = rig.revocations().revoke_token(soon(revoke)).await.expect("an answer");
+        let revoked =
+            rig.revocations().revoke_token(with_deadline(revoke)).await.expect("an answer");
         let outcome = revoked.into_inner().outcome.expect("an outcome");
         let unknown = v1::RevocationResult::Unknown.into();
         assert_eq!(outcome, v1::revoke_token_response::Outcome::Result(unknown), "{request}");
@@ -119,7 +123,7 @@ async fn revoking_a_token_that_is_none_is_a_success_that_hurts_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_head_can_be_confirmed() {
+async fn only_the_newest_token_can_be_touched() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
@@ -129,36 +133,37 @@ async fn only_the_head_can_be_confirmed() {
             request: name(request),
             token: Some(holder.token.clone()),
         };
-        let touched = rig.tokens().touch(soon(touch)).await.expect("an answer").into_inner();
+        let touched =
+            rig.tokens().touch(with_deadline(touch)).await.expect("an answer").into_inner();
         assert_eq!(touched.refusal.map(|refusal| refusal.code()), refusal);
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_tenants_token_is_unknown_here() {
+async fn token_is_not_found_in_another_tenant() {
     let rig = Rig::start().await;
     let other = admin::CreateTenantRequest {
         tenant: "other".into(),
         request_id: id(251),
         ..admin::CreateTenantRequest::default()
     };
-    rig.tenants().create_tenant(soon(other)).await.expect("a second tenant");
+    rig.tenants().create_tenant(with_deadline(other)).await.expect("a second tenant");
     let holder = rig.family(1).await;
 
-    let mut elsewhere = holder.rotate(10);
-    elsewhere.tenant = "other".into();
-    assert_eq!(refused(rotate(&rig, elsewhere).await).code(), Code::NotFound);
+    let mut wrong_tenant = holder.rotate(10);
+    wrong_tenant.tenant = "other".into();
+    assert_eq!(refused(rotate(&rig, wrong_tenant).await).code(), Code::NotFound);
 
-    let mut nowhere = holder.rotate(11);
-    nowhere.tenant = "nobody".into();
-    assert_eq!(refused(rotate(&rig, nowhere).await).code(), Code::TenantUnknown);
+    let mut unknown_tenant = holder.rotate(11);
+    unknown_tenant.tenant = "nobody".into();
+    assert_eq!(refused(rotate(&rig, unknown_tenant).await).code(), Code::TenantUnknown);
     assert!(validate(&rig, &holder).await.is_ok(), "the family is untouched");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_requests_and_reused_names_are_refused_with_words() {
+async fn stale_requests_and_reused_request_ids_are_refused_with_an_explanation() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
 
@@ -169,9 +174,9 @@ async fn stale_requests_and_reused_names_are_refused_with_words() {
     assert!(refusal.message.contains("send a new one"), "{}", refusal.message);
 
     // Request id 1 created the family, so it can never be used for a different request.
-    let mut other = crate::rig::creation(1);
+    let mut other = crate::rig::create_family_request(1);
     other.subject = "mallory".into();
-    let response = rig.tokens().create_family(soon(other)).await.expect("an answer");
+    let response = rig.tokens().create_family(with_deadline(other)).await.expect("an answer");
     let Some(v1::create_family_response::Outcome::Refusal(refusal)) = response.into_inner().outcome
     else {
         panic!("not refused")
@@ -182,7 +187,7 @@ async fn stale_requests_and_reused_names_are_refused_with_words() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rotations_beyond_the_tenants_limit_learn_when_to_retry() {
+async fn rate_limited_rotation_reports_retry_after() {
     let rig = Rig::start().await;
     let settings = admin::TenantSettings {
         rotation_burst: Some(2),
@@ -195,14 +200,14 @@ async fn rotations_beyond_the_tenants_limit_learn_when_to_retry() {
         settings: Some(settings),
         ..admin::SetTenantRequest::default()
     };
-    let set = rig.tenants().set_tenant(soon(change)).await.expect("set").into_inner();
+    let set = rig.tenants().set_tenant(with_deadline(change)).await.expect("set").into_inner();
     let settings = set.tenant.and_then(|t| t.settings).expect("settings");
     assert_eq!(settings.rotation_burst, Some(2));
     assert_eq!(settings.grace_default_ms, Some(30_000), "what was unset stays");
 
     let mut holder = rig.family(1).await;
     let status = loop {
-        match rig.tokens().rotate(soon(holder.rotate(20 + holder.secret))).await {
+        match rig.tokens().rotate(with_deadline(holder.rotate(20 + holder.secret))).await {
             Ok(response) => holder = holder.next(&rotated(response.into_inner())),
             Err(status) => break status,
         }
@@ -210,12 +215,12 @@ async fn rotations_beyond_the_tenants_limit_learn_when_to_retry() {
     };
     let failure = Failure::from(&status);
     assert_eq!((status.code(), &*failure.reason), (Grpc::ResourceExhausted, "RATE_LIMITED"));
-    assert!(failure.retry_after.is_some_and(|after| after <= PATIENCE) && failure.not_executed);
+    assert!(failure.retry_after.is_some_and(|after| after <= TEST_TIMEOUT) && failure.not_executed);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_writes_survive_a_restart() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
     let second = first.next(&rotated(rotate(&rig, first.rotate(10)).await));
@@ -230,7 +235,7 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn families_are_shown_at_the_freshness_that_was_asked_for() {
+async fn families_are_read_at_the_requested_consistency() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let position = rotate(&rig, holder.rotate(10)).await.position;
@@ -247,7 +252,7 @@ async fn families_are_shown_at_the_freshness_that_was_asked_for() {
             consistency: Some(v1::Consistency { level }),
             ..Default::default()
         };
-        let response = rig.tokens().get_family(soon(request)).await.expect("an answer");
+        let response = rig.tokens().get_family(with_deadline(request)).await.expect("an answer");
         let response = response.into_inner();
         let Some(v1::get_family_response::Outcome::Family(family)) = response.outcome else {
             panic!("{level:?}: not shown")
@@ -259,7 +264,7 @@ async fn families_are_shown_at_the_freshness_that_was_asked_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tenants_are_listed_page_by_page_and_their_keys_change() {
+async fn tenants_can_be_paginated_and_their_keys_rotated() {
     let rig = Rig::start().await;
     for (number, tenant) in ["b", "c", "d"].into_iter().enumerate() {
         let request = admin::CreateTenantRequest {
@@ -267,15 +272,16 @@ async fn tenants_are_listed_page_by_page_and_their_keys_change() {
             request_id: id(100 + number as u8),
             ..admin::CreateTenantRequest::default()
         };
-        rig.tenants().create_tenant(soon(request.clone())).await.expect("created");
-        let again = rig.tenants().create_tenant(soon(request)).await.expect("a retry");
-        assert_eq!(again.into_inner().tenant.map(|t| t.tenant).as_deref(), Some(tenant));
+        rig.tenants().create_tenant(with_deadline(request.clone())).await.expect("created");
+        let response = rig.tenants().create_tenant(with_deadline(request)).await.expect("a retry");
+        assert_eq!(response.into_inner().tenant.map(|t| t.tenant).as_deref(), Some(tenant));
     }
     let mut names = Vec::new();
     let mut page_token = String::new();
     loop {
         let request = admin::ListTenantsRequest { page_size: 3, page_token };
-        let page = rig.tenants().list_tenants(soon(request)).await.expect("a page").into_inner();
+        let page =
+            rig.tenants().list_tenants(with_deadline(request)).await.expect("a page").into_inner();
         names.extend(page.tenants.into_iter().map(|t| t.tenant));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -288,7 +294,7 @@ async fn tenants_are_listed_page_by_page_and_their_keys_change() {
     let holder = rig.family(1).await;
     let rotate_key =
         admin::RotateTenantKeyRequest { tenant: TENANT.into(), request_id: id(120), age_ms: 0 };
-    let kid = rig.tenants().rotate_tenant_key(soon(rotate_key)).await.expect("a key");
+    let kid = rig.tenants().rotate_tenant_key(with_deadline(rotate_key)).await.expect("a key");
     let kid = kid.into_inner().kid;
     assert_ne!(kid, holder.token.kid);
     let next = rotated(rotate(&rig, holder.rotate(10)).await);
@@ -296,7 +302,8 @@ async fn tenants_are_listed_page_by_page_and_their_keys_change() {
     assert!(validate(&rig, &holder.next(&next)).await.is_ok());
 
     let missing = admin::GetTenantRequest { tenant: "nobody".into() };
-    let status = rig.tenants().get_tenant(soon(missing)).await.expect_err("no such tenant");
+    let status =
+        rig.tenants().get_tenant(with_deadline(missing)).await.expect_err("no such tenant");
     assert_eq!(status.code(), Grpc::NotFound);
     rig.stop().await;
 }

@@ -10,23 +10,27 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
-use crate::rig::{CLIENT, PATIENCE, Rig, TENANT, config};
+use crate::rig::{CLIENT, Rig, TENANT, TEST_TIMEOUT, config};
 use crate::web;
 
 /// Accepts the next export request, responds with `status`, and returns the exported spans.
-async fn next(collector: &TcpListener, status: u16) -> Vec<Value> {
-    let (stream, _) = timeout(PATIENCE, collector.accept()).await.expect("a call").expect("one");
-    let call = Call::take(stream).await.expect("it is HTTP").expect("a call");
+async fn receive_spans(collector: &TcpListener, status: u16) -> Vec<Value> {
+    let (stream, _) =
+        timeout(TEST_TIMEOUT, collector.accept()).await.expect("a call").expect("one");
+    let call = Call::receive(stream).await.expect("it is HTTP").expect("a call");
     assert!(call.head.starts_with("post /v1/traces http/1.1"), "{}", call.head);
     let sent: Value = serde_json::from_str(&call.body).expect("JSON");
-    call.answer(status, "{}").await.expect("the node waits for it");
-    let of = &sent["resourceSpans"][0];
-    assert_eq!(of["resource"]["attributes"][0]["value"]["stringValue"], "jeton", "{sent}");
-    of["scopeSpans"][0]["spans"].as_array().expect("spans").clone()
+    call.respond(status, "{}").await.expect("the node waits for it");
+    let resource_spans = &sent["resourceSpans"][0];
+    assert_eq!(
+        resource_spans["resource"]["attributes"][0]["value"]["stringValue"], "jeton",
+        "{sent}"
+    );
+    resource_spans["scopeSpans"][0]["spans"].as_array().expect("spans").clone()
 }
 
 /// Starts a collector, and a server that exports its traces to it.
-async fn traced() -> (TcpListener, Rig) {
+async fn start_with_collector() -> (TcpListener, Rig) {
     let collector = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = collector.local_addr().expect("an address");
     let dir = tempfile::tempdir().expect("a directory");
@@ -39,7 +43,7 @@ async fn traced() -> (TcpListener, Rig) {
 
 #[tokio::test]
 async fn a_sampled_call_is_one_trace_down_to_the_disk() {
-    let (collector, rig) = traced().await;
+    let (collector, rig) = start_with_collector().await;
     // A collector that rejects spans does not affect the server.
     for (status, session) in [(400, "s-1"), (200, "s-2")] {
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -51,16 +55,16 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
             let body = json!({ "tenant": "acme", "session": session, "subject": "alice" });
             let path = "/v1/SessionService/CreateSession";
             let body = body.to_string();
-            let answer = web::request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
-            assert_eq!(answer.status, 200, "{answer:?}");
+            let response = web::request(rig.addr, "POST", path, &headers, body.as_bytes()).await;
+            assert_eq!(response.status, 200, "{response:?}");
         }
-        let spans = next(&collector, status).await;
+        let spans = receive_spans(&collector, status).await;
         let names: Vec<_> = spans.iter().map(|span| span["name"].as_str().unwrap()).collect();
         assert_eq!(names, ["jeton.v1.SessionService/CreateSession", "write the log", "apply"]);
         assert!(spans.iter().all(|span| span["traceId"] == trace), "{spans:?}");
         assert_eq!(spans[0]["parentSpanId"], parent);
-        let time = |span: &Value, what: &str| {
-            span[what].as_str().and_then(|at| at.parse::<u64>().ok()).expect("a time")
+        let time = |span: &Value, field: &str| {
+            span[field].as_str().and_then(|nanos| nanos.parse::<u64>().ok()).expect("a time")
         };
         for step in &spans[1..] {
             assert_eq!(step["parentSpanId"], spans[0]["spanId"]);
@@ -76,24 +80,24 @@ async fn a_sampled_call_is_one_trace_down_to_the_disk() {
 
 #[tokio::test]
 async fn a_refresh_through_the_client_is_one_trace_from_its_caller_to_the_disk() {
-    let (collector, rig) = traced().await;
+    let (collector, rig) = start_with_collector().await;
     for (trace, unary) in [(7_u128, false), (8, true)] {
         let config = jeton_client::Config::new([rig.addr.to_string()]).unary(unary);
         let client = Client::connect(config).await.expect("a connection");
         let acme = client.tenant(TENANT).expect("a name");
         let new = NewFamily::new("alice", CLIENT);
-        let issued = acme.create_family(new, PATIENCE).await.expect("a family");
+        let issued = acme.create_family(new, TEST_TIMEOUT).await.expect("a family");
 
         let trace = TraceId::from(trace);
         let parent = SpanId::from(9);
         let state = TraceState::default();
         let span = SpanContext::new(trace, parent, TraceFlags::SAMPLED, false, state);
         let caller = Context::new().with_remote_span_context(span);
-        let refresh = acme.rotate(&issued.token, RotateContext::new(CLIENT), PATIENCE);
+        let refresh = acme.rotate(&issued.token, RotateContext::new(CLIENT), TEST_TIMEOUT);
         let refreshed = refresh.with_context(caller).await.expect("an answer");
         assert!(matches!(refreshed, Rotation::Rotated(_)), "{refreshed:?}");
 
-        let spans = next(&collector, 200).await;
+        let spans = receive_spans(&collector, 200).await;
         let names: Vec<_> = spans.iter().map(|span| span["name"].as_str().unwrap()).collect();
         // The family was created outside the span, so `CreateFamily` is not traced.
         assert_eq!(names, ["jeton.v1.TokenService/Rotate", "write the log", "apply"]);

@@ -11,10 +11,10 @@ use jeton_wire::pb::v1::transaction_service_client::TransactionServiceClient;
 use serde_json::json;
 use tonic::{Code as Grpc, Status};
 
-use crate::rig::{Holder, Rig, TENANT, create, id, name, rotated, soon};
+use crate::rig::{Rig, TENANT, TokenHolder, create, id, name, rotated, with_deadline};
 use crate::web::{call, get};
 
-fn asked(number: u8, then: Vec<Operation>) -> v1::TransactRequest {
+fn transact_request(number: u8, then: Vec<Operation>) -> v1::TransactRequest {
     v1::TransactRequest {
         tenant: TENANT.into(),
         request: name(number),
@@ -24,30 +24,33 @@ fn asked(number: u8, then: Vec<Operation>) -> v1::TransactRequest {
     }
 }
 
-fn operations(all: Vec<Operation>) -> Vec<v1::TransactOperation> {
-    all.into_iter().map(|one| v1::TransactOperation { operation: Some(one) }).collect()
+fn operations(operations: Vec<Operation>) -> Vec<v1::TransactOperation> {
+    operations
+        .into_iter()
+        .map(|operation| v1::TransactOperation { operation: Some(operation) })
+        .collect()
 }
 
 async fn transact(rig: &Rig, request: v1::TransactRequest) -> Result<v1::TransactResponse, Status> {
     let mut transactions = TransactionServiceClient::new(rig.channel.clone());
-    transactions.transact(soon(request)).await.map(tonic::Response::into_inner)
+    transactions.transact(with_deadline(request)).await.map(tonic::Response::into_inner)
 }
 
-fn done(response: v1::TransactResponse) -> Vec<Answer> {
+fn expect_done(response: v1::TransactResponse) -> Vec<Answer> {
     match response.outcome {
         Some(Outcome::Done(done)) => {
-            done.answers.into_iter().map(|it| it.answer.expect("an answer")).collect()
+            done.answers.into_iter().map(|result| result.answer.expect("an answer")).collect()
         }
         other => panic!("not done: {other:?}"),
     }
 }
 
-fn rotate(holder: &Holder) -> Operation {
+fn rotate(holder: &TokenHolder) -> Operation {
     let request = v1::RotateRequest { tenant: String::new(), request: None, ..holder.rotate(0) };
     Operation::Rotate(request)
 }
 
-fn begin(holder: &Holder) -> Operation {
+fn create_family(holder: &TokenHolder) -> Operation {
     let request = create(0, holder);
     let request = v1::CreateFamilyRequest { tenant: String::new(), request: None, ..request };
     Operation::CreateFamily(request)
@@ -66,34 +69,38 @@ fn key(key: u8) -> v1::RecordKey {
     v1::RecordKey { kind: "consent".into(), key: id(key) }
 }
 
-fn absent(at: u8) -> v1::Comparison {
-    v1::Comparison { holds: Some(v1::comparison::Holds::RecordAbsent(key(at))) }
+fn absent(key_number: u8) -> v1::Comparison {
+    v1::Comparison { holds: Some(v1::comparison::Holds::RecordAbsent(key(key_number))) }
 }
 
-async fn is_active(rig: &Rig, holder: &Holder) -> bool {
-    let seen = rig.tokens().validate(soon(holder.validate())).await.expect("an answer");
-    matches!(seen.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)))
+async fn is_active(rig: &Rig, holder: &TokenHolder) -> bool {
+    let response =
+        rig.tokens().validate(with_deadline(holder.validate())).await.expect("an answer");
+    matches!(response.into_inner().outcome, Some(v1::validate_response::Outcome::Active(_)))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_token_that_a_transaction_issues_has_its_own_mac() {
     let rig = Rig::start().await;
     let old = rig.family(1).await;
-    let two = Holder::first(2);
-    let three = Holder::first(3);
-    let request = asked(10, vec![begin(&two), put(1, b"yes"), rotate(&old), begin(&three)]);
+    let two = TokenHolder::first(2);
+    let three = TokenHolder::first(3);
+    let request = transact_request(
+        10,
+        vec![create_family(&two), put(1, b"yes"), rotate(&old), create_family(&three)],
+    );
     let first = transact(&rig, request.clone()).await.expect("an answer");
     let mut holders = Vec::new();
-    for (answer, holder) in done(first.clone()).into_iter().zip([&two, &old, &old, &three]) {
-        match answer {
-            Answer::CreateFamily(it) => match it.outcome {
+    for (result, holder) in expect_done(first.clone()).into_iter().zip([&two, &old, &old, &three]) {
+        match result {
+            Answer::CreateFamily(response) => match response.outcome {
                 Some(v1::create_family_response::Outcome::Created(token)) => {
-                    holders.push(holder.clone().with(&token));
+                    holders.push(holder.clone().with_issued(&token));
                 }
                 other => panic!("not created: {other:?}"),
             },
-            Answer::Rotate(it) => holders.push(old.next(&rotated(it))),
-            Answer::PutRecord(it) => assert_eq!(it.version, 1),
+            Answer::Rotate(response) => holders.push(old.next(&rotated(response))),
+            Answer::PutRecord(response) => assert_eq!(response.version, 1),
             other => panic!("nobody asked for it: {other:?}"),
         }
     }
@@ -108,7 +115,7 @@ async fn every_token_that_a_transaction_issues_has_its_own_mac() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_forged_token_stops_it_before_the_log_and_hurts_nobody() {
+async fn forged_token_refuses_the_transaction_without_a_log_entry() {
     let rig = Rig::start().await;
     let holder = rig.family(1).await;
     let before = rig.status().await.commands_applied;
@@ -117,9 +124,11 @@ async fn a_forged_token_stops_it_before_the_log_and_hurts_nobody() {
     let mut other_key = holder.clone();
     other_key.token.kid = 77;
     for (number, bad) in [(10, forged), (11, other_key)] {
-        let mut hidden = asked(number, vec![put(1, b"yes")]);
-        hidden.otherwise = operations(vec![rotate(&bad)]);
-        for request in [asked(number + 20, vec![put(1, b"yes"), rotate(&bad)]), hidden] {
+        let mut forged_in_otherwise = transact_request(number, vec![put(1, b"yes")]);
+        forged_in_otherwise.otherwise = operations(vec![rotate(&bad)]);
+        for request in
+            [transact_request(number + 20, vec![put(1, b"yes"), rotate(&bad)]), forged_in_otherwise]
+        {
             let refused = transact(&rig, request).await.expect("an answer");
             let Some(Outcome::Refusal(refusal)) = refused.outcome else {
                 panic!("not refused: {refused:?}")
@@ -133,11 +142,12 @@ async fn a_forged_token_stops_it_before_the_log_and_hurts_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stolen_token_kills_its_family_and_nothing_else_of_it_happens() {
+async fn reused_token_revokes_its_family_and_aborts_the_transaction() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let second =
-        rotated(rig.tokens().rotate(soon(first.rotate(10))).await.expect("one").into_inner());
+    let second = rotated(
+        rig.tokens().rotate(with_deadline(first.rotate(10))).await.expect("one").into_inner(),
+    );
     let second = first.next(&second);
     let update = v1::UpdateFamilyRequest {
         tenant: TENANT.into(),
@@ -147,8 +157,8 @@ async fn a_stolen_token_kills_its_family_and_nothing_else_of_it_happens() {
         grace_ms: Some(0),
         ..v1::UpdateFamilyRequest::default()
     };
-    rig.tokens().update_family(soon(update)).await.expect("an answer");
-    let mut stolen = asked(12, vec![put(1, b"stolen"), rotate(&first)]);
+    rig.tokens().update_family(with_deadline(update)).await.expect("an answer");
+    let mut stolen = transact_request(12, vec![put(1, b"stolen"), rotate(&first)]);
     stolen.compare = vec![absent(9)];
     let response = transact(&rig, stolen).await.expect("an answer");
     assert_eq!(response.unmet, None);
@@ -156,16 +166,16 @@ async fn a_stolen_token_kills_its_family_and_nothing_else_of_it_happens() {
         panic!("not stopped: {response:?}")
     };
     assert_eq!(stopped.operation, 1);
-    let Some(Answer::Rotate(answer)) = stopped.answer.and_then(|it| it.answer) else {
+    let Some(Answer::Rotate(rotation)) = stopped.answer.and_then(|result| result.answer) else {
         panic!("no answer")
     };
-    assert_eq!(crate::rig::refused(answer).code(), Code::Reused);
+    assert_eq!(crate::rig::refused(rotation).code(), Code::Reused);
     assert!(!is_active(&rig, &second).await, "the family is dead");
     // The aborted transaction did not write the record.
-    let mut after = asked(13, vec![put(1, b"good")]);
+    let mut after = transact_request(13, vec![put(1, b"good")]);
     after.compare = vec![absent(1)];
     let after = transact(&rig, after).await.expect("an answer");
-    assert_eq!((after.unmet, done(after).len()), (None, 1));
+    assert_eq!((after.unmet, expect_done(after).len()), (None, 1));
     let metrics = get(rig.addr, "/metrics").await.body;
     for line in [
         "jeton_operations_total{operation=\"transact\",outcome=\"ok\"} 1",
@@ -177,29 +187,31 @@ async fn a_stolen_token_kills_its_family_and_nothing_else_of_it_happens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn siblings_share_a_rotation_that_a_transaction_did() {
+async fn sibling_transaction_replays_the_first_rotation() {
     let rig = Rig::start().await;
     let first = rig.family(1).await;
-    let won = transact(&rig, asked(10, vec![rotate(&first), put(1, b"one")])).await;
-    let won = done(won.expect("an answer"));
-    let Answer::Rotate(won) = won[0].clone() else { panic!("a rotation came first") };
-    let won = rotated(won);
+    let winner = transact(&rig, transact_request(10, vec![rotate(&first), put(1, b"one")])).await;
+    let winner = expect_done(winner.expect("an answer"));
+    let Answer::Rotate(winner) = winner[0].clone() else { panic!("a rotation came first") };
+    let winner = rotated(winner);
     let mut sibling = first.rotate_to(0, 99);
     (sibling.tenant, sibling.request) = (String::new(), None);
-    let shared = transact(&rig, asked(11, vec![Operation::Rotate(sibling), put(2, b"two")])).await;
-    let shared = done(shared.expect("an answer"));
+    let shared =
+        transact(&rig, transact_request(11, vec![Operation::Rotate(sibling), put(2, b"two")]))
+            .await;
+    let shared = expect_done(shared.expect("an answer"));
     let Answer::Rotate(shared) = shared[0].clone() else { panic!("a rotation came first") };
     let Some(v1::rotate_response::Outcome::Replayed(replayed)) = shared.outcome else {
         panic!("not replayed: {shared:?}")
     };
-    assert_eq!(replayed.token, Some(won.clone()));
+    assert_eq!(replayed.token, Some(winner.clone()));
     assert_eq!(&replayed.seal[..], b"sealed 1");
-    assert!(is_active(&rig, &first.next(&won)).await);
+    assert!(is_active(&rig, &first.next(&winner)).await);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_speaks_json() {
+async fn transaction_can_be_sent_as_json() {
     let rig = Rig::start().await;
     const PATH: &str = "/v1/TransactionService/Transact";
     const KEY: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
@@ -223,24 +235,25 @@ async fn a_transaction_speaks_json() {
     assert_eq!(body["unmet"], 0, "{body}");
     assert_eq!(body["done"]["answers"][0]["deleteRecord"]["existed"], true, "{body}");
 
-    let mut wrong = request.clone();
-    wrong["then"][0]["putRecord"]["tenant"] = json!("other");
-    let wrong = call(rig.addr, PATH, &wrong).await;
-    assert_eq!(wrong.status, 400, "{wrong:?}");
-    assert_eq!(wrong.json()["violations"][0]["field"], "then[0].putRecord.tenant");
+    let mut invalid = request.clone();
+    invalid["then"][0]["putRecord"]["tenant"] = json!("other");
+    let invalid = call(rig.addr, PATH, &invalid).await;
+    assert_eq!(invalid.status, 400, "{invalid:?}");
+    assert_eq!(invalid.json()["violations"][0]["field"], "then[0].putRecord.tenant");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_too_large_for_an_entry_is_refused() {
+async fn transaction_too_large_for_a_log_entry_is_refused() {
     const VALUE: &[u8] = &[7; 128 * 1024];
     let rig = Rig::start().await;
     let large = (1..5).map(|key| put(key, VALUE)).collect();
-    let failure = Failure::from(transact(&rig, asked(10, large)).await.expect_err("too large"));
+    let failure =
+        Failure::from(transact(&rig, transact_request(10, large)).await.expect_err("too large"));
     assert_eq!((failure.code, &*failure.reason), (Grpc::InvalidArgument, "TOO_LARGE"));
     assert!(failure.not_executed);
     let fits = (1..4).map(|key| put(key, VALUE)).collect();
-    let fits = transact(&rig, asked(11, fits)).await.expect("an answer");
-    assert_eq!(done(fits).len(), 3);
+    let fits = transact(&rig, transact_request(11, fits)).await.expect("an answer");
+    assert_eq!(expect_done(fits).len(), 3);
     rig.stop().await;
 }

@@ -17,11 +17,11 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
-use crate::rig::{PATIENCE, Rig, config, soon};
+use crate::rig::{Rig, TEST_TIMEOUT, config, with_deadline};
 use crate::web::get;
 
 /// A server with `bootstrap_expect` 0 over an empty directory.
-struct Alone {
+struct WaitingNode {
     addr: std::net::SocketAddr,
     channel: Channel,
     stop: oneshot::Sender<()>,
@@ -30,25 +30,29 @@ struct Alone {
 }
 
 /// Adds a learner to the rig's cluster, then stops the learner.
-pub async fn add_silent_learner(rig: &Rig) {
+pub async fn add_stopped_learner(rig: &Rig) {
     let peer = jeton_harness::ports::free_address().expect("a free port");
-    let Alone { stop, running, _dir, .. } = Alone::start_with(|it| it.peer_listen = peer).await;
+    let WaitingNode { stop, running, _dir, .. } =
+        WaitingNode::start_with(|config| config.peer_listen = peer).await;
     let add = admin::AddMemberRequest { peer_address: peer.to_string(), voter: false };
-    ClusterServiceClient::new(rig.channel.clone()).add_member(soon(add)).await.expect("added");
+    ClusterServiceClient::new(rig.channel.clone())
+        .add_member(with_deadline(add))
+        .await
+        .expect("added");
     drop(stop);
     running.await.expect("no panic").expect("an orderly stop");
 }
 
-impl Alone {
+impl WaitingNode {
     async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
 
-    async fn start_with(change: impl FnOnce(&mut Config)) -> Self {
+    async fn start_with(configure: impl FnOnce(&mut Config)) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = config(dir.path());
         config.bootstrap_expect = 0;
-        change(&mut config);
+        configure(&mut config);
         let app = App::build(config).await.expect("a server");
         let addr = app.client_addr();
         let endpoint = Endpoint::from_shared(format!("http://{addr}"));
@@ -57,9 +61,9 @@ impl Alone {
             let _ = stopped.await;
         }));
         let channel = endpoint.expect("a good address").connect().await.expect("a connection");
-        let alone = Self { addr, channel, stop, running, _dir: dir };
-        alone.reach(admin::NodeState::Waiting).await;
-        alone
+        let node = Self { addr, channel, stop, running, _dir: dir };
+        node.wait_for_state(admin::NodeState::Waiting).await;
+        node
     }
 
     fn cluster(&self) -> ClusterServiceClient<Channel> {
@@ -67,32 +71,32 @@ impl Alone {
     }
 
     async fn status(&self) -> admin::GetStatusResponse {
-        let status = self.cluster().get_status(soon(admin::GetStatusRequest {})).await;
+        let status = self.cluster().get_status(with_deadline(admin::GetStatusRequest {})).await;
         status.expect("a status").into_inner()
     }
 
-    async fn reach(&self, state: admin::NodeState) {
-        let until = Instant::now() + PATIENCE;
+    async fn wait_for_state(&self, state: admin::NodeState) {
+        let deadline = Instant::now() + TEST_TIMEOUT;
         while self.status().await.state() != state {
-            assert!(Instant::now() < until, "it never became {state:?}");
+            assert!(Instant::now() < deadline, "it never became {state:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
     async fn health(&self) -> ServingStatus {
         let mut health = HealthClient::new(self.channel.clone());
-        let said = health.check(HealthCheckRequest::default()).await.expect("an answer");
-        said.into_inner().status()
+        let response = health.check(HealthCheckRequest::default()).await.expect("an answer");
+        response.into_inner().status()
     }
 
     async fn stop(self) {
         let _ = self.stop.send(());
-        let ended = tokio::time::timeout(PATIENCE, self.running).await;
+        let ended = tokio::time::timeout(TEST_TIMEOUT, self.running).await;
         ended.expect("it stops in time").expect("no panic").expect("it stops cleanly");
     }
 }
 
-fn not_started(status: &tonic::Status) {
+fn assert_not_started(status: &tonic::Status) {
     let failure = Failure::from(status);
     assert_eq!((failure.code, &*failure.reason), (Code::Unavailable, "NOT_STARTED"), "{failure}");
     assert!(failure.retry_after.is_some() && failure.not_executed, "{failure:?}");
@@ -100,77 +104,82 @@ fn not_started(status: &tonic::Status) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiting_node_says_what_it_waits_for_and_turns_the_rest_away() {
-    let alone = Alone::start().await;
-    assert_eq!(alone.health().await, ServingStatus::NotServing);
-    let status = alone.status().await;
+async fn waiting_node_reports_why_it_is_not_ready_and_refuses_other_calls() {
+    let node = WaitingNode::start().await;
+    assert_eq!(node.health().await, ServingStatus::NotServing);
+    let status = node.status().await;
     assert!(!status.ready && status.cluster_id.is_empty() && status.node_id == 0, "{status:?}");
-    for words in ["jeton cluster add", "jeton cluster init"] {
-        assert!(status.why_not_ready.contains(words), "{}", status.why_not_ready);
+    for hint in ["jeton cluster add", "jeton cluster init"] {
+        assert!(status.why_not_ready.contains(hint), "{}", status.why_not_ready);
     }
-    let mut tenants = TenantServiceClient::new(alone.channel.clone());
-    let listed = tenants.list_tenants(soon(admin::ListTenantsRequest::default())).await;
-    not_started(&listed.expect_err("it serves no tenants"));
-    let added = alone.cluster().add_member(soon(admin::AddMemberRequest::default())).await;
-    not_started(&added.expect_err("it adds nobody"));
-    let mut pipelines = PipelineServiceClient::new(alone.channel.clone());
+    let mut tenants = TenantServiceClient::new(node.channel.clone());
+    let listed = tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
+    assert_not_started(&listed.expect_err("it serves no tenants"));
+    let added = node.cluster().add_member(with_deadline(admin::AddMemberRequest::default())).await;
+    assert_not_started(&added.expect_err("it adds nobody"));
+    let mut pipelines = PipelineServiceClient::new(node.channel.clone());
     let requests = tokio_stream::iter([v1::PipelineRequest::default()]);
     let opened = pipelines.pipeline(requests).await;
-    not_started(&opened.expect_err("it opens no pipeline"));
-    let ready = get(alone.addr, "/readyz").await;
+    assert_not_started(&opened.expect_err("it opens no pipeline"));
+    let ready = get(node.addr, "/readyz").await;
     assert_eq!(ready.status, 503);
-    assert_eq!(get(alone.addr, "/livez").await.status, 200);
-    assert_eq!(get(alone.addr, "/metrics").await.status, 503);
-    alone.stop().await;
+    assert_eq!(get(node.addr, "/livez").await.status, 200);
+    assert_eq!(get(node.addr, "/metrics").await.status, 503);
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_forms_its_cluster_on_request_and_serves_on_the_same_connection() {
-    let alone = Alone::start().await;
+    let node = WaitingNode::start().await;
     let members = vec!["10.9.9.9:7402".to_owned()];
-    let wrong = alone.cluster().init_cluster(soon(admin::InitClusterRequest { members })).await;
-    let wrong = Failure::from(&wrong.expect_err("it is not among them"));
-    assert_eq!((wrong.code, &*wrong.reason), (Code::InvalidArgument, "INVALID_REQUEST"));
+    let rejected =
+        node.cluster().init_cluster(with_deadline(admin::InitClusterRequest { members })).await;
+    let rejected = Failure::from(&rejected.expect_err("it is not among them"));
+    assert_eq!((rejected.code, &*rejected.reason), (Code::InvalidArgument, "INVALID_REQUEST"));
     let init = || admin::InitClusterRequest { members: Vec::new() };
-    let made = alone.cluster().init_cluster(soon(init())).await.expect("a cluster").into_inner();
-    assert!(made.created);
-    alone.reach(admin::NodeState::Running).await;
-    let until = Instant::now() + PATIENCE;
-    while alone.health().await != ServingStatus::Serving {
-        assert!(Instant::now() < until, "it never serves");
+    let initialized =
+        node.cluster().init_cluster(with_deadline(init())).await.expect("a cluster").into_inner();
+    assert!(initialized.created);
+    node.wait_for_state(admin::NodeState::Running).await;
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while node.health().await != ServingStatus::Serving {
+        assert!(Instant::now() < deadline, "it never serves");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let again = alone.cluster().init_cluster(soon(init())).await.expect("the same").into_inner();
-    assert_eq!((&again.cluster_id, again.created), (&made.cluster_id, false));
+    let again =
+        node.cluster().init_cluster(with_deadline(init())).await.expect("the same").into_inner();
+    assert_eq!((&again.cluster_id, again.created), (&initialized.cluster_id, false));
     let others = vec!["10.9.9.9:7402".to_owned()];
     let others = admin::InitClusterRequest { members: others };
-    let repeated = alone.cluster().init_cluster(soon(others)).await.expect("the same").into_inner();
+    let repeated =
+        node.cluster().init_cluster(with_deadline(others)).await.expect("the same").into_inner();
     assert_eq!(
         (repeated.cluster_id, repeated.created),
-        (made.cluster_id, false),
+        (initialized.cluster_id, false),
         "whatever is asked for"
     );
-    let mut tenants = TenantServiceClient::new(alone.channel.clone());
-    let listed = tenants.list_tenants(soon(admin::ListTenantsRequest::default())).await;
+    let mut tenants = TenantServiceClient::new(node.channel.clone());
+    let listed = tenants.list_tenants(with_deadline(admin::ListTenantsRequest::default())).await;
     assert!(listed.expect("it serves").into_inner().tenants.is_empty());
-    alone.stop().await;
+    node.stop().await;
 }
 
 /// With `audit_log_required`, every action must be audited, including the first: `InitCluster`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_must_write_everything_down_can_form_a_cluster() {
+async fn node_with_a_required_audit_log_can_form_a_cluster() {
     let logs = tempfile::tempdir().expect("a directory");
     let file = logs.path().join("audit.jsonl");
-    let alone = Alone::start_with(|config| {
+    let node = WaitingNode::start_with(|config| {
         (config.audit_log, config.audit_log_required) = (file.clone(), true);
     });
-    let alone = alone.await;
-    let made = alone.cluster().init_cluster(soon(admin::InitClusterRequest::default())).await;
-    assert!(made.expect("a cluster").into_inner().created);
-    let until = Instant::now() + PATIENCE;
+    let node = node.await;
+    let initialized =
+        node.cluster().init_cluster(with_deadline(admin::InitClusterRequest::default())).await;
+    assert!(initialized.expect("a cluster").into_inner().created);
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while !std::fs::read_to_string(&file).expect("a log").contains("\"InitCluster\"") {
-        assert!(Instant::now() < until, "it has no line");
+        assert!(Instant::now() < deadline, "it has no line");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    alone.stop().await;
+    node.stop().await;
 }

@@ -15,16 +15,16 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use v1::watch_response::Response;
 
-use crate::rig::{PATIENCE, Rig, TENANT, name, soon};
+use crate::rig::{Rig, TENANT, TEST_TIMEOUT, name, with_deadline};
 use crate::web::{call, get};
 
-struct Watching {
+struct Watcher {
     requests: mpsc::Sender<v1::WatchRequest>,
     responses: Streaming<v1::WatchResponse>,
     started: v1::FeedPosition,
 }
 
-async fn try_watch(rig: &Rig, from: Option<v1::FeedPosition>) -> Result<Watching, Status> {
+async fn try_watch(rig: &Rig, from: Option<v1::FeedPosition>) -> Result<Watcher, Status> {
     try_watch_over(rig.channel.clone(), TENANT, from).await
 }
 
@@ -32,23 +32,23 @@ async fn try_watch_over(
     channel: Channel,
     tenant: &str,
     from: Option<v1::FeedPosition>,
-) -> Result<Watching, Status> {
+) -> Result<Watcher, Status> {
     let mut client = WatchServiceClient::new(channel);
     let (requests, outgoing) = mpsc::channel(64);
     let start = v1::WatchStart { tenant: tenant.to_owned(), from };
     let start = v1::watch_request::Request::Start(start);
     requests.send(v1::WatchRequest { request: Some(start) }).await.expect("open");
     let mut responses = client.watch(ReceiverStream::new(outgoing)).await?.into_inner();
-    let first = timeout(PATIENCE, responses.message()).await.expect("in time")?;
+    let first = timeout(TEST_TIMEOUT, responses.message()).await.expect("in time")?;
     match first.and_then(|message| message.response) {
-        Some(Response::Started(started)) => Ok(Watching { requests, responses, started }),
+        Some(Response::Started(started)) => Ok(Watcher { requests, responses, started }),
         other => panic!("not started: {other:?}"),
     }
 }
 
-impl Watching {
+impl Watcher {
     async fn next(&mut self) -> Response {
-        let message = timeout(PATIENCE, self.responses.message()).await.expect("in time");
+        let message = timeout(TEST_TIMEOUT, self.responses.message()).await.expect("in time");
         message.expect("no error").expect("not ended").response.expect("a response")
     }
 
@@ -65,14 +65,15 @@ impl Watching {
     }
 }
 
-async fn cut(rig: &Rig, subject: &str, number: u8) -> u64 {
-    let cut = v1::RevokeWhereRequest {
+async fn revoke_subject(rig: &Rig, subject: &str, number: u8) -> u64 {
+    let revocation = v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: name(number),
         subject: subject.to_owned(),
         ..v1::RevokeWhereRequest::default()
     };
-    let response = rig.revocations().revoke_where(soon(cut)).await.expect("an answer");
+    let response =
+        rig.revocations().revoke_where(with_deadline(revocation)).await.expect("an answer");
     response.into_inner().position
 }
 
@@ -81,16 +82,16 @@ fn position(event: &v1::RevocationEvent) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_come_as_they_happen_and_an_echo_comes_after_them() {
+async fn events_are_pushed_immediately_and_precede_a_later_echo() {
     let rig = Rig::start().await;
-    let mut watching = try_watch(&rig, None).await.expect("watching");
+    let mut watcher = try_watch(&rig, None).await.expect("watching");
     let mut other = try_watch(&rig, None).await.expect("watching");
-    let first = cut(&rig, "alice", 20).await;
-    assert_eq!(position(&watching.event().await), first, "without being asked");
-    let second = cut(&rig, "bob", 21).await;
-    watching.probe(7).await;
-    assert_eq!(position(&watching.event().await), second);
-    let Response::Echo(echo) = watching.next().await else { panic!("not an echo") };
+    let first = revoke_subject(&rig, "alice", 20).await;
+    assert_eq!(position(&watcher.event().await), first, "without being asked");
+    let second = revoke_subject(&rig, "bob", 21).await;
+    watcher.probe(7).await;
+    assert_eq!(position(&watcher.event().await), second);
+    let Response::Echo(echo) = watcher.next().await else { panic!("not an echo") };
     assert!(echo.nonce == 7 && echo.at.expect("a place").position >= second);
     for want in [first, second] {
         assert_eq!(position(&other.event().await), want, "every watcher receives every event");
@@ -101,17 +102,17 @@ async fn events_come_as_they_happen_and_an_echo_comes_after_them() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_echo_is_incomplete_until_the_events_of_a_predicate_are_sent() {
     let rig = Rig::start().await;
-    let mut watching = try_watch(&rig, None).await.expect("watching");
+    let mut watcher = try_watch(&rig, None).await.expect("watching");
     let attributes = json!({ "region": "eu" });
     let new = json!({ "tenant": TENANT, "session": "s", "subject": "a", "attributes": attributes });
     assert_eq!(call(rig.addr, "/v1/SessionService/CreateSession", &new).await.status, 200);
-    let cut = json!({ "tenant": TENANT, "region": "eu" });
-    assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &cut).await.status, 200);
+    let revocation = json!({ "tenant": TENANT, "region": "eu" });
+    assert_eq!(call(rig.addr, "/v1/RevocationService/RevokeWhere", &revocation).await.status, 200);
     let mut events = 0;
-    watching.probe(1).await;
+    watcher.probe(1).await;
     let echo = loop {
-        match watching.next().await {
-            Response::Echo(echo) if echo.incomplete => watching.probe(echo.nonce + 1).await,
+        match watcher.next().await {
+            Response::Echo(echo) if echo.incomplete => watcher.probe(echo.nonce + 1).await,
             Response::Echo(echo) => break echo,
             _ => events += 1,
         }
@@ -122,17 +123,17 @@ async fn an_echo_is_incomplete_until_the_events_of_a_predicate_are_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_back_goes_on_where_it_was_and_only_there() {
+async fn watch_resumes_from_a_valid_position_and_refuses_invalid_ones() {
     let rig = Rig::start().await;
-    let watching = try_watch(&rig, None).await.expect("watching");
-    let place = watching.started.clone();
-    drop(watching);
+    let watcher = try_watch(&rig, None).await.expect("watching");
+    let cursor = watcher.started.clone();
+    drop(watcher);
     let mut positions = Vec::new();
     for (number, subject) in (20..).zip(["a", "b", "c"]) {
-        positions.push(cut(&rig, subject, number).await);
+        positions.push(revoke_subject(&rig, subject, number).await);
     }
-    let mut again = try_watch(&rig, Some(place.clone())).await.expect("known");
-    let first = again.event().await;
+    let mut resumed = try_watch(&rig, Some(cursor.clone())).await.expect("known");
+    let first = resumed.event().await;
     assert_eq!(position(&first), positions[0]);
     let mut later = try_watch(&rig, first.at).await.expect("known");
     assert_eq!(position(&later.event().await), positions[1], "received events are not sent again");
@@ -142,9 +143,9 @@ async fn who_comes_back_goes_on_where_it_was_and_only_there() {
         let rig = &rig;
         async move { try_watch(rig, Some(from)).await.err().expect("refused") }
     };
-    let elsewhere = v1::FeedPosition { cluster_id: Bytes::from(vec![9; 16]), ..place.clone() };
-    assert_eq!(reason(refused(elsewhere).await), "WRONG_CLUSTER");
-    let old = v1::FeedPosition { at_unix_ms: place.at_unix_ms - 24 * 60 * 60 * 1_000, ..place };
+    let other_cluster = v1::FeedPosition { cluster_id: Bytes::from(vec![9; 16]), ..cursor.clone() };
+    assert_eq!(reason(refused(other_cluster).await), "WRONG_CLUSTER");
+    let old = v1::FeedPosition { at_unix_ms: cursor.at_unix_ms - 24 * 60 * 60 * 1_000, ..cursor };
     assert_eq!(reason(refused(old.clone()).await), "COMPACTED");
     let beyond = v1::FeedPosition { position: u64::MAX, at_unix_ms: u64::MAX / 2, ..old };
     assert_eq!(reason(refused(beyond).await), "INVALID_REQUEST");
@@ -153,21 +154,22 @@ async fn who_comes_back_goes_on_where_it_was_and_only_there() {
 
 /// Starts with a request that is invalid in every way, and fixes one error at a time.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_several_faults_of_a_start_the_first_of_the_page_is_reported() {
+async fn watch_start_errors_follow_the_documented_precedence() {
     let rig = Rig::start().await;
-    let place = try_watch(&rig, None).await.expect("watching").started;
-    let elsewhere = v1::FeedPosition {
+    let cursor = try_watch(&rig, None).await.expect("watching").started;
+    let other_cluster = v1::FeedPosition {
         cluster_id: Bytes::from(vec![9; 16]),
         position: u64::MAX,
         at_unix_ms: 1,
     };
-    let here = v1::FeedPosition { cluster_id: place.cluster_id.clone(), ..elsewhere.clone() };
-    let known = v1::FeedPosition { position: place.position, ..here.clone() };
+    let this_cluster =
+        v1::FeedPosition { cluster_id: cursor.cluster_id.clone(), ..other_cluster.clone() };
+    let known = v1::FeedPosition { position: cursor.position, ..this_cluster.clone() };
     let faults = [
-        ("", elsewhere.clone(), "INVALID_REQUEST"),
-        ("nobody", elsewhere, "WRONG_CLUSTER"),
-        ("nobody", here.clone(), "NOT_FOUND"),
-        (TENANT, here, "INVALID_REQUEST"),
+        ("", other_cluster.clone(), "INVALID_REQUEST"),
+        ("nobody", other_cluster, "WRONG_CLUSTER"),
+        ("nobody", this_cluster.clone(), "NOT_FOUND"),
+        (TENANT, this_cluster, "INVALID_REQUEST"),
         (TENANT, known, "COMPACTED"),
     ];
     for (tenant, from, reason) in faults {
@@ -175,17 +177,17 @@ async fn of_several_faults_of_a_start_the_first_of_the_page_is_reported() {
         let failure = Failure::from(&refused.err().expect(reason));
         assert_eq!(failure.reason, reason, "{tenant:?}: {failure}");
     }
-    assert!(try_watch(&rig, Some(place)).await.is_ok());
+    assert!(try_watch(&rig, Some(cursor)).await.is_ok());
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_is_what_is_in_force_and_where_to_go_on() {
+async fn snapshot_returns_active_revocations_and_a_resume_position() {
     let rig = Rig::start().await;
     // Write more revocations than fit into one snapshot part.
     let mut revoked = Vec::new();
     for number in 0..130_u8 {
-        revoked.push(cut(&rig, &format!("subject {number}"), number + 10).await);
+        revoked.push(revoke_subject(&rig, &format!("subject {number}"), number + 10).await);
     }
     let mut client = WatchServiceClient::new(rig.channel.clone());
     let request = v1::SnapshotRevocationsRequest { tenant: TENANT.to_owned() };
@@ -198,42 +200,43 @@ async fn a_snapshot_is_what_is_in_force_and_where_to_go_on() {
         complete = part.complete_at;
     }
     assert_eq!(received, revoked);
-    let mut watching = try_watch(&rig, complete).await.expect("known");
-    let next = cut(&rig, "later", 200).await;
-    assert_eq!(position(&watching.event().await), next);
+    let mut watcher = try_watch(&rig, complete).await.expect("known");
+    let next = revoke_subject(&rig, "later", 200).await;
+    assert_eq!(position(&watcher.event().await), next);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stops_notifies_its_watchers() {
     let mut rig = Rig::start().await;
-    let mut watching = try_watch(&rig, None).await.expect("watching");
+    let mut watcher = try_watch(&rig, None).await.expect("watching");
     rig.request_stop();
-    let ended = timeout(PATIENCE, watching.responses.message()).await.expect("in time");
+    let ended = timeout(TEST_TIMEOUT, watcher.responses.message()).await.expect("in time");
     let failure = Failure::from(&ended.expect_err("the reason"));
     assert_eq!(failure.reason, "SHUTTING_DOWN");
-    drop(watching);
+    drop(watcher);
     rig.stop().await;
 }
 
 /// Runs `count` concurrent revocations with maximum-length names, and returns their sorted
 /// positions.
-async fn cut_many(rig: &Rig, many: usize) -> Vec<u64> {
-    let cuts = (0..many).map(|number| async move {
+async fn revoke_many(rig: &Rig, count: usize) -> Vec<u64> {
+    let revocations = (0..count).map(|number| async move {
         let mut id = [7; 16];
         id[..8].copy_from_slice(&(number as u64).to_be_bytes());
         let request = v1::RequestName { id: Bytes::copy_from_slice(&id), age_ms: 0 };
-        let cut = v1::RevokeWhereRequest {
+        let revocation = v1::RevokeWhereRequest {
             tenant: TENANT.to_owned(),
             request: Some(request),
             subject: format!("{number:0>256}"),
             client: format!("{number:0>256}"),
             ..v1::RevokeWhereRequest::default()
         };
-        let response = rig.revocations().revoke_where(soon(cut)).await.expect("an answer");
+        let response =
+            rig.revocations().revoke_where(with_deadline(revocation)).await.expect("an answer");
         response.into_inner().position
     });
-    let mut positions: Vec<u64> = stream::iter(cuts).buffer_unordered(256).collect().await;
+    let mut positions: Vec<u64> = stream::iter(revocations).buffer_unordered(256).collect().await;
     positions.sort_unstable();
     positions
 }
@@ -246,36 +249,36 @@ async fn metric(rig: &Rig, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watcher_that_takes_nothing_is_cut_off_and_loses_nothing() {
+async fn slow_watcher_is_disconnected_and_can_resume_without_loss() {
     let rig = Rig::start().await;
     // A separate connection, so that its unread messages delay no other stream.
     let channel = rig.connect().await;
     let mut idle = try_watch_over(channel, TENANT, None).await.expect("watching");
-    let place = idle.started.clone();
+    let cursor = idle.started.clone();
     let mut eager = try_watch(&rig, None).await.expect("watching");
     // Far more events than the buffers between the node and the idle watcher can hold.
-    const CUTS: usize = 6_000;
+    const REVOCATIONS: usize = 6_000;
     // The eager watcher reads concurrently. Otherwise a slow machine would disconnect it too.
     let read_all = async {
         let mut positions = Vec::new();
-        for _ in 0..CUTS {
+        for _ in 0..REVOCATIONS {
             positions.push(position(&eager.event().await));
         }
         positions
     };
-    let (revoked, read) = tokio::join!(cut_many(&rig, CUTS), read_all);
+    let (revoked, read) = tokio::join!(revoke_many(&rig, REVOCATIONS), read_all);
     assert_eq!(read, revoked, "others are not held up");
-    let until = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * TEST_TIMEOUT;
     while metric(&rig, "jeton_watchers_cut_off_total").await == 0 {
-        assert!(Instant::now() < until, "it was never cut off");
+        assert!(Instant::now() < deadline, "it was never cut off");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, 1);
     // The idle watcher receives the buffered events in order and without gaps, and then the error.
     let mut received = Vec::new();
-    let mut last = place;
+    let mut last = cursor;
     let cut_off = loop {
-        match timeout(PATIENCE, idle.responses.message()).await.expect("in time") {
+        match timeout(TEST_TIMEOUT, idle.responses.message()).await.expect("in time") {
             Ok(Some(message)) => match message.response {
                 Some(Response::Event(event)) => {
                     received.push(position(&event));
@@ -296,39 +299,39 @@ async fn a_watcher_that_takes_nothing_is_cut_off_and_loses_nothing() {
     );
     assert_eq!(received[..], revoked[..received.len()]);
     // Resuming from the last received position yields the remaining events.
-    let mut again = try_watch(&rig, Some(last)).await.expect("known");
+    let mut resumed = try_watch(&rig, Some(last)).await.expect("known");
     for want in &revoked[received.len()..] {
-        assert_eq!(position(&again.event().await), *want);
+        assert_eq!(position(&resumed.event().await), *want);
     }
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_watchers_receive_one_revocation_for_one_look() {
+async fn one_feed_read_serves_a_thousand_watchers() {
     const WATCHERS: usize = 1_000;
     let rig = Rig::start().await;
     let mut watchers = Vec::new();
     for _ in 0..10 {
         let channel = rig.connect().await;
-        let hundred = (0..WATCHERS / 10).map(|_| try_watch_over(channel.clone(), TENANT, None));
-        for watching in futures::future::join_all(hundred).await {
-            watchers.push(watching.expect("watching"));
+        let batch = (0..WATCHERS / 10).map(|_| try_watch_over(channel.clone(), TENANT, None));
+        for watcher in futures::future::join_all(batch).await {
+            watchers.push(watcher.expect("watching"));
         }
     }
     assert_eq!(metric(&rig, "jeton_watchers").await, WATCHERS as u64);
     let before = metric(&rig, "jeton_feed_reads_total").await;
-    let position_of = |event: v1::RevocationEvent| position(&event);
-    let want = cut(&rig, "alice", 20).await;
-    for watching in &mut watchers {
-        assert_eq!(position_of(watching.event().await), want);
+    let event_position = |event: v1::RevocationEvent| position(&event);
+    let want = revoke_subject(&rig, "alice", 20).await;
+    for watcher in &mut watchers {
+        assert_eq!(event_position(watcher.event().await), want);
     }
     // One feed read serves all watchers. A race with the revocation can add a second read.
-    let looks = metric(&rig, "jeton_feed_reads_total").await - before;
-    assert!((1..=2).contains(&looks), "{looks} looks at the rows");
+    let feed_reads = metric(&rig, "jeton_feed_reads_total").await - before;
+    assert!((1..=2).contains(&feed_reads), "{feed_reads} looks at the rows");
     drop(watchers);
-    let until = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while metric(&rig, "jeton_watchers").await > 0 {
-        assert!(Instant::now() < until, "watchers that have gone are still there");
+        assert!(Instant::now() < deadline, "watchers that have gone are still there");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     rig.stop().await;

@@ -7,17 +7,17 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::rig::PATIENCE;
+use crate::rig::TEST_TIMEOUT;
 
 /// A parsed HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     headers: Vec<(String, String)>,
     pub body: String,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the value of the header with this lower-case name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
@@ -42,8 +42,8 @@ impl Answer {
 }
 
 /// Sends raw bytes, and reads the response until the server closes the connection.
-pub async fn send(addr: SocketAddr, bytes: &[u8]) -> Answer {
-    Answer::parse(&exchange(addr, bytes).await)
+pub async fn send(addr: SocketAddr, bytes: &[u8]) -> HttpResponse {
+    HttpResponse::parse(&exchange(addr, bytes).await)
 }
 
 async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
@@ -51,11 +51,11 @@ async fn exchange(addr: SocketAddr, bytes: &[u8]) -> Vec<u8> {
         let mut stream = TcpStream::connect(addr).await.expect("a connection");
         // The server may respond and close the connection before it has read the whole request.
         let _ = stream.write_all(bytes).await;
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer).await;
-        answer
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response).await;
+        response
     };
-    timeout(PATIENCE, exchange).await.expect("an answer in time")
+    timeout(TEST_TIMEOUT, exchange).await.expect("an answer in time")
 }
 
 /// Sends a request on a new connection, and returns the response.
@@ -65,12 +65,12 @@ pub async fn request(
     path: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Answer {
-    send(addr, &written(method, path, headers, body)).await
+) -> HttpResponse {
+    send(addr, &encode_request(method, path, headers, body)).await
 }
 
 /// Encodes an HTTP/1.1 request.
-pub fn written(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
+pub fn encode_request(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let mut head = format!("{method} {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n");
     for (name, value) in headers {
         head.push_str(&format!("{name}: {value}\r\n"));
@@ -82,17 +82,18 @@ pub fn written(method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) 
 /// Sends a request, and returns the status line and headers in lower case. Ignores the body, which
 /// may be binary.
 pub async fn head(addr: SocketAddr, method: &str, path: &str, headers: &[(&str, &str)]) -> String {
-    let answer = exchange(addr, &written(method, path, headers, b"")).await;
-    let end = answer.windows(4).position(|it| it == b"\r\n\r\n").expect("a head and a body");
-    String::from_utf8_lossy(&answer[..end]).to_ascii_lowercase()
+    let response = exchange(addr, &encode_request(method, path, headers, b"")).await;
+    let end =
+        response.windows(4).position(|window| window == b"\r\n\r\n").expect("a head and a body");
+    String::from_utf8_lossy(&response[..end]).to_ascii_lowercase()
 }
 
-pub async fn get(addr: SocketAddr, path: &str) -> Answer {
+pub async fn get(addr: SocketAddr, path: &str) -> HttpResponse {
     request(addr, "GET", path, &[], b"").await
 }
 
 /// Calls an API method with a JSON body.
-pub async fn call(addr: SocketAddr, path: &str, body: &Value) -> Answer {
+pub async fn call(addr: SocketAddr, path: &str, body: &Value) -> HttpResponse {
     let headers = [("Content-Type", "application/json")];
     request(addr, "POST", path, &headers, body.to_string().as_bytes()).await
 }

@@ -105,10 +105,10 @@ impl MemDisk {
         let state = &mut *self.state.lock();
         match loss {
             Loss::Nothing => {}
-            Loss::Unsynced => state.lose(|| false),
+            Loss::Unsynced => state.lose_unsynced(|| false),
             Loss::Some(seed) => {
                 let mut random = Random(seed);
-                state.lose(|| random.coin());
+                state.lose_unsynced(|| random.flip_coin());
             }
         }
         state.epoch += 1;
@@ -217,7 +217,7 @@ impl Disk for MemDisk {
         }
         self.create_dir_all(parent(dir))?;
         if !self.exists(dir)? {
-            self.state.lock().rename(vec![(dir.to_owned(), Some(Node::Dir))])?;
+            self.state.lock().update_names(vec![(dir.to_owned(), Some(Node::Dir))])?;
         }
         self.sync_dir(parent(dir))
     }
@@ -225,8 +225,8 @@ impl Disk for MemDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let state = self.state.lock();
         state.check_dir(dir)?;
-        let inside = state.names.keys().filter(|path| path.parent() == Some(dir));
-        Ok(inside.filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect())
+        let children = state.names.keys().filter(|path| path.parent() == Some(dir));
+        Ok(children.filter_map(|p| Some(p.file_name()?.to_string_lossy().into_owned())).collect())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -247,7 +247,7 @@ impl Disk for MemDisk {
         }
         let inode = state.inodes.len();
         state.inodes.push(Inode::default());
-        state.rename(vec![(path.to_owned(), Some(Node::File(inode)))])?;
+        state.update_names(vec![(path.to_owned(), Some(Node::File(inode)))])?;
         Ok(self.file(inode, state.epoch))
     }
 
@@ -257,36 +257,37 @@ impl Disk for MemDisk {
             return Err(io::Error::other("renames stay within one directory"));
         }
         let inode = state.file(from).ok_or(io::ErrorKind::NotFound)?;
-        state.rename(vec![(from.to_owned(), None), (to.to_owned(), Some(Node::File(inode)))])
+        state.update_names(vec![(from.to_owned(), None), (to.to_owned(), Some(Node::File(inode)))])
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.file(path).ok_or(io::ErrorKind::NotFound)?;
-        state.rename(vec![(path.to_owned(), None)])
+        state.update_names(vec![(path.to_owned(), None)])
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
         state.check_dir(dir)?;
-        let inside: Vec<_> = state.names.keys().filter(|p| p.starts_with(dir)).cloned().collect();
-        inside.into_iter().rev().try_for_each(|path| state.rename(vec![(path, None)]))
+        let children: Vec<_> = state.names.keys().filter(|p| p.starts_with(dir)).cloned().collect();
+        children.into_iter().rev().try_for_each(|path| state.update_names(vec![(path, None)]))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let state = &mut *self.state.lock();
         state.check_dir(dir)?;
-        if !state.call()? {
-            return Err(stopped());
+        if !state.count_call()? {
+            return Err(stopped_error());
         }
         let pending = std::mem::take(&mut state.names_pending);
-        let (now, later): (Vec<_>, _) = pending.into_iter().partition(|change| change.dir == dir);
-        state.names_pending = later;
-        now.iter().for_each(|change| apply_names(&mut state.names_synced, change));
+        let (synced, unsynced): (Vec<_>, _) =
+            pending.into_iter().partition(|change| change.dir == dir);
+        state.names_pending = unsynced;
+        synced.iter().for_each(|change| apply_names(&mut state.names_synced, change));
         Ok(())
     }
 
-    fn free(&self, _dir: &Path) -> io::Result<u64> {
+    fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
         let state = self.state.lock();
         Ok(state.bytes_max.map_or(u64::MAX, |bytes_max| bytes_max.saturating_sub(state.used())))
     }
@@ -299,8 +300,8 @@ impl Disk for MemDisk {
         }
         let path = path.to_owned();
         let epoch = state.epoch;
-        let held = MemLock { state: Arc::clone(&self.state), path, epoch };
-        Ok(Some(Lock { _held: Box::new(held) }))
+        let guard = MemLock { state: Arc::clone(&self.state), path, epoch };
+        Ok(Some(Lock { _guard: Box::new(guard) }))
     }
 }
 
@@ -316,20 +317,20 @@ impl Drop for MemLock {
 impl State {
     /// Simulates a power loss: keeps each unsynced change for which `survives` returns true, then
     /// drops the paths that are no longer reachable.
-    fn lose(&mut self, mut kept: impl FnMut() -> bool) {
+    fn lose_unsynced(&mut self, mut survives: impl FnMut() -> bool) {
         for change in std::mem::take(&mut self.names_pending) {
-            if kept() {
+            if survives() {
                 apply_names(&mut self.names_synced, &change);
             }
         }
         for inode in &mut self.inodes {
             for change in std::mem::take(&mut inode.pending) {
                 match change {
-                    Change::SetLen(len) if kept() => inode.synced.resize(len, 0),
+                    Change::SetLen(len) if survives() => inode.synced.resize(len, 0),
                     Change::SetLen(_) => {}
                     Change::Write { at, bytes } => {
                         for (at, sector) in sectors(at, &bytes) {
-                            if kept() {
+                            if survives() {
                                 write(&mut inode.synced, at, sector);
                             }
                         }
@@ -357,9 +358,9 @@ impl State {
 
     /// Counts a mutating call, and fails if the disk has already stopped. Returns `false` if this
     /// call stops the disk: it must then take effect and fail.
-    fn call(&mut self) -> io::Result<bool> {
+    fn count_call(&mut self) -> io::Result<bool> {
         if self.stopped {
-            return Err(stopped());
+            return Err(stopped_error());
         }
         match &mut self.calls_left {
             Some(0) => self.stopped = true,
@@ -370,13 +371,13 @@ impl State {
     }
 
     /// Atomically adds, replaces or removes entries of one directory.
-    fn rename(&mut self, names: Vec<(PathBuf, Option<Node>)>) -> io::Result<()> {
-        let works = self.call()?;
+    fn update_names(&mut self, names: Vec<(PathBuf, Option<Node>)>) -> io::Result<()> {
+        let succeeds = self.count_call()?;
         let dir = names.first().map_or(Path::new(""), |(path, _)| parent(path)).to_owned();
         let change = NameChange { dir, names };
         apply_names(&mut self.names, &change);
         self.names_pending.push(change);
-        if works { Ok(()) } else { Err(stopped()) }
+        if succeeds { Ok(()) } else { Err(stopped_error()) }
     }
 
     fn check_dir(&self, dir: &Path) -> io::Result<()> {
@@ -404,25 +405,25 @@ impl MemFile {
         Ok(state)
     }
 
-    fn change(&self, change: Change) -> io::Result<()> {
+    fn apply_change(&self, apply_change: Change) -> io::Result<()> {
         let state = &mut *self.state()?;
-        let works = state.call()?;
+        let succeeds = state.count_call()?;
         let len = state.inodes[self.inode].content.len();
-        let grown = match &change {
+        let added_bytes = match &apply_change {
             Change::Write { bytes, .. } if state.copies_on_write => bytes.len(),
             Change::Write { at, bytes } => (at + bytes.len()).saturating_sub(len),
             Change::SetLen(new) => new.saturating_sub(len),
         };
         if let Some(bytes_max) = state.bytes_max
-            && grown > 0
-            && state.used() + grown as u64 > bytes_max
+            && added_bytes > 0
+            && state.used() + added_bytes as u64 > bytes_max
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let inode = &mut state.inodes[self.inode];
-        apply(&mut inode.content, &change);
-        inode.pending.push(change);
-        if works { Ok(()) } else { Err(stopped()) }
+        apply(&mut inode.content, &apply_change);
+        inode.pending.push(apply_change);
+        if succeeds { Ok(()) } else { Err(stopped_error()) }
     }
 }
 
@@ -439,13 +440,13 @@ impl DiskFile for MemFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         // An empty write never extends the file, whatever its offset.
         let at = if bytes.is_empty() { 0 } else { offset as usize };
-        self.change(Change::Write { at, bytes: bytes.to_vec() })
+        self.apply_change(Change::Write { at, bytes: bytes.to_vec() })
     }
 
     fn sync(&self) -> io::Result<()> {
         let state = &mut *self.state()?;
-        if !state.call()? {
-            return Err(stopped());
+        if !state.count_call()? {
+            return Err(stopped_error());
         }
         state.syncs += 1;
         let inode = &mut state.inodes[self.inode];
@@ -463,13 +464,13 @@ impl DiskFile for MemFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(Change::SetLen(len as usize))
+        self.apply_change(Change::SetLen(len as usize))
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
-        let now = self.len()? as usize;
-        let missing = (len as usize).saturating_sub(now);
-        self.change(Change::Write { at: now, bytes: vec![0; missing] })
+        let current_len = self.len()? as usize;
+        let missing = (len as usize).saturating_sub(current_len);
+        self.apply_change(Change::Write { at: current_len, bytes: vec![0; missing] })
     }
 }
 
@@ -489,29 +490,29 @@ fn apply(content: &mut Vec<u8>, change: &Change) {
     }
 }
 
-fn write(content: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    if content.len() < at + bytes.len() {
-        content.resize(at + bytes.len(), 0);
+fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    if content.len() < offset + bytes.len() {
+        content.resize(offset + bytes.len(), 0);
     }
-    content[at..at + bytes.len()].copy_from_slice(bytes);
+    content[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 
 /// Splits a write at sector boundaries.
-fn sectors(at: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let mut done = 0;
     std::iter::from_fn(move || {
         let rest = bytes.len() - done;
         if rest == 0 {
             return None;
         }
-        let start = at + done;
+        let start = offset + done;
         let piece = rest.min(SECTOR_BYTES - start % SECTOR_BYTES);
         done += piece;
         Some((start, &bytes[done - piece..done]))
     })
 }
 
-fn stopped() -> io::Error {
+fn stopped_error() -> io::Error {
     io::Error::other("the disk has stopped")
 }
 
@@ -527,7 +528,7 @@ fn is_root(dir: &Path) -> bool {
 struct Random(u64);
 
 impl Random {
-    fn coin(&mut self) -> bool {
+    fn flip_coin(&mut self) -> bool {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

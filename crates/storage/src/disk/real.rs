@@ -15,30 +15,30 @@ use rustix::io::Errno;
 use super::{Disk, DiskFile, Lock};
 
 /// Permissions of files that only their owner may use.
-const PRIVATE: u32 = 0o600;
-const PRIVATE_DIR: u32 = 0o700;
+const PRIVATE_FILE_MODE: u32 = 0o600;
+const PRIVATE_DIR_MODE: u32 = 0o700;
 
 /// The buffer from which preallocation writes zeros.
 static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
 /// Retry interval for opening a file while file descriptors are exhausted.
-const FILES_PAUSE: Duration = Duration::from_millis(20);
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A discarded file is truncated in steps of this size, with a delay after each step.
-const FREED_BYTES: u64 = 4 << 20;
-const FREED_PAUSE: Duration = Duration::from_millis(2);
+const TRUNCATE_STEP_BYTES: u64 = 4 << 20;
+const TRUNCATE_STEP_DELAY: Duration = Duration::from_millis(2);
 
 /// Calls `open`, and retries while the process or the machine is out of file descriptors. That
 /// condition is temporary, and not a disk failure.
-fn patiently<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
-    let mut waits = false;
+fn open_with_retry<T>(open: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    let mut has_warned = false;
     loop {
         match open() {
             Err(error) if is_out_of_files(&error) => {
-                if !std::mem::replace(&mut waits, true) {
+                if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%error, "this process may not open more files: waiting");
                 }
-                std::thread::sleep(FILES_PAUSE);
+                std::thread::sleep(OPEN_RETRY_INTERVAL);
             }
             other => return other,
         }
@@ -54,7 +54,7 @@ fn is_out_of_files(error: &io::Error) -> bool {
 fn create(path: &Path, mode: u32) -> io::Result<Arc<dyn DiskFile>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create_new(true).mode(mode);
-    Ok(RealFile::in_use(patiently(|| options.open(path))?))
+    Ok(RealFile::with_shared_lock(open_with_retry(|| options.open(path))?))
 }
 
 /// The file system of the machine.
@@ -67,7 +67,7 @@ struct RealFile(File);
 impl RealFile {
     /// Wraps `file` and takes a shared lock, so that [`Disk::discard`] doesn't truncate it while it
     /// is open. Errors are ignored: without lock support, `discard` can't lock the file either.
-    fn in_use(file: File) -> Arc<dyn DiskFile> {
+    fn with_shared_lock(file: File) -> Arc<dyn DiskFile> {
         let _ = file.try_lock_shared();
         Arc::new(Self(file))
     }
@@ -75,18 +75,18 @@ impl RealFile {
 
 /// Truncates an unlinked file step by step, unless it is open elsewhere or has another hard link.
 fn free_in_steps(file: &File, dir: &Path) -> io::Result<()> {
-    let found = file.metadata()?;
-    if found.len() <= FREED_BYTES || found.nlink() > 0 || file.try_lock().is_err() {
+    let metadata = file.metadata()?;
+    if metadata.len() <= TRUNCATE_STEP_BYTES || metadata.nlink() > 0 || file.try_lock().is_err() {
         return Ok(());
     }
     // Make the unlink durable first, or a power loss could bring back a half-truncated file.
     RealDisk.sync_dir(dir)?;
-    for pieces in (0..found.len().div_ceil(FREED_BYTES)).rev() {
-        if file.set_len(pieces * FREED_BYTES).and_then(|()| file.sync_data()).is_err() {
+    for pieces in (0..metadata.len().div_ceil(TRUNCATE_STEP_BYTES)).rev() {
+        if file.set_len(pieces * TRUNCATE_STEP_BYTES).and_then(|()| file.sync_data()).is_err() {
             // Closing the file frees the rest.
             break;
         }
-        std::thread::sleep(FREED_PAUSE);
+        std::thread::sleep(TRUNCATE_STEP_DELAY);
     }
     Ok(())
 }
@@ -113,7 +113,7 @@ impl Disk for RealDisk {
     }
 
     fn make_private(&self, path: &Path) -> io::Result<()> {
-        let mode = if path.is_dir() { PRIVATE_DIR } else { PRIVATE };
+        let mode = if path.is_dir() { PRIVATE_DIR_MODE } else { PRIVATE_FILE_MODE };
         match std::fs::set_permissions(path, Permissions::from_mode(mode)) {
             // The directory belongs to another user, as is common for container volumes. Leave its
             // permissions to that user.
@@ -123,7 +123,7 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = patiently(|| std::fs::read_dir(dir))?
+        let mut names = open_with_retry(|| std::fs::read_dir(dir))?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect::<io::Result<Vec<_>>>()?;
         names.sort();
@@ -135,16 +135,16 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let file = patiently(|| OpenOptions::new().read(true).write(true).open(path))?;
-        Ok(RealFile::in_use(file))
+        let file = open_with_retry(|| OpenOptions::new().read(true).write(true).open(path))?;
+        Ok(RealFile::with_shared_lock(file))
     }
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(RealFile::in_use(patiently(|| File::open(path))?))
+        Ok(RealFile::with_shared_lock(open_with_retry(|| File::open(path))?))
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        create(path, PRIVATE)
+        create(path, PRIVATE_FILE_MODE)
     }
 
     fn create_new_readable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -174,22 +174,22 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-        patiently(|| File::open(dir))?.sync_all()
+        open_with_retry(|| File::open(dir))?.sync_all()
     }
 
-    fn free(&self, dir: &Path) -> io::Result<u64> {
-        let found = rustix::fs::statvfs(dir)?;
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        let stats = rustix::fs::statvfs(dir)?;
         // Some file systems report no sizes.
-        let counted = found.f_blocks > 0;
-        Ok(if counted { found.f_bavail.saturating_mul(found.f_frsize) } else { u64::MAX })
+        let reports_size = stats.f_blocks > 0;
+        Ok(if reports_size { stats.f_bavail.saturating_mul(stats.f_frsize) } else { u64::MAX })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
         let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(PRIVATE);
-        let file = patiently(|| options.open(path))?;
+        options.read(true).write(true).create(true).truncate(false).mode(PRIVATE_FILE_MODE);
+        let file = open_with_retry(|| options.open(path))?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Lock { _held: Box::new(file) })),
+            Ok(()) => Ok(Some(Lock { _guard: Box::new(file) })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error),
         }
@@ -224,15 +224,15 @@ impl DiskFile for RealFile {
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
-        let mut at = self.len()?;
-        let mut synced = at;
-        while at < len {
-            let piece = (len - at).min(ZEROS.len() as u64);
-            self.0.write_all_at(&ZEROS[..piece as usize], at)?;
-            at += piece;
-            if at - synced >= super::UNSYNCED_BYTES_MAX {
+        let mut offset = self.len()?;
+        let mut synced = offset;
+        while offset < len {
+            let piece = (len - offset).min(ZEROS.len() as u64);
+            self.0.write_all_at(&ZEROS[..piece as usize], offset)?;
+            offset += piece;
+            if offset - synced >= super::UNSYNCED_BYTES_MAX {
                 self.sync()?;
-                synced = at;
+                synced = offset;
             }
         }
         Ok(())

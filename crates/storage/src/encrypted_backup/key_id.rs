@@ -12,9 +12,9 @@ use jeton_core::text::hex;
 
 use super::{BOUND_BYTES, Passphrase, cipher_error, starts_sealed};
 
-const MARK: &[u8] = b"key:";
+const SALT_PREFIX: &[u8] = b"key:";
 /// The scrypt cost, chosen so that brute-forcing a key from its id is as slow as from a file.
-const COST: u8 = 14;
+const SCRYPT_COST: u8 = 14;
 
 /// Identifies a key without revealing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +25,8 @@ impl KeyId {
     ///
     /// # Errors
     /// If scrypt fails.
-    pub fn of(key: &Passphrase) -> io::Result<Self> {
-        let params = scrypt::Params::new(COST, 8, 1, 32).map_err(cipher_error)?;
+    pub fn from_key(key: &Passphrase) -> io::Result<Self> {
+        let params = scrypt::Params::new(SCRYPT_COST, 8, 1, 32).map_err(cipher_error)?;
         let mut id = [0; 4];
         scrypt::scrypt(&key.0, b"jeton/key-id/1", &params, &mut id).map_err(cipher_error)?;
         Ok(Self(id))
@@ -34,16 +34,16 @@ impl KeyId {
 
     /// Extracts the key id from an encrypted file's header, if it has one.
     #[must_use]
-    pub fn named_in(begin: &[u8]) -> Option<Self> {
-        let salt = begin.get(BOUND_BYTES - 32..).filter(|_| starts_sealed(begin))?;
-        salt.strip_prefix(MARK)?.first_chunk().copied().map(Self)
+    pub fn from_header(header: &[u8]) -> Option<Self> {
+        let salt = header.get(BOUND_BYTES - 32..).filter(|_| starts_sealed(header))?;
+        salt.strip_prefix(SALT_PREFIX)?.first_chunk().copied().map(Self)
     }
 
     /// Puts the id into a random salt.
     #[must_use]
     pub fn into_salt(self, mut salt: [u8; 32]) -> [u8; 32] {
-        let named = [MARK, &self.0].concat();
-        salt[..named.len()].copy_from_slice(&named);
+        let prefix = [SALT_PREFIX, &self.0].concat();
+        salt[..prefix.len()].copy_from_slice(&prefix);
         salt
     }
 }

@@ -7,14 +7,14 @@ use std::{fmt, io};
 
 use super::OperatorKeys;
 use super::error::{EncryptionError, io_error};
-use super::files::{is_outdated, outdated_files, parts};
+use super::files::{data_subdirs, is_outdated, outdated_files};
 use super::keyring::Keyring;
 use super::keys_file::KeysFile;
 use crate::data_dir::{DataDir, KEYS, LOGINS, LOGINS_KEY, LOGINS_REKEYING};
 use crate::encrypted_backup::Passphrase;
 
 /// The progress of migrating a directory's files to the configured encryption.
-pub struct Change {
+pub struct KeyChange {
     dir: Arc<DataDir>,
     operator: OperatorKeys,
     keyring: Arc<Keyring>,
@@ -23,25 +23,27 @@ pub struct Change {
     is_complete: AtomicBool,
 }
 
-impl fmt::Debug for Change {
+impl fmt::Debug for KeyChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Change").field("outdated", &self.outdated).finish_non_exhaustive()
     }
 }
 
-impl Change {
+impl KeyChange {
     /// Starts tracking, and counts the outdated files. `keys_are_final` means that `KEYS` already
     /// has the content that a completed change would write.
     pub(super) fn begin(
         dir: Arc<DataDir>,
         operator: OperatorKeys,
         keyring: Arc<Keyring>,
-        is_settled: bool,
+        keys_are_final: bool,
     ) -> Result<Self, EncryptionError> {
         let outdated = AtomicUsize::new(0);
         let is_complete = AtomicBool::new(false);
         let change = Self { dir, operator, keyring, outdated, is_complete };
-        change.is_complete.store(change.count()? == 0 && is_settled, Ordering::Release);
+        change
+            .is_complete
+            .store(change.count_outdated()? == 0 && keys_are_final, Ordering::Release);
         Ok(change)
     }
 
@@ -72,22 +74,22 @@ impl Change {
         if self.is_complete() {
             return Ok(true);
         }
-        if self.count()? > 0 {
+        if self.count_outdated()? > 0 {
             return Ok(false);
         }
         // Fsync the directories, or a power loss could bring back removed files without their key.
-        for part in parts(&self.dir)? {
-            self.dir.disk().sync_dir(&part).map_err(io_error("sync", &part))?;
+        for subdir in data_subdirs(&self.dir)? {
+            self.dir.disk().sync_dir(&subdir).map_err(io_error("sync", &subdir))?;
         }
         if let Some(operator) = &self.operator.current {
             let file = KeysFile { keys: self.keyring.keys[..1].to_vec(), has_proof: true };
             file.write(&self.dir, operator, self.operator.cost, self.keyring.random.draw())?;
-            self.keyring.refuse_clear();
+            self.keyring.refuse_plaintext();
         } else {
             self.dir.set_encrypted(false)?;
             let path = self.dir.path().join(KEYS);
             let disk = self.dir.disk();
-            let _held = self.dir.hold().map_err(io_error("remove", &path))?;
+            let _guard = self.dir.write_guard().map_err(io_error("remove", &path))?;
             disk.remove(&path).map_err(io_error("remove", &path))?;
             disk.sync_dir(self.dir.path()).map_err(io_error("sync", self.dir.path()))?;
         }
@@ -95,11 +97,11 @@ impl Change {
         Ok(true)
     }
 
-    fn count(&self) -> Result<usize, EncryptionError> {
+    fn count_outdated(&self) -> Result<usize, EncryptionError> {
         let mut outdated = usize::from(self.history_is_outdated()?);
-        for part in parts(&self.dir)? {
-            let files = outdated_files(self.dir.disk().as_ref(), &part, &self.keyring);
-            outdated += files.map_err(io_error("read", &part))?.len();
+        for subdir in data_subdirs(&self.dir)? {
+            let files = outdated_files(self.dir.disk().as_ref(), &subdir, &self.keyring);
+            outdated += files.map_err(io_error("read", &subdir))?.len();
         }
         self.outdated.store(outdated, Ordering::Release);
         Ok(outdated)
@@ -111,10 +113,10 @@ impl Change {
         let disk = self.dir.disk().as_ref();
         let logins = self.dir.path().join(LOGINS);
         // The order matters: the marker file is created before the new key is written.
-        let look = || -> io::Result<bool> {
+        let check = || -> io::Result<bool> {
             Ok(is_outdated(disk, &logins.join(LOGINS_KEY), &self.keyring)?
                 || disk.exists(&logins.join(LOGINS_REKEYING))?)
         };
-        look().map_err(io_error("read", &logins))
+        check().map_err(io_error("read", &logins))
     }
 }

@@ -26,7 +26,8 @@ use parking_lot::RwLock;
 
 use crate::disk::{Disk, DiskFile, Lock};
 use crate::encryption::{
-    Change, FileCipher, FileId, HEAD_BYTES, Keyring, SEAL_BYTES, files, finish_head, id_of,
+    FILE_HEADER_BYTES, FileCipher, FileId, KeyChange, Keyring, SEAL_BYTES, files, finish_header,
+    parse_file_id,
 };
 
 const MAGIC: [u8; 8] = *b"JETONCRY";
@@ -37,31 +38,31 @@ const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + SEAL_BYTES;
 
 /// A disk that encrypts its files, and stores them on another disk.
 pub struct EncryptedDisk {
-    below: Arc<dyn Disk>,
+    inner: Arc<dyn Disk>,
     keyring: Arc<Keyring>,
-    change: Option<Change>,
+    change: Option<KeyChange>,
 }
 
 impl fmt::Debug for EncryptedDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EncryptedDisk").field("below", &self.below).finish_non_exhaustive()
+        f.debug_struct("EncryptedDisk").field("below", &self.inner).finish_non_exhaustive()
     }
 }
 
 impl EncryptedDisk {
     /// Creates a disk that stores encrypted files on `inner`.
     #[must_use]
-    pub fn new(below: Arc<dyn Disk>, keyring: Arc<Keyring>) -> Self {
-        Self { below, keyring, change: None }
+    pub fn new(inner: Arc<dyn Disk>, keyring: Arc<Keyring>) -> Self {
+        Self { inner, keyring, change: None }
     }
 
-    pub(crate) fn with_change(self, change: Change) -> Self {
+    pub(crate) fn with_change(self, change: KeyChange) -> Self {
         Self { change: Some(change), ..self }
     }
 
     /// Returns the underlying disk, which holds the encrypted files.
-    pub(crate) fn below(&self) -> &dyn Disk {
-        self.below.as_ref()
+    pub(crate) fn inner(&self) -> &dyn Disk {
+        self.inner.as_ref()
     }
 
     pub(crate) fn keyring(&self) -> &Keyring {
@@ -70,7 +71,7 @@ impl EncryptedDisk {
 
     /// Returns the progress of the directory's key change, or `None` if the disk is for copies.
     #[must_use]
-    pub fn change(&self) -> Option<&Change> {
+    pub fn change(&self) -> Option<&KeyChange> {
         self.change.as_ref()
     }
 
@@ -86,12 +87,12 @@ impl EncryptedDisk {
     /// # Errors
     /// The operating system's error.
     pub fn is_outdated(&self, path: &Path) -> io::Result<bool> {
-        files::is_outdated(self.below(), path, &self.keyring)
+        files::is_outdated(self.inner(), path, &self.keyring)
     }
 
-    fn file(&self, below: Arc<dyn DiskFile>) -> io::Result<Arc<dyn DiskFile>> {
-        let form = RwLock::new(Form::of(below.as_ref(), &self.keyring)?);
-        Ok(Arc::new(EncryptedFile { below, keyring: Arc::clone(&self.keyring), form }))
+    fn wrap_file(&self, inner: Arc<dyn DiskFile>) -> io::Result<Arc<dyn DiskFile>> {
+        let encoding = RwLock::new(Encoding::detect(inner.as_ref(), &self.keyring)?);
+        Ok(Arc::new(EncryptedFile { inner, keyring: Arc::clone(&self.keyring), encoding }))
     }
 }
 
@@ -105,101 +106,101 @@ impl dyn Disk {
 
 impl Disk for EncryptedDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.below.create_dir_all(dir)
+        self.inner.create_dir_all(dir)
     }
 
     fn make_private(&self, dir: &Path) -> io::Result<()> {
-        self.below.make_private(dir)
+        self.inner.make_private(dir)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.below.list(dir)
+        self.inner.list(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.below.exists(path)
+        self.inner.exists(path)
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(self.below.open(path)?)
+        self.wrap_file(self.inner.open(path)?)
     }
 
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(self.below.open_to_read(path)?)
+        self.wrap_file(self.inner.open_to_read(path)?)
     }
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(self.below.create_new(path)?)
+        self.wrap_file(self.inner.create_new(path)?)
     }
 
     fn create_new_readable(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.file(self.below.create_new_readable(path)?)
+        self.wrap_file(self.inner.create_new_readable(path)?)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.below.rename(from, to)
+        self.inner.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.below.remove(path)
+        self.inner.remove(path)
     }
 
     fn discard(&self, path: &Path) -> io::Result<()> {
-        self.below.discard(path)
+        self.inner.discard(path)
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.below.remove_dir_all(dir)
+        self.inner.remove_dir_all(dir)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.below.sync_dir(dir)
+        self.inner.sync_dir(dir)
     }
 
-    fn free(&self, dir: &Path) -> io::Result<u64> {
-        self.below.free(dir)
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        self.inner.free_bytes(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
-        self.below.lock(path)
+        self.inner.lock(path)
     }
 }
 
 #[derive(Debug)]
 struct EncryptedFile {
-    below: Arc<dyn DiskFile>,
+    inner: Arc<dyn DiskFile>,
     keyring: Arc<Keyring>,
-    form: RwLock<Form>,
+    encoding: RwLock<Encoding>,
 }
 
 /// How the bytes of a file are stored.
 #[derive(Debug)]
-enum Form {
+enum Encoding {
     /// Nothing has been written yet.
     Empty,
     /// The file is not encrypted.
-    Clear,
+    Plaintext,
     Encrypted(Chunks),
 }
 
-impl Form {
-    fn of(file: &dyn DiskFile, keyring: &Keyring) -> io::Result<Self> {
+impl Encoding {
+    fn detect(file: &dyn DiskFile, keyring: &Keyring) -> io::Result<Self> {
         let end = file.len()?;
         if end == 0 {
             return Ok(Self::Empty);
         }
-        let mut head = [0; HEAD_BYTES];
-        if end >= HEAD_BYTES as u64 {
-            file.read_exact_at(&mut head, 0)?;
+        let mut header = [0; FILE_HEADER_BYTES];
+        if end >= FILE_HEADER_BYTES as u64 {
+            file.read_exact_at(&mut header, 0)?;
         }
         // Treat an unknown or corrupt header as plaintext, which the file's reader validates.
-        let id = id_of(&head).filter(|_| head.starts_with(&MAGIC));
-        let Some(id) = id else { return Ok(Self::Clear) };
-        if head[8..12] != VERSION.to_le_bytes() {
-            let words = "a newer release has encrypted it in another way";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, words));
+        let id = parse_file_id(&header).filter(|_| header.starts_with(&MAGIC));
+        let Some(id) = id else { return Ok(Self::Plaintext) };
+        if header[8..12] != VERSION.to_le_bytes() {
+            let message = "a newer release has encrypted it in another way";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
-        let body = end - HEAD_BYTES as u64;
+        let body = end - FILE_HEADER_BYTES as u64;
         let sealed = SEALED_CHUNK_BYTES as u64;
         // Reading the rest of a chunk that was cut off must fail, however short it is.
         let rest = match body % sealed {
@@ -207,7 +208,13 @@ impl Form {
             rest => rest.saturating_sub(SEAL_BYTES as u64).max(1),
         };
         let len = body / sealed * CHUNK_BYTES as u64 + rest;
-        Ok(Self::Encrypted(Chunks { id, cipher: keyring.cipher(&id)?, len, end, last: None }))
+        Ok(Self::Encrypted(Chunks {
+            id,
+            cipher: keyring.cipher(&id)?,
+            len,
+            end,
+            partial_chunk: None,
+        }))
     }
 }
 
@@ -221,12 +228,12 @@ struct Chunks {
     /// Length of the encrypted file.
     end: u64,
     /// Cached plaintext of the trailing partial chunk; `None` if it has not been read yet.
-    last: Option<Vec<u8>>,
+    partial_chunk: Option<Vec<u8>>,
 }
 
 /// Returns the file offset of a chunk.
-fn place(chunk: u64) -> u64 {
-    HEAD_BYTES as u64 + chunk * SEALED_CHUNK_BYTES as u64
+fn chunk_offset(chunk: u64) -> u64 {
+    FILE_HEADER_BYTES as u64 + chunk * SEALED_CHUNK_BYTES as u64
 }
 
 impl Chunks {
@@ -234,18 +241,19 @@ impl Chunks {
     fn read(&self, file: &dyn DiskFile, from: u64, to: u64) -> io::Result<Vec<u8>> {
         let chunk_bytes = CHUNK_BYTES as u64;
         let first = from / chunk_bytes;
-        let behind = to.div_ceil(chunk_bytes);
-        let start = place(first);
-        let end = place(behind).min(self.end);
+        let end_chunk = to.div_ceil(chunk_bytes);
+        let start = chunk_offset(first);
+        let end = chunk_offset(end_chunk).min(self.end);
         let mut sealed = vec![0; usize::try_from(end - start).map_err(io::Error::other)?];
         file.read_exact_at(&mut sealed, start)?;
         let mut content = Vec::with_capacity((to - first * chunk_bytes) as usize);
-        for (nth, chunk) in (first..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
-            let opened = self.cipher.open(&nth.to_be_bytes(), chunk).ok_or_else(|| {
-                let from = place(nth);
-                let to = place(nth + 1).min(self.end);
-                let words = format!("bytes {from} to {to} of {} are damaged or altered", self.end);
-                io::Error::new(io::ErrorKind::InvalidData, words)
+        for (index, chunk) in (first..).zip(sealed.chunks_mut(SEALED_CHUNK_BYTES)) {
+            let opened = self.cipher.open(&index.to_be_bytes(), chunk).ok_or_else(|| {
+                let from = chunk_offset(index);
+                let to = chunk_offset(index + 1).min(self.end);
+                let message =
+                    format!("bytes {from} to {to} of {} are damaged or altered", self.end);
+                io::Error::new(io::ErrorKind::InvalidData, message)
             })?;
             content.extend_from_slice(&chunk[opened]);
         }
@@ -255,61 +263,61 @@ impl Chunks {
     }
 
     fn append(&mut self, file: &dyn DiskFile, bytes: &[u8]) -> io::Result<()> {
-        let full = self.len / CHUNK_BYTES as u64;
-        let full_bytes = full * CHUNK_BYTES as u64;
-        let mut content = match self.last.take() {
-            Some(last) => last,
+        let full_chunks = self.len / CHUNK_BYTES as u64;
+        let full_bytes = full_chunks * CHUNK_BYTES as u64;
+        let mut content = match self.partial_chunk.take() {
+            Some(partial_chunk) => partial_chunk,
             None if self.len == full_bytes => Vec::new(),
             None => self.read(file, full_bytes, self.len)?,
         };
         content.extend_from_slice(bytes);
         let chunks = content.len().div_ceil(CHUNK_BYTES);
-        let mut sealed = Vec::with_capacity(HEAD_BYTES + chunks * SEALED_CHUNK_BYTES);
-        let mut start = place(full);
+        let mut sealed = Vec::with_capacity(FILE_HEADER_BYTES + chunks * SEALED_CHUNK_BYTES);
+        let mut start = chunk_offset(full_chunks);
         if self.len == 0 {
-            sealed.extend_from_slice(&head(&self.id));
+            sealed.extend_from_slice(&encode_header(&self.id));
             start = 0;
         }
-        for (nth, chunk) in (full..).zip(content.chunks(CHUNK_BYTES)) {
-            self.cipher.seal(&nth.to_be_bytes(), chunk, &mut sealed);
+        for (index, chunk) in (full_chunks..).zip(content.chunks(CHUNK_BYTES)) {
+            self.cipher.seal(&index.to_be_bytes(), chunk, &mut sealed);
         }
         file.write_at(&sealed, start)?;
         self.len += bytes.len() as u64;
         self.end = start + sealed.len() as u64;
         content.drain(..content.len() - content.len() % CHUNK_BYTES);
-        self.last = Some(content);
+        self.partial_chunk = Some(content);
         Ok(())
     }
 }
 
-fn head(id: &FileId) -> [u8; HEAD_BYTES] {
-    let mut head = [0; HEAD_BYTES];
-    head[..8].copy_from_slice(&MAGIC);
-    head[8..12].copy_from_slice(&VERSION.to_le_bytes());
-    finish_head(&mut head, Some(id));
-    head
+fn encode_header(id: &FileId) -> [u8; FILE_HEADER_BYTES] {
+    let mut header = [0; FILE_HEADER_BYTES];
+    header[..8].copy_from_slice(&MAGIC);
+    header[8..12].copy_from_slice(&VERSION.to_le_bytes());
+    finish_header(&mut header, Some(id));
+    header
 }
 
-fn unsupported(words: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, words)
+fn unsupported(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, message)
 }
 
 impl DiskFile for EncryptedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let form = self.form.read();
-        let chunks = match &*form {
-            Form::Encrypted(chunks) => chunks,
-            Form::Empty if self.below.is_empty()? => return Ok(0),
-            Form::Empty | Form::Clear => {
-                self.keyring.admit_clear()?;
-                return self.below.read_at(buffer, offset);
+        let encoding = self.encoding.read();
+        let chunks = match &*encoding {
+            Encoding::Encrypted(chunks) => chunks,
+            Encoding::Empty if self.inner.is_empty()? => return Ok(0),
+            Encoding::Empty | Encoding::Plaintext => {
+                self.keyring.check_plaintext_allowed()?;
+                return self.inner.read_at(buffer, offset);
             }
         };
         let to = chunks.len.min(offset.saturating_add(buffer.len() as u64));
         if offset >= to {
             return Ok(0);
         }
-        let content = chunks.read(self.below.as_ref(), offset, to)?;
+        let content = chunks.read(self.inner.as_ref(), offset, to)?;
         buffer[..content.len()].copy_from_slice(&content);
         Ok(content.len())
     }
@@ -319,48 +327,48 @@ impl DiskFile for EncryptedFile {
         if bytes.is_empty() {
             return Ok(());
         }
-        let mut form = self.form.write();
-        if let Form::Empty = *form {
-            *form = match self.keyring.new_file() {
+        let mut encoding = self.encoding.write();
+        if let Encoding::Empty = *encoding {
+            *encoding = match self.keyring.new_file() {
                 Some((id, cipher)) => {
-                    Form::Encrypted(Chunks { id, cipher, len: 0, end: 0, last: None })
+                    Encoding::Encrypted(Chunks { id, cipher, len: 0, end: 0, partial_chunk: None })
                 }
-                None => Form::Clear,
+                None => Encoding::Plaintext,
             };
         }
-        match &mut *form {
-            Form::Encrypted(chunks) if chunks.len == offset => {
-                chunks.append(self.below.as_ref(), bytes)
+        match &mut *encoding {
+            Encoding::Encrypted(chunks) if chunks.len == offset => {
+                chunks.append(self.inner.as_ref(), bytes)
             }
-            Form::Encrypted(_) => Err(unsupported("an encrypted file only grows at its end")),
+            Encoding::Encrypted(_) => Err(unsupported("an encrypted file only grows at its end")),
             _ if self.keyring.is_outdated(None) => {
                 Err(unsupported("the file was begun before its directory was encrypted"))
             }
-            _ => self.below.write_at(bytes, offset),
+            _ => self.inner.write_at(bytes, offset),
         }
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.below.sync()
+        self.inner.sync()
     }
 
     fn len(&self) -> io::Result<u64> {
-        match &*self.form.read() {
-            Form::Encrypted(chunks) => Ok(chunks.len),
-            _ => self.below.len(),
+        match &*self.encoding.read() {
+            Encoding::Encrypted(chunks) => Ok(chunks.len),
+            _ => self.inner.len(),
         }
     }
 
     /// Sets the file's length. Encrypted files can only be truncated to zero.
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut form = self.form.write();
-        match *form {
+        let mut encoding = self.encoding.write();
+        match *encoding {
             _ if len == 0 => {
-                self.below.set_len(0)?;
-                *form = Form::Empty;
+                self.inner.set_len(0)?;
+                *encoding = Encoding::Empty;
                 Ok(())
             }
-            Form::Clear => self.below.set_len(len),
+            Encoding::Plaintext => self.inner.set_len(len),
             _ => Err(unsupported("an encrypted file can only be emptied")),
         }
     }

@@ -79,7 +79,7 @@ pub enum EncryptionError {
     #[error("can't {operation} {}", path.display())]
     Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
@@ -90,21 +90,21 @@ pub enum EncryptionError {
 impl EncryptionError {
     /// Returns whether the operator's key is missing or wrong.
     #[must_use]
-    pub fn is_about_the_key(&self) -> bool {
+    pub fn is_key_error(&self) -> bool {
         matches!(self, Self::NoKey { .. } | Self::WrongKey { .. })
     }
 
     /// Returns whether a file was refused because it is not encrypted.
     #[must_use]
-    pub fn is_clear_file(&self) -> bool {
+    pub fn is_plaintext_file(&self) -> bool {
         matches!(self, Self::Clear { .. } | Self::Required { .. })
     }
 }
 
 pub(super) fn io_error(
-    what: &'static str,
+    operation: &'static str,
     path: &Path,
 ) -> impl FnOnce(io::Error) -> EncryptionError {
     let path = path.to_owned();
-    move |source| EncryptionError::Io { what, path, source }
+    move |source| EncryptionError::Io { operation, path, source }
 }

@@ -20,31 +20,31 @@ use zeroize::Zeroizing;
 pub(crate) const SEAL_BYTES: usize = NONCE_LEN + 16;
 /// Header size of log segments and encrypted state files. The last 32 bytes are the [`FileId`]
 /// (zeros if the file is not encrypted) and a checksum.
-pub(crate) const HEAD_BYTES: usize = 64;
-const ID_AT: usize = 32;
+pub(crate) const FILE_HEADER_BYTES: usize = 64;
+const ID_OFFSET: usize = 32;
 
 /// Identifies a file's key: the id of the data key (8 bytes), then the file's salt.
 pub(crate) type FileId = [u8; 28];
 
 /// Returns the [`FileId`] in a header, or `None` if the file is plaintext or the header is corrupt.
-pub(crate) fn id_of(head: &[u8]) -> Option<FileId> {
-    let (body, crc) = head.first_chunk::<HEAD_BYTES>()?.split_last_chunk::<4>()?;
-    let id = *body[ID_AT..].first_chunk()?;
+pub(crate) fn parse_file_id(header: &[u8]) -> Option<FileId> {
+    let (body, crc) = header.first_chunk::<FILE_HEADER_BYTES>()?.split_last_chunk::<4>()?;
+    let id = *body[ID_OFFSET..].first_chunk()?;
     (crc32fast::hash(body).to_le_bytes() == *crc && id != FileId::default()).then_some(id)
 }
 
 /// Writes the optional file id and the checksum into a header.
-pub(crate) fn finish_head(head: &mut [u8; HEAD_BYTES], id: Option<&FileId>) {
-    head[ID_AT..HEAD_BYTES - 4].copy_from_slice(id.unwrap_or(&FileId::default()));
-    let crc = crc32fast::hash(&head[..HEAD_BYTES - 4]);
-    head[HEAD_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
+pub(crate) fn finish_header(header: &mut [u8; FILE_HEADER_BYTES], id: Option<&FileId>) {
+    header[ID_OFFSET..FILE_HEADER_BYTES - 4].copy_from_slice(id.unwrap_or(&FileId::default()));
+    let crc = crc32fast::hash(&header[..FILE_HEADER_BYTES - 4]);
+    header[FILE_HEADER_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Derives bytes from a secret.
-fn derive<const N: usize>(secret: &[u8; 32], purpose: &[u8], of: &[u8]) -> [u8; N] {
+fn derive<const N: usize>(secret: &[u8; 32], purpose: &[u8], context: &[u8]) -> [u8; N] {
     let mut derived = [0; N];
     let expanded =
-        Hkdf::<Sha256>::new(None, secret).expand_multi_info(&[purpose, of], &mut derived);
+        Hkdf::<Sha256>::new(None, secret).expand_multi_info(&[purpose, context], &mut derived);
     expanded.expect("HKDF gives up to 8,160 bytes");
     derived
 }
@@ -77,17 +77,17 @@ impl DataKey {
 /// A seeded random generator, so that simulations are reproducible.
 pub(super) struct Random {
     seed: Zeroizing<[u8; 32]>,
-    drawn: AtomicU64,
+    counter: AtomicU64,
 }
 
 impl Random {
     pub(super) fn new(seed: [u8; 32]) -> Self {
-        Self { seed: Zeroizing::new(seed), drawn: AtomicU64::new(0) }
+        Self { seed: Zeroizing::new(seed), counter: AtomicU64::new(0) }
     }
 
     pub(super) fn draw<const N: usize>(&self) -> [u8; N] {
-        let nth = self.drawn.fetch_add(1, Ordering::Relaxed);
-        derive(&self.seed, b"jeton/random/1", &nth.to_be_bytes())
+        let counter = self.counter.fetch_add(1, Ordering::Relaxed);
+        derive(&self.seed, b"jeton/random/1", &counter.to_be_bytes())
     }
 }
 
@@ -98,7 +98,7 @@ pub struct Keyring {
     ids: Vec<[u8; 8]>,
     /// Whether new files are encrypted, with the first key.
     pub(super) encrypts: bool,
-    refuses_clear: AtomicBool,
+    refuses_plaintext: AtomicBool,
     pub(super) random: Random,
 }
 
@@ -111,22 +111,22 @@ impl fmt::Debug for Keyring {
 impl Keyring {
     pub(super) fn new(keys: Vec<DataKey>, encrypts: bool, random: Random) -> Self {
         let ids = keys.iter().map(DataKey::id).collect();
-        Self { keys, ids, encrypts, refuses_clear: AtomicBool::new(false), random }
+        Self { keys, ids, encrypts, refuses_plaintext: AtomicBool::new(false), random }
     }
 
     /// Refuses to read plaintext files from now on.
-    pub(super) fn refuse_clear(&self) {
-        self.refuses_clear.store(true, Ordering::Release);
+    pub(super) fn refuse_plaintext(&self) {
+        self.refuses_plaintext.store(true, Ordering::Release);
     }
 
     /// Checks that plaintext files may be read.
     ///
     /// # Errors
     /// `InvalidData`, as for a tampered file: anyone with write access can create a plaintext file.
-    pub(crate) fn admit_clear(&self) -> io::Result<()> {
-        if self.refuses_clear.load(Ordering::Acquire) {
-            let words = "it is not encrypted, as all files of this directory must be";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, words));
+    pub(crate) fn check_plaintext_allowed(&self) -> io::Result<()> {
+        if self.refuses_plaintext.load(Ordering::Acquire) {
+            let message = "it is not encrypted, as all files of this directory must be";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         Ok(())
     }
@@ -144,7 +144,7 @@ impl Keyring {
         let mut file = FileId::default();
         file[..8].copy_from_slice(id);
         file[8..].copy_from_slice(&self.random.draw::<20>());
-        Some((file, self.cipher_of(key, &file)))
+        Some((file, self.derive_cipher(key, &file)))
     }
 
     /// Returns the cipher of an existing file.
@@ -154,19 +154,19 @@ impl Keyring {
     pub(crate) fn cipher(&self, file: &FileId) -> io::Result<FileCipher> {
         let key = self.ids.iter().zip(&self.keys).find(|(id, _)| file.starts_with(&id[..]));
         let (_, key) = key.ok_or_else(|| {
-            let words = "it is encrypted with a key that this directory doesn't have";
-            io::Error::new(io::ErrorKind::InvalidData, words)
+            let message = "it is encrypted with a key that this directory doesn't have";
+            io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
-        Ok(self.cipher_of(key, file))
+        Ok(self.derive_cipher(key, file))
     }
 
-    fn cipher_of(&self, key: &DataKey, file: &FileId) -> FileCipher {
+    fn derive_cipher(&self, key: &DataKey, file: &FileId) -> FileCipher {
         let secret = Zeroizing::new(derive::<32>(key.secret(), b"jeton/file/1", file));
         let key = UnboundKey::new(&AES_256_GCM, &secret[..]).expect("it has 32 bytes");
         FileCipher {
             key: LessSafeKey::new(key),
-            prefix: self.random.draw(),
-            sealed: AtomicU64::new(0),
+            nonce_prefix: self.random.draw(),
+            nonce_counter: AtomicU64::new(0),
         }
     }
 
@@ -181,9 +181,9 @@ impl Keyring {
 /// Encrypts and decrypts the chunks of one file.
 pub(crate) struct FileCipher {
     key: LessSafeKey,
-    prefix: [u8; 8],
+    nonce_prefix: [u8; 8],
     /// Number of chunks encrypted so far.
-    sealed: AtomicU64,
+    nonce_counter: AtomicU64,
 }
 
 impl fmt::Debug for FileCipher {
@@ -195,26 +195,26 @@ impl fmt::Debug for FileCipher {
 impl FileCipher {
     /// Encrypts `plaintext` and appends it to `out`. Decryption requires the same `aad`, which
     /// encodes the chunk's location.
-    pub(crate) fn seal(&self, place: &[u8], piece: &[u8], out: &mut Vec<u8>) {
-        let nth = u32::try_from(self.sealed.fetch_add(1, Ordering::Relaxed));
-        let nth = nth.expect("no process writes 4 billion pieces to one file");
+    pub(crate) fn seal(&self, aad: &[u8], plaintext: &[u8], out: &mut Vec<u8>) {
+        let counter = u32::try_from(self.nonce_counter.fetch_add(1, Ordering::Relaxed));
+        let counter = counter.expect("no process writes 4 billion pieces to one file");
         let mut nonce = [0; NONCE_LEN];
-        nonce[..8].copy_from_slice(&self.prefix);
-        nonce[8..].copy_from_slice(&nth.to_be_bytes());
+        nonce[..8].copy_from_slice(&self.nonce_prefix);
+        nonce[8..].copy_from_slice(&counter.to_be_bytes());
         out.extend_from_slice(&nonce);
         let from = out.len();
-        out.extend_from_slice(piece);
+        out.extend_from_slice(plaintext);
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let sealed = self.key.seal_in_place_separate_tag(nonce, Aad::from(place), &mut out[from..]);
+        let sealed = self.key.seal_in_place_separate_tag(nonce, Aad::from(aad), &mut out[from..]);
         out.extend_from_slice(sealed.expect("a piece is far below 64 GiB").as_ref());
     }
 
     /// Decrypts `sealed` in place, and returns the range of the plaintext. Returns `None` if the
     /// chunk was altered or `aad` doesn't match.
-    pub(crate) fn open(&self, place: &[u8], sealed: &mut [u8]) -> Option<Range<usize>> {
+    pub(crate) fn open(&self, aad: &[u8], sealed: &mut [u8]) -> Option<Range<usize>> {
         let (nonce, rest) = sealed.split_first_chunk_mut::<NONCE_LEN>()?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let piece = self.key.open_in_place(nonce, Aad::from(place), rest).ok()?;
-        Some(NONCE_LEN..NONCE_LEN + piece.len())
+        let plaintext = self.key.open_in_place(nonce, Aad::from(aad), rest).ok()?;
+        Some(NONCE_LEN..NONCE_LEN + plaintext.len())
     }
 }

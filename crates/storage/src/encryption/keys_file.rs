@@ -81,7 +81,7 @@ impl KeysFile {
     pub(super) fn write(
         &self,
         dir: &DataDir,
-        under: &Passphrase,
+        wrapping_key: &Passphrase,
         cost: Cost,
         salt: [u8; 32],
     ) -> Result<(), EncryptionError> {
@@ -91,11 +91,11 @@ impl KeysFile {
         let path = dir.path().join(KEYS);
         let disk = dir.disk();
         let write = || {
-            let _held = dir.hold()?;
+            let _guard = dir.write_guard()?;
             let tmp = tmp_path(&path);
             let file = disk.open_or_create(&tmp)?;
             file.set_len(0)?;
-            let mut writer = SealedWriter::begin(Arc::clone(&file), under, salt, cost)?;
+            let mut writer = SealedWriter::begin(Arc::clone(&file), wrapping_key, salt, cost)?;
             writer.write(&content)?;
             writer.finish()?;
             file.sync()?;

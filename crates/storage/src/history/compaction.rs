@@ -14,19 +14,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::database::Database;
-use super::{BEGUN, Entry, History, Name, apply};
+use super::{DAY_START_KEY, DayId, Entry, History, apply};
 use crate::disk::{self, Disk as _, RealDisk};
 
-const COMPACT: &str = "COMPACT";
+const COMPACT_MARKER: &str = "COMPACT";
 /// Number of entries copied per batch. Most entries are far smaller than 4 KiB.
-const STEP_ENTRIES: usize = 1_024;
+const COPY_BATCH_ENTRIES: usize = 1_024;
 
 /// The partial copy of a day that is being compacted.
 pub(super) struct DayCopy {
-    of: Name,
+    source: DayId,
     db: Database,
     /// All entries before this key have been copied.
-    next: Vec<u8>,
+    cursor: Vec<u8>,
     /// No value has been replaced in the copy.
     is_compact: bool,
 }
@@ -45,8 +45,8 @@ impl History {
             let Some((day, kind @ ("new" | "old"))) = name.split_once('.') else { continue };
             let path = self.dir.join(&name);
             let day = self.dir.join(day);
-            let is_whole = kind == "new" && RealDisk.exists(&day.with_extension("old"))?;
-            if is_whole && !RealDisk.exists(&day)? {
+            let is_complete = kind == "new" && RealDisk.exists(&day.with_extension("old"))?;
+            if is_complete && !RealDisk.exists(&day)? {
                 RealDisk.rename(&path, &day)?;
             } else {
                 RealDisk.remove_dir_all(&path)?;
@@ -64,13 +64,13 @@ impl History {
         if self.copy.is_none() {
             self.recover()?;
         }
-        for name in self.names()? {
-            let is_due = all || !RealDisk.exists(&self.path(name).join(COMPACT))?;
-            if is_due && !self.planned.contains(&name) {
-                self.planned.push_back(name);
+        for name in self.list_days()? {
+            let is_due = all || !RealDisk.exists(&self.path(name).join(COMPACT_MARKER))?;
+            if is_due && !self.compaction_queue.contains(&name) {
+                self.compaction_queue.push_back(name);
             }
         }
-        Ok(!self.planned.is_empty())
+        Ok(!self.compaction_queue.is_empty())
     }
 
     /// Copies the next batch of the queued days, mapping each entry through `recode`. Returns
@@ -80,70 +80,71 @@ impl History {
     /// Any I/O error, after which the remaining days must be queued again. If the disk is too full
     /// for the copy, the day is removed, because overwritten values must not stay on disk.
     pub fn compact(&mut self, recode: impl Fn(Entry) -> Option<Entry>) -> io::Result<bool> {
-        let Some(&name) = self.planned.front() else { return Ok(false) };
-        match self.copy_some(name, recode) {
+        let Some(&name) = self.compaction_queue.front() else { return Ok(false) };
+        match self.copy_batch(name, recode) {
             Ok(true) => {}
-            Ok(false) => self.planned.retain(|planned| *planned != name),
+            Ok(false) => self.compaction_queue.retain(|planned| *planned != name),
             Err(error) => {
                 self.abandon_compaction();
                 if disk::is_full(&error) {
-                    self.give_up(name);
+                    self.discard_failed(name);
                 }
                 return Err(error);
             }
         }
-        Ok(!self.planned.is_empty())
+        Ok(!self.compaction_queue.is_empty())
     }
 
     /// Copies one batch of a day. Returns whether more entries may remain.
-    fn copy_some(
+    fn copy_batch(
         &mut self,
-        name: Name,
+        name: DayId,
         recode: impl Fn(Entry) -> Option<Entry>,
     ) -> io::Result<bool> {
         if self.failed.contains(&name) || !RealDisk.exists(&self.path(name))? {
             self.abandon_copy();
             return Ok(false);
         }
-        if (self.lacking)() > 0 {
-            let words = "there is no room for the copy of a day, so the day is removed";
-            return Err(io::Error::new(io::ErrorKind::StorageFull, words));
+        if (self.bytes_to_free)() > 0 {
+            let message = "there is no room for the copy of a day, so the day is removed";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
-        let from = self.copy.as_ref().map(|copy| copy.next.clone()).unwrap_or_default();
-        let found: Vec<Entry> = self.with(name, move |db| {
-            let found = db.range(from..).take(STEP_ENTRIES);
+        let from = self.copy.as_ref().map(|copy| copy.cursor.clone()).unwrap_or_default();
+        let found: Vec<Entry> = self.with_database(name, move |db| {
+            let found = db.range(from..).take(COPY_BATCH_ENTRIES);
             found.map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
         })?;
         let mut copy = match self.copy.take() {
             Some(copy) => copy,
             None => {
                 remove_dir(&self.copy_path(name))?;
-                let db = Database::new(self.copy_path(name), true, self.patience);
-                DayCopy { of: name, db, next: Vec::new(), is_compact: true }
+                let db = Database::new(self.copy_path(name), true, self.timeout);
+                DayCopy { source: name, db, cursor: Vec::new(), is_compact: true }
             }
         };
         let Some((last, _)) = found.last() else {
-            return self.replace_by(copy).map(|()| false);
+            return self.install_copy(copy).map(|()| false);
         };
-        copy.next = [&last[..], &[0]].concat();
-        let recode = |entry: Entry| if entry.0 == BEGUN { Some(entry) } else { recode(entry) };
+        copy.cursor = [&last[..], &[0]].concat();
+        let recode =
+            |entry: Entry| if entry.0 == DAY_START_KEY { Some(entry) } else { recode(entry) };
         let entries = found.into_iter().filter_map(recode).collect();
-        let copied = copy.db.call(self.patience, move |db| apply(db, entries, Vec::new()));
+        let copied = copy.db.call(self.timeout, move |db| apply(db, entries, Vec::new()));
         self.copy = Some(copy);
         copied.map(|()| true)
     }
 
     /// Replaces a day's database with its finished copy.
-    fn replace_by(&mut self, mut copy: DayCopy) -> io::Result<()> {
-        let day = self.path(copy.of);
-        let new = self.copy_path(copy.of);
+    fn install_copy(&mut self, mut copy: DayCopy) -> io::Result<()> {
+        let day = self.path(copy.source);
+        let new = self.copy_path(copy.source);
         let old = day.with_extension("old");
         let mut replace = || {
-            copy.db.call(self.patience, |db| db.flush().map(drop))?;
+            copy.db.call(self.timeout, |db| db.flush().map(drop))?;
             copy.db.close();
-            self.open.remove(&copy.of);
+            self.open.remove(&copy.source);
             if copy.is_compact {
-                RealDisk.open_or_create(&new.join(COMPACT))?;
+                RealDisk.open_or_create(&new.join(COMPACT_MARKER))?;
             }
             RealDisk.sync_dir(&new)?;
             RealDisk.rename(&day, &old)?;
@@ -155,50 +156,51 @@ impl History {
     }
 
     /// Creates a day's directory, and marks it as compact.
-    pub(super) fn create(&self, name: Name) -> io::Result<()> {
+    pub(super) fn create_day(&self, name: DayId) -> io::Result<()> {
         RealDisk.create_dir_all(&self.path(name))?;
-        RealDisk.open_or_create(&self.path(name).join(COMPACT)).map(drop)
+        RealDisk.open_or_create(&self.path(name).join(COMPACT_MARKER)).map(drop)
     }
 
     /// Durably records that values of a day are about to be overwritten.
-    pub(super) fn mark_for_compaction(&mut self, name: Name) -> io::Result<()> {
-        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) {
+    pub(super) fn mark_for_compaction(&mut self, name: DayId) -> io::Result<()> {
+        if let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == name) {
             copy.is_compact = false;
         }
-        disk::remove_if_exists(&RealDisk, &self.path(name).join(COMPACT))?;
+        disk::remove_if_exists(&RealDisk, &self.path(name).join(COMPACT_MARKER))?;
         RealDisk.sync_dir(&self.path(name))
     }
 
     /// Mirrors a write to the day's copy, if there is one. If that fails, the copy starts over.
-    pub(super) fn write_copy(&mut self, name: Name, entries: &[Entry], removed: &[Vec<u8>]) {
-        let Some(copy) = self.copy.as_mut().filter(|copy| copy.of == name) else { return };
+    pub(super) fn write_copy(&mut self, name: DayId, entries: &[Entry], removed: &[Vec<u8>]) {
+        let Some(copy) = self.copy.as_mut().filter(|copy| copy.source == name) else { return };
         let entries = entries.to_vec();
         let removed = removed.to_vec();
-        if copy.db.call(self.patience, move |db| apply(db, entries, removed)).is_err() {
+        if copy.db.call(self.timeout, move |db| apply(db, entries, removed)).is_err() {
             self.abandon_copy();
         }
     }
 
     /// Removes the copy of a day that has been removed.
     pub(super) fn abandon_orphaned_copy(&mut self) {
-        let is_gone = |copy: &DayCopy| RealDisk.exists(&self.path(copy.of)).is_ok_and(|it| !it);
+        let is_gone =
+            |copy: &DayCopy| RealDisk.exists(&self.path(copy.source)).is_ok_and(|exists| !exists);
         if self.copy.as_ref().is_some_and(is_gone) {
             self.abandon_copy();
         }
     }
 
     pub(super) fn abandon_compaction(&mut self) {
-        self.planned.clear();
+        self.compaction_queue.clear();
         self.abandon_copy();
     }
 
     fn abandon_copy(&mut self) {
-        let Some(name) = self.copy.take().map(|copy| copy.of) else { return };
+        let Some(name) = self.copy.take().map(|copy| copy.source) else { return };
         // If this fails, the next `plan_compaction` removes the directory.
         let _ = RealDisk.remove_dir_all(&self.copy_path(name));
     }
 
-    fn copy_path(&self, name: Name) -> PathBuf {
+    fn copy_path(&self, name: DayId) -> PathBuf {
         self.path(name).with_extension("new")
     }
 }

@@ -17,61 +17,61 @@ const CACHE_BYTES: u64 = 2 << 20;
 /// Cache size for an older day while it is being read.
 const OLD_CACHE_BYTES: u64 = 1 << 20;
 /// sled's flush interval for the day that is being written.
-const FLUSH_EVERY_MS: u64 = 500;
+const FLUSH_INTERVAL_MS: u64 = 500;
 /// Maximum attempts to open a database that is still locked because it is being closed.
-const OPENED_TIMES: u32 = 100;
-const OPEN_PAUSE: Duration = Duration::from_millis(10);
+const OPEN_ATTEMPTS_MAX: u32 = 100;
+const OPEN_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A sled database that is opened lazily by the first call.
 pub(super) struct Database {
     path: PathBuf,
     /// Whether the database gets frequent writes.
-    is_written: bool,
-    patience: Duration,
+    is_write_heavy: bool,
+    timeout: Duration,
     db: Option<sled::Db>,
     /// The database is corrupt, has panicked or timed out. Its files must be removed.
     pub(super) has_failed: bool,
 }
 
 impl Database {
-    pub(super) fn new(path: PathBuf, is_written: bool, patience: Duration) -> Self {
-        Self { path, is_written, patience, db: None, has_failed: false }
+    pub(super) fn new(path: PathBuf, is_write_heavy: bool, timeout: Duration) -> Self {
+        Self { path, is_write_heavy, timeout, db: None, has_failed: false }
     }
 
     /// Runs `call` on the database. An error closes the database or marks it as failed.
     pub(super) fn call<T: Send + 'static>(
         &mut self,
-        patience: Duration,
+        timeout: Duration,
         call: impl FnOnce(&sled::Db) -> sled::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let path = self.path.clone();
-        let is_written = self.is_written;
+        let is_write_heavy = self.is_write_heavy;
         let db = self.db.clone();
-        let called = limited(patience, move || {
+        let outcome = run_with_timeout(timeout, move || {
             let db = match db {
                 Some(db) => db,
-                None => open_at(&path, is_written)?,
+                None => open_at(&path, is_write_heavy)?,
             };
             // Don't drop the database during a panic: it could wait for its own threads forever.
             let db = ManuallyDrop::new(db);
-            let answer = call(&db);
-            Ok::<_, sled::Error>((ManuallyDrop::into_inner(db), answer))
+            let result = call(&db);
+            Ok::<_, sled::Error>((ManuallyDrop::into_inner(db), result))
         })?;
-        let error = match called {
-            Ok(Ok((db, answer))) => {
+        let error = match outcome {
+            Ok(Ok((db, result))) => {
                 self.db = Some(db);
-                match answer {
-                    Ok(answer) => return Ok(answer),
+                match result {
+                    Ok(result) => return Ok(result),
                     Err(error) => error,
                 }
             }
             Ok(Err(error)) => error,
-            Err(why) => {
+            Err(reason) => {
                 self.fail();
-                return Err(io::Error::other(why));
+                return Err(io::Error::other(reason));
             }
         };
-        if is_damage(&error) {
+        if is_corruption(&error) {
             self.fail();
         } else {
             // After a failed write, sled refuses all writes until it is reopened.
@@ -83,7 +83,7 @@ impl Database {
     pub(super) fn close(&mut self) {
         let Some(db) = self.db.take() else { return };
         // Closing a corrupt database may panic or hang, and then it can't be reopened.
-        self.has_failed |= matches!(limited(self.patience, move || drop(db)), Ok(Err(_)));
+        self.has_failed |= matches!(run_with_timeout(self.timeout, move || drop(db)), Ok(Err(_)));
     }
 
     fn fail(&mut self) {
@@ -101,14 +101,14 @@ impl Drop for Database {
 
 /// Runs `work` on a new thread, which is abandoned after `timeout`. The inner result is an error
 /// after a timeout or panic. The outer result is an error if the thread can't be started.
-pub(crate) fn limited<T: Send + 'static>(
-    patience: Duration,
+pub(crate) fn run_with_timeout<T: Send + 'static>(
+    timeout: Duration,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Result<T, &'static str>> {
-    let (sender, done) = sync_channel(1);
+    let (sender, receiver) = sync_channel(1);
     // The receiver is gone if the call has timed out.
     background::start("jeton-sled", move || drop(sender.send(work())))?;
-    Ok(done.recv_timeout(patience).map_err(|error| match error {
+    Ok(receiver.recv_timeout(timeout).map_err(|error| match error {
         RecvTimeoutError::Timeout => "sled did not answer",
         RecvTimeoutError::Disconnected => "sled panicked",
     }))
@@ -116,7 +116,7 @@ pub(crate) fn limited<T: Send + 'static>(
 
 /// Returns whether `error` indicates corruption, rather than a lack of disk space, file descriptors
 /// or another resource.
-fn is_damage(error: &sled::Error) -> bool {
+fn is_corruption(error: &sled::Error) -> bool {
     use io::ErrorKind::{InvalidData, InvalidInput, Other, UnexpectedEof};
     match error {
         // sled produces these error kinds when it reads corrupt data.
@@ -127,17 +127,20 @@ fn is_damage(error: &sled::Error) -> bool {
     }
 }
 
-fn open_at(path: &Path, is_written: bool) -> sled::Result<sled::Db> {
+fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
     // Disable periodic flushes for days that are only read, or sled would fsync them anyway.
-    let (cache_bytes, flush_every_ms) =
-        if is_written { (CACHE_BYTES, Some(FLUSH_EVERY_MS)) } else { (OLD_CACHE_BYTES, None) };
+    let (cache_bytes, flush_every_ms) = if is_write_heavy {
+        (CACHE_BYTES, Some(FLUSH_INTERVAL_MS))
+    } else {
+        (OLD_CACHE_BYTES, None)
+    };
     let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
     let config = config.flush_every_ms(flush_every_ms);
-    for _ in 0..OPENED_TIMES {
+    for _ in 0..OPEN_ATTEMPTS_MAX {
         match config.open() {
             // sled's threads may hold the lock a little longer than the database is open.
             Err(sled::Error::Io(error)) if error.to_string().contains("could not acquire lock") => {
-                std::thread::sleep(OPEN_PAUSE);
+                std::thread::sleep(OPEN_RETRY_DELAY);
             }
             opened => {
                 let db = opened?;

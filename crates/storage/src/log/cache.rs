@@ -57,14 +57,14 @@ impl Cache {
 
     /// Evicts the oldest entries until the cache fits into `bytes_max`. Entries with a ticket above
     /// `synced_ticket` are not durable yet, and stay.
-    pub fn evict(&mut self, synced: u64, bytes_max: usize) {
-        while self.bytes > bytes_max && self.pop_front_if(|ticket| ticket <= synced) {}
+    pub fn evict(&mut self, synced_ticket: u64, bytes_max: usize) {
+        while self.bytes > bytes_max && self.pop_front_if(|ticket| ticket <= synced_ticket) {}
     }
 
     /// Returns an entry's ticket, or `None` if the entry is not cached.
     pub fn ticket(&self, index: u64) -> Option<u64> {
-        let at = usize::try_from(index.checked_sub(self.first)?).ok()?;
-        self.entries.get(at).map(|(ticket, _)| *ticket)
+        let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
+        self.entries.get(offset).map(|(ticket, _)| *ticket)
     }
 
     /// Iterates over the entries starting at index `from`, which must not be below `first`.
@@ -73,8 +73,8 @@ impl Cache {
         self.entries.range(skip.min(self.entries.len())..).map(|(_, entry)| entry)
     }
 
-    fn pop_front_if(&mut self, may: impl Fn(u64) -> bool) -> bool {
-        let Some((_, entry)) = self.entries.pop_front_if(|(ticket, _)| may(*ticket)) else {
+    fn pop_front_if(&mut self, can_evict: impl Fn(u64) -> bool) -> bool {
+        let Some((_, entry)) = self.entries.pop_front_if(|(ticket, _)| can_evict(*ticket)) else {
             return false;
         };
         self.bytes -= entry.len() + OVERHEAD_BYTES;

@@ -16,7 +16,7 @@ pub enum LogError {
     #[error("can't {operation} {}", file.display())]
     Io {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The file.
         file: PathBuf,
         /// The operating system's error.
@@ -46,7 +46,7 @@ pub enum LogError {
         /// Byte offset of the first corrupt record.
         offset: u64,
         /// A description of the corruption.
-        why: String,
+        reason: String,
     },
     /// A required segment is missing.
     #[error(
@@ -57,7 +57,7 @@ pub enum LogError {
         /// The segment.
         file: PathBuf,
         /// Why the segment must exist.
-        why: &'static str,
+        reason: &'static str,
     },
     /// A newer release wrote the segment.
     #[error(
@@ -117,16 +117,16 @@ pub enum LogError {
 }
 
 impl LogError {
-    pub(super) fn io(what: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::Io { what, file: file.to_owned(), source: Arc::new(source) }
+    pub(super) fn io(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { operation, file: file.to_owned(), source: Arc::new(source) }
     }
 
     pub(super) fn sync(file: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Sync { file: file.to_owned(), source: Arc::new(source) }
     }
 
-    pub(super) fn damaged(file: &Path, offset: usize, why: impl Into<String>) -> Self {
-        Self::Damaged { file: file.to_owned(), offset: offset as u64, why: why.into() }
+    pub(super) fn damaged(file: &Path, offset: usize, reason: impl Into<String>) -> Self {
+        Self::Damaged { file: file.to_owned(), offset: offset as u64, reason: reason.into() }
     }
 
     /// Returns whether the error is a full disk, so that a retry may succeed.

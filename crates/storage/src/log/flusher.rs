@@ -15,20 +15,22 @@ use parking_lot::{Condvar, Mutex};
 use super::cache::Cache;
 use super::error::LogError;
 use super::index::Index;
-use super::log_state::Kept;
+use super::log_state::LogMetadata;
 use super::recovery::{self, LogReport};
-use super::segment::{OWNER_BYTES_MAX, RESERVED_BYTES, SEALED_RESERVED_BYTES, SMALL_BYTES_MAX};
-use super::spare::Spare;
+use super::segment::{
+    ENCRYPTED_RESERVED_BYTES, METADATA_BYTES_MAX, OWNER_BYTES_MAX, RESERVED_BYTES,
+};
+use super::spare::SegmentAllocator;
 use super::writer::{Op, Writer};
-use super::{Done, LogOptions, LogState, LogStats, read_run, record};
+use super::{LogOptions, LogState, LogStats, WriteCallback, read_run, record};
 use crate::background;
 use crate::disk::Disk;
 
 /// When the disk is full, 1/16 of a segment is reserved for records other than entries.
-const KEPT_PART: u64 = 16;
+const RESERVED_SEGMENT_DIVISOR: u64 = 16;
 /// Idle time after which the log writes a sync marker. A busy log needs none, because each batch
 /// records the previous fsync.
-const QUIET: Duration = Duration::from_millis(5);
+const SYNC_MARKER_DELAY: Duration = Duration::from_millis(5);
 
 pub struct Shared {
     pub dir: PathBuf,
@@ -36,7 +38,7 @@ pub struct Shared {
     /// The maximum size of an entry.
     entry_bytes_max: usize,
     /// In a simulation there is no flusher thread: writes schedule [`Shared::run_once`] instead.
-    in_turns: bool,
+    is_simulated: bool,
     core: Mutex<Core>,
     /// Signals that a write was queued, or that the log is closing.
     queued: Condvar,
@@ -44,19 +46,19 @@ pub struct Shared {
     synced: Condvar,
     writer: Mutex<Writer>,
     pub index: Arc<Mutex<Index>>,
-    pub spare: Arc<Spare>,
+    pub spare: Arc<SegmentAllocator>,
 }
 
 #[derive(Default)]
 struct Core {
     /// The log as callers see it.
-    kept: Kept,
+    metadata: LogMetadata,
     cache: Cache,
-    queue: VecDeque<Item>,
+    queue: VecDeque<PendingWrite>,
     /// Bytes of all writes that are queued or being written, and not synced yet.
     unwritten_bytes: usize,
     /// The latest committed log id has not been passed to the writer yet.
-    committed_new: bool,
+    committed_is_dirty: bool,
     /// Sequence number of the last queued write.
     ticket: u64,
     /// Sequence number of the last durable write.
@@ -70,10 +72,10 @@ struct Core {
     stats: LogStats,
 }
 
-struct Item {
+struct PendingWrite {
     op: Op,
     ticket: u64,
-    done: Option<Done>,
+    done: Option<WriteCallback>,
 }
 
 impl Shared {
@@ -82,38 +84,38 @@ impl Shared {
         dir: &Path,
         options: LogOptions,
     ) -> Result<(Arc<Self>, LogReport), LogError> {
-        let found = recovery::recover(disk.as_ref(), dir, options.segment_bytes)?;
+        let recovered = recovery::recover(disk.as_ref(), dir, options.segment_bytes)?;
         let segment_bytes = options.segment_bytes;
         let is_encrypted = disk.encryption().is_some();
-        let reserved = if is_encrypted { SEALED_RESERVED_BYTES } else { RESERVED_BYTES };
-        let in_turns = !options.inline && background::is_simulated();
+        let reserved = if is_encrypted { ENCRYPTED_RESERVED_BYTES } else { RESERVED_BYTES };
+        let is_simulated = !options.inline && background::is_simulated();
         // Ignore a blank segment with outdated encryption: a new one will replace its file.
-        let blank = found.blank.filter(|(_, file)| !file.outdated);
-        let spare = Spare::new(disk, dir.into(), segment_bytes, options.inline, blank);
+        let blank = recovered.blank.filter(|(_, file)| !file.outdated);
+        let spare = SegmentAllocator::new(disk, dir.into(), segment_bytes, options.inline, blank);
         let spare = Arc::new(spare);
-        spare.remove(found.unneeded);
-        let index = Arc::new(Mutex::new(found.index));
+        spare.remove(recovered.obsolete);
+        let index = Arc::new(Mutex::new(recovered.index));
         let mut writer = Writer::new(
             dir.to_owned(),
-            found.tail,
-            found.kept.clone(),
+            recovered.tail,
+            recovered.metadata.clone(),
             Arc::clone(&index),
             Arc::clone(&spare),
-            found.report.marked,
+            recovered.report.marked,
         );
-        writer.renew()?;
+        writer.rotate_if_outdated()?;
         let core = Core {
-            cache: Cache::new(found.kept.next),
-            kept: found.kept,
-            idle: in_turns,
-            stats: LogStats { room_bytes: writer.room(), ..LogStats::default() },
+            cache: Cache::new(recovered.metadata.next),
+            metadata: recovered.metadata,
+            idle: is_simulated,
+            stats: LogStats { remaining_bytes: writer.remaining_bytes(), ..LogStats::default() },
             ..Core::default()
         };
         let shared = Self {
             dir: dir.to_owned(),
             options,
             entry_bytes_max: segment_bytes as usize - reserved,
-            in_turns,
+            is_simulated,
             core: Mutex::new(core),
             queued: Condvar::new(),
             synced: Condvar::new(),
@@ -121,12 +123,12 @@ impl Shared {
             index,
             spare,
         };
-        Ok((Arc::new(shared), found.report))
+        Ok((Arc::new(shared), recovered.report))
     }
 
     /// Starts the flusher and the thread that prepares segments.
     pub fn spawn(self: &Arc<Self>, dir: &Path) -> Result<Vec<JoinHandle<()>>, LogError> {
-        if self.options.inline || self.in_turns {
+        if self.options.inline || self.is_simulated {
             return Ok(Vec::new());
         }
         let shared = Arc::clone(self);
@@ -141,9 +143,9 @@ impl Shared {
     }
 
     /// Queues a write, and makes it visible to readers.
-    pub fn submit(self: &Arc<Self>, op: Op, done: Option<Done>) {
+    pub fn submit(self: &Arc<Self>, op: Op, done: Option<WriteCallback>) {
         let mut core = self.core.lock();
-        if let Err(error) = core.take(&op, self.entry_bytes_max) {
+        if let Err(error) = core.accept_write(&op, self.entry_bytes_max) {
             drop(core);
             if let Some(done) = done {
                 done(Err(error));
@@ -152,7 +154,7 @@ impl Shared {
         }
         let ticket = core.ticket;
         core.unwritten_bytes += op.record_bytes();
-        core.queue.push_back(Item { op, ticket, done });
+        core.queue.push_back(PendingWrite { op, ticket, done });
         let wake = std::mem::take(&mut core.idle);
         drop(core);
         if wake {
@@ -160,21 +162,21 @@ impl Shared {
         }
         if self.options.inline {
             while self.flush() {}
-            self.mark();
+            self.write_sync_marker();
         }
     }
 
     fn wake(self: &Arc<Self>) {
-        if !self.in_turns {
+        if !self.is_simulated {
             self.queued.notify_one();
             return;
         }
         let shared = Arc::clone(self);
-        background::start("jeton-log", move || shared.turn()).expect("it starts no thread");
+        background::start("jeton-log", move || shared.run_once()).expect("it starts no thread");
     }
 
     /// Runs one iteration of [`Shared::run`], for simulations.
-    fn turn(self: &Arc<Self>) {
+    fn run_once(self: &Arc<Self>) {
         self.flush();
         let mut core = self.core.lock();
         if core.closing {
@@ -184,7 +186,7 @@ impl Shared {
         let idle = core.idle;
         drop(core);
         if idle {
-            self.mark();
+            self.write_sync_marker();
         } else {
             self.wake();
         }
@@ -192,25 +194,26 @@ impl Shared {
 
     /// Queues a write, and waits until it is durable.
     pub fn write(self: &Arc<Self>, op: Op) -> Result<(), LogError> {
-        let (done, waited) = mpsc::channel();
-        self.submit(op, Some(Box::new(move |saved| drop(done.send(saved)))));
-        while self.in_turns && self.flush() {}
-        waited.recv().unwrap_or(Err(LogError::Closed))
+        let (sender, receiver) = mpsc::channel();
+        self.submit(op, Some(Box::new(move |saved| drop(sender.send(saved)))));
+        while self.is_simulated && self.flush() {}
+        receiver.recv().unwrap_or(Err(LogError::Closed))
     }
 
     pub fn save_committed(&self, committed: Bytes) {
-        if committed.len() > SMALL_BYTES_MAX {
+        if committed.len() > METADATA_BYTES_MAX {
             // Harmless: the committed log id only saves time after a restart.
             tracing::error!(bytes = committed.len(), "the committed log id is too large to keep");
             return;
         }
         let mut core = self.core.lock();
-        core.kept.committed = Some(committed);
-        core.committed_new = true;
+        core.metadata.committed = Some(committed);
+        core.committed_is_dirty = true;
     }
 
     pub fn state(&self) -> LogState {
-        let Kept { first, next, purged, vote, committed, owner } = self.core.lock().kept.clone();
+        let LogMetadata { first, next, purged, vote, committed, owner } =
+            self.core.lock().metadata.clone();
         LogState {
             first: (first < next).then_some(first),
             last: (first < next).then(|| next - 1),
@@ -229,18 +232,18 @@ impl Shared {
         LogStats { segments, cache_bytes, full, ..core.stats }
     }
 
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         if !self.spare.full() {
             return true;
         }
         let core = self.core.lock();
-        let kept = self.options.segment_bytes / KEPT_PART;
-        (core.unwritten_bytes + bytes) as u64 + kept <= core.stats.room_bytes
+        let reserved = self.options.segment_bytes / RESERVED_SEGMENT_DIVISOR;
+        (core.unwritten_bytes + bytes) as u64 + reserved <= core.stats.remaining_bytes
     }
 
     pub fn wait_synced(&self, index: u64) -> Result<(), LogError> {
         let mut core = self.core.lock();
-        if index >= core.kept.next {
+        if index >= core.metadata.next {
             return Err(LogError::Absent { index });
         }
         // Entries leave the cache only after they were synced.
@@ -249,7 +252,7 @@ impl Shared {
             if let Some(error) = &core.failed {
                 return Err(error.clone());
             }
-            if self.in_turns {
+            if self.is_simulated {
                 drop(core);
                 self.flush();
                 core = self.core.lock();
@@ -266,7 +269,7 @@ impl Shared {
         to: u64,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
-        let mut found = CollectedEntries { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut collected = CollectedEntries { entries: Vec::new(), bytes: 0, bytes_max };
         let mut truncations = None;
         let mut next = from;
         loop {
@@ -276,30 +279,30 @@ impl Shared {
                 // the result is the log's content at one moment.
                 truncations = None;
                 next = from;
-                found.clear();
+                collected.clear();
                 continue;
             }
-            next = next.max(core.kept.first);
-            let to = to.min(core.kept.next);
+            next = next.max(core.metadata.first);
+            let to = to.min(core.metadata.next);
             if next >= to {
-                return Ok(found.entries);
+                return Ok(collected.entries);
             }
             if next >= core.cache.first() {
                 for (index, entry) in (next..to).zip(core.cache.from(next)) {
-                    if !found.add(index, entry.clone()) {
+                    if !collected.add(index, entry.clone()) {
                         break;
                     }
                 }
-                return Ok(found.entries);
+                return Ok(collected.entries);
             }
             let to = to.min(core.cache.first());
-            let room = bytes_max.saturating_sub(found.bytes);
-            let run = self.index.lock().run(next, to, room);
+            let remaining_bytes = bytes_max.saturating_sub(collected.bytes);
+            let run = self.index.lock().find_run(next, to, remaining_bytes);
             drop(core);
             let run = run.ok_or(LogError::Absent { index: next })?;
             for (index, entry) in (next..).zip(read_run(&self.dir, &run)?) {
-                if !found.add(index, entry) {
-                    return Ok(found.entries);
+                if !collected.add(index, entry) {
+                    return Ok(collected.entries);
                 }
                 next = index + 1;
             }
@@ -310,18 +313,18 @@ impl Shared {
     pub fn close(&self) {
         self.spare.close();
         let mut core = self.core.lock();
-        let first = !std::mem::replace(&mut core.closing, true);
+        let was_open = !std::mem::replace(&mut core.closing, true);
         core.idle = false;
         drop(core);
         self.queued.notify_all();
-        if first && (self.options.inline || self.in_turns) {
+        if was_open && (self.options.inline || self.is_simulated) {
             self.finish();
         }
     }
 
     fn run(&self) {
-        let _end = StopGuard(self);
-        self.mark();
+        let _guard = StopGuard(self);
+        self.write_sync_marker();
         let mut is_marked = true;
         loop {
             let mut core = self.core.lock();
@@ -329,17 +332,17 @@ impl Shared {
                 core.idle = true;
                 if is_marked {
                     self.queued.wait(&mut core);
-                } else if self.queued.wait_for(&mut core, QUIET).timed_out() {
+                } else if self.queued.wait_for(&mut core, SYNC_MARKER_DELAY).timed_out() {
                     drop(core);
-                    self.mark();
+                    self.write_sync_marker();
                     is_marked = true;
                     core = self.core.lock();
                 }
             }
             core.idle = false;
-            let over = core.queue.is_empty();
+            let is_drained = core.queue.is_empty();
             drop(core);
-            if over {
+            if is_drained {
                 break;
             }
             self.flush();
@@ -360,16 +363,21 @@ impl Shared {
             outcome = outcome.and_then(|()| writer.write(&Op::Committed(committed)));
         }
         outcome = outcome.and_then(|()| writer.sync());
-        let more = self.settle(&writer, &batch, outcome.as_ref().err());
+        let has_more = self.complete_batch(&writer, &batch, outcome.as_ref().err());
         drop(writer);
         for done in batch.into_iter().filter_map(|item| item.done) {
             done(outcome.clone());
         }
-        more
+        has_more
     }
 
     /// Records the result of a batch and wakes its waiters. Returns whether more writes are queued.
-    fn settle(&self, writer: &Writer, batch: &[Item], failed: Option<&LogError>) -> bool {
+    fn complete_batch(
+        &self,
+        writer: &Writer,
+        batch: &[PendingWrite],
+        failed: Option<&LogError>,
+    ) -> bool {
         let mut core = self.core.lock();
         if let Some(error) = failed {
             core.failed.get_or_insert_with(|| {
@@ -385,28 +393,28 @@ impl Shared {
             core.stats.entries += entries.sum::<u64>();
             core.stats.syncs = writer.syncs;
             core.stats.bytes = writer.bytes;
-            core.stats.room_bytes = writer.room();
+            core.stats.remaining_bytes = writer.remaining_bytes();
         }
-        let more = !core.queue.is_empty();
+        let has_more = !core.queue.is_empty();
         drop(core);
         self.synced.notify_all();
-        more
+        has_more
     }
 
     /// Writes a sync marker. Called when the queue is empty.
-    fn mark(&self) {
+    fn write_sync_marker(&self) {
         let mut writer = self.writer.lock();
         if self.failure().is_none()
-            && let Err(error) = writer.mark()
+            && let Err(error) = writer.write_sync_marker()
         {
-            self.settle(&writer, &[], Some(&error));
+            self.complete_batch(&writer, &[], Some(&error));
         }
     }
 
     /// Drains the queue at shutdown, then syncs the committed log id and a final sync marker.
     fn finish(&self) {
         while self.flush() {}
-        self.mark();
+        self.write_sync_marker();
         self.flush();
     }
 
@@ -433,7 +441,7 @@ impl Drop for StopGuard<'_> {
 
 impl Core {
     /// Checks a write and applies it to the log that callers see.
-    fn take(&mut self, op: &Op, entry_bytes_max: usize) -> Result<(), LogError> {
+    fn accept_write(&mut self, op: &Op, entry_bytes_max: usize) -> Result<(), LogError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -443,27 +451,27 @@ impl Core {
         let bytes_max = match op {
             Op::Entries { .. } => entry_bytes_max,
             Op::Owner(_) => OWNER_BYTES_MAX,
-            _ => SMALL_BYTES_MAX,
+            _ => METADATA_BYTES_MAX,
         };
-        if let Some(bytes) = op.largest().filter(|bytes| *bytes > bytes_max) {
+        if let Some(bytes) = op.largest_payload().filter(|bytes| *bytes > bytes_max) {
             return Err(LogError::TooLarge { bytes, bytes_max });
         }
         let ticket = self.ticket + 1;
         match op {
             Op::Entries { first, entries } => {
-                self.kept.append(*first, entries.len())?;
+                self.metadata.append(*first, entries.len())?;
                 self.cache.append(*first, entries, ticket);
             }
-            Op::Vote(vote) => self.kept.vote = Some(vote.clone()),
-            Op::Committed(committed) => self.kept.committed = Some(committed.clone()),
-            Op::Owner(owner) => self.kept.owner = Some(owner.clone()),
+            Op::Vote(vote) => self.metadata.vote = Some(vote.clone()),
+            Op::Committed(committed) => self.metadata.committed = Some(committed.clone()),
+            Op::Owner(owner) => self.metadata.owner = Some(owner.clone()),
             Op::Truncate(index) => {
-                self.kept.truncate(*index);
-                self.cache.truncate(self.kept.next);
+                self.metadata.truncate(*index);
+                self.cache.truncate(self.metadata.next);
                 self.truncations += 1;
             }
             Op::Purge(index, log_id) => {
-                self.kept.purge(*index, log_id.clone());
+                self.metadata.purge(*index, log_id.clone());
                 self.cache.purge(*index);
             }
             Op::Seal => {}
@@ -474,7 +482,7 @@ impl Core {
 
     /// Takes the items for the next batch. The committed log id goes last, so a torn batch can't
     /// contain it without the entries that were appended before it.
-    fn next_batch(&mut self, bytes_max: usize) -> (Vec<Item>, Option<Bytes>) {
+    fn next_batch(&mut self, bytes_max: usize) -> (Vec<PendingWrite>, Option<Bytes>) {
         let mut batch = Vec::with_capacity(self.queue.len());
         let mut bytes = 0;
         while bytes < bytes_max
@@ -483,8 +491,9 @@ impl Core {
             bytes += item.op.bytes();
             batch.push(item);
         }
-        let take = self.queue.is_empty() && std::mem::take(&mut self.committed_new);
-        let committed = if take { self.kept.committed.clone() } else { None };
+        let include_committed =
+            self.queue.is_empty() && std::mem::take(&mut self.committed_is_dirty);
+        let committed = if include_committed { self.metadata.committed.clone() } else { None };
         (batch, committed)
     }
 }
@@ -501,7 +510,7 @@ impl Op {
         }
     }
 
-    fn largest(&self) -> Option<usize> {
+    fn largest_payload(&self) -> Option<usize> {
         self.payloads().iter().map(Bytes::len).max()
     }
 

@@ -26,7 +26,7 @@ struct Segment {
 
 /// Consecutive entries in one file.
 #[derive(Debug)]
-pub struct Run {
+pub struct EntryRun {
     pub sequence: u64,
     pub file: SegmentFile,
     pub first: u64,
@@ -108,23 +108,23 @@ impl Index {
 
     /// Locates the leading entries of `from..to` that lie in one segment: at most `bytes_max`
     /// bytes, but at least one entry. Returns `None` if `from` is not in the index.
-    pub fn run(&self, from: u64, to: u64, bytes_max: usize) -> Option<Run> {
-        let at = self.segments.partition_point(|segment| segment.next() <= from);
-        let segment = self.segments.get(at).filter(|segment| segment.first <= from)?;
+    pub fn find_run(&self, from: u64, to: u64, bytes_max: usize) -> Option<EntryRun> {
+        let segment_index = self.segments.partition_point(|segment| segment.next() <= from);
+        let segment = self.segments.get(segment_index).filter(|segment| segment.first <= from)?;
         let skip = (from - segment.first) as usize;
         let take = (to.min(segment.next()) - from) as usize;
         let rest = &segment.offsets[skip..];
-        let end_of = |entry: usize| rest.get(entry + 1).copied().unwrap_or(segment.end);
+        let end_offset = |entry: usize| rest.get(entry + 1).copied().unwrap_or(segment.end);
         let mut count = 1;
-        while count < take && (end_of(count) - rest[0]) as usize <= bytes_max {
+        while count < take && (end_offset(count) - rest[0]) as usize <= bytes_max {
             count += 1;
         }
-        Some(Run {
+        Some(EntryRun {
             sequence: segment.sequence,
             file: segment.file.clone(),
             first: from,
             offsets: rest[..count].to_vec(),
-            end: end_of(count - 1),
+            end: end_offset(count - 1),
         })
     }
 
@@ -152,8 +152,8 @@ impl Index {
 
     /// Returns the last index in any sealed segment with outdated encryption, if there is one.
     pub fn outdated_upto(&self) -> Option<u64> {
-        let full = self.segments.iter().rev().skip(1);
-        let outdated = full.filter(|segment| segment.file.outdated);
+        let sealed = self.segments.iter().rev().skip(1);
+        let outdated = sealed.filter(|segment| segment.file.outdated);
         outdated.map(|segment| segment.next().saturating_sub(1)).max()
     }
 

@@ -10,7 +10,7 @@ use super::error::LogError;
 
 /// The log's index range `first..next`, and its latest purge, vote, committed log id and owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct LogMetadata {
     /// Index of the first entry, if there are any.
     pub first: u64,
     /// Index of the next entry.
@@ -23,7 +23,7 @@ pub struct Kept {
     pub owner: Option<Bytes>,
 }
 
-impl Kept {
+impl LogMetadata {
     pub fn is_empty(&self) -> bool {
         self.first == self.next
     }

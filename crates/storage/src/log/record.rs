@@ -47,7 +47,7 @@ pub struct Header {
     pub payload_bytes: usize,
     pub kind: Kind,
     pub index: u64,
-    pub previous: u32,
+    pub previous_crc: u32,
     pub synced_to: u32,
     payload_crc: u32,
     /// The value of the next record's `previous`.
@@ -74,7 +74,7 @@ pub fn encode(
     kind: Kind,
     index: u64,
     payload: &[u8],
-    previous: u32,
+    previous_crc: u32,
     synced_to: u32,
 ) -> u32 {
     const PADDING: [u8; 8] = [0; 8];
@@ -86,7 +86,7 @@ pub fn encode(
     header[0..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
     header[4] = kind as u8;
     header[8..16].copy_from_slice(&index.to_le_bytes());
-    header[16..20].copy_from_slice(&previous.to_le_bytes());
+    header[16..20].copy_from_slice(&previous_crc.to_le_bytes());
     header[20..24].copy_from_slice(&synced_to.to_le_bytes());
     header[24..28].copy_from_slice(&payload_crc.finalize().to_le_bytes());
     let crc = crc32fast::hash(&header[..28]);
@@ -98,7 +98,7 @@ pub fn encode(
 }
 
 /// Reads the header at the start of `bytes`; `None` if its checksum is wrong.
-pub fn header(bytes: &[u8]) -> Option<Header> {
+pub fn decode_header(bytes: &[u8]) -> Option<Header> {
     let (header, _) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let crc = u32_at(header, 28);
     if crc32fast::hash(&header[..28]) != crc {
@@ -108,7 +108,7 @@ pub fn header(bytes: &[u8]) -> Option<Header> {
         payload_bytes: u32_at(header, 0) as usize,
         kind: Kind::from_byte(header[4])?,
         index: u64::from(u32_at(header, 8)) | u64::from(u32_at(header, 12)) << 32,
-        previous: u32_at(header, 16),
+        previous_crc: u32_at(header, 16),
         synced_to: u32_at(header, 20),
         payload_crc: u32_at(header, 24),
         crc,
@@ -124,6 +124,6 @@ impl Header {
     }
 }
 
-fn u32_at(bytes: &[u8; HEADER_BYTES], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+fn u32_at(bytes: &[u8; HEADER_BYTES], offset: usize) -> u32 {
+    u32::from_le_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
 }

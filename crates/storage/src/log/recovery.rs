@@ -23,9 +23,9 @@ use bytes::Bytes;
 
 use super::error::LogError;
 use super::index::Index;
-use super::log_state::Kept;
+use super::log_state::LogMetadata;
 use super::record::{self, Kind};
-use super::segment::{self, FIRST_RECORD, SegmentFile};
+use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
 use super::writer::Tail;
 use crate::disk::Disk;
 
@@ -37,7 +37,7 @@ pub struct LogReport {
     /// Number of entries.
     pub entries: u64,
     /// The torn batch that recovery discarded, if any.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornBatch>,
     /// The last record is a sync marker, so no acknowledged write is missing. Without the marker,
     /// as after a power loss, corruption of the very last batch looks like a torn write and sets
     /// `torn`.
@@ -47,7 +47,7 @@ pub struct LogReport {
 /// A batch that was only partly written before a crash. It was never acknowledged, unless it was
 /// corrupted after its fsync and the sync marker was lost too. See [`LogReport::marked`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Torn {
+pub struct TornBatch {
     /// The segment.
     pub file: PathBuf,
     /// New end of the log.
@@ -56,12 +56,12 @@ pub struct Torn {
     pub bytes: u64,
 }
 
-pub struct Recovered {
+pub struct RecoveredLog {
     pub index: Index,
-    pub kept: Kept,
+    pub metadata: LogMetadata,
     pub tail: Tail,
     pub blank: Option<(u64, SegmentFile)>,
-    pub unneeded: Vec<u64>,
+    pub obsolete: Vec<u64>,
     pub report: LogReport,
 }
 
@@ -71,18 +71,19 @@ pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
         return Ok(false);
     }
     let names = disk.list(dir).map_err(LogError::io("list", dir))?;
-    Ok(names.iter().any(|name| segment::sequence(name).is_some()))
+    Ok(names.iter().any(|name| segment::parse_sequence(name).is_some()))
 }
 
 /// Opens the log in `dir`, or creates an empty one.
-pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recovered, LogError> {
+pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<RecoveredLog, LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
     let names = disk.list(dir).map_err(LogError::io("list", dir))?;
-    if names.iter().any(|name| name == segment::TMP) {
-        let tmp = dir.join(segment::TMP);
+    if names.iter().any(|name| name == segment::TMP_FILE_NAME) {
+        let tmp = dir.join(segment::TMP_FILE_NAME);
         disk.remove(&tmp).map_err(LogError::io("remove", &tmp))?;
     }
-    let mut sequences: Vec<u64> = names.iter().filter_map(|name| segment::sequence(name)).collect();
+    let mut sequences: Vec<u64> =
+        names.iter().filter_map(|name| segment::parse_sequence(name)).collect();
     if sequences.is_empty() {
         segment::create(disk, dir, 1, segment_bytes)?;
         sequences.push(1);
@@ -91,7 +92,7 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
     let mut replay = Replay { dir: dir.to_owned(), ..Replay::default() };
     for sequence in sequences {
         let (file, content) = segment::open(disk, &segment::path(dir, sequence), sequence)?;
-        replay.segment(sequence, file, &content)?;
+        replay.replay_segment(sequence, file, &content)?;
     }
     replay.finish()
 }
@@ -100,23 +101,23 @@ pub fn recover(disk: &dyn Disk, dir: &Path, segment_bytes: u64) -> Result<Recove
 struct Replay {
     dir: PathBuf,
     index: Index,
-    kept: Kept,
+    metadata: LogMetadata,
     /// Header crc of the last record; `None` before the first.
     crc: Option<u32>,
     /// The last segment read, and whether it ends with a seal.
     last: Option<(u64, bool)>,
     /// Records that are possibly not synced.
-    newest: Option<Newest>,
+    unsynced: Option<UnsyncedTail>,
     /// The end of the log, once it is found.
     tail: Option<Tail>,
-    torn: Option<Torn>,
+    torn: Option<TornBatch>,
     marked: bool,
     blank: Option<(u64, SegmentFile)>,
 }
 
 /// The end of the newest segment with records. Only this segment can have unsynced records, because
 /// a segment is synced to its end before the next one gets a record.
-struct Newest {
+struct UnsyncedTail {
     sequence: u64,
     file: SegmentFile,
     /// Everything below this offset was synced before the last record was written.
@@ -131,7 +132,7 @@ enum SegmentEnd {
 }
 
 impl Replay {
-    fn segment(
+    fn replay_segment(
         &mut self,
         sequence: u64,
         file: SegmentFile,
@@ -142,12 +143,12 @@ impl Replay {
         {
             return Err(self.missing(last + 1, "there are newer segments"));
         }
-        let blank = used(content) == FIRST_RECORD;
+        let blank = used_len(content) == FIRST_RECORD_OFFSET;
         if let Some(tail) = &self.tail {
             if !blank {
                 let path = segment::path(&self.dir, tail.sequence);
-                let why = format!("the log ends here, but segment {sequence} is in use");
-                return Err(LogError::damaged(&path, tail.at, why));
+                let reason = format!("the log ends here, but segment {sequence} is in use");
+                return Err(LogError::damaged(&path, tail.offset, reason));
             }
             self.blank.get_or_insert((sequence, file));
             self.last = Some((sequence, false));
@@ -156,34 +157,34 @@ impl Replay {
         if self.crc.is_none() && sequence > 1 && blank {
             return Err(self.missing(sequence - 1, "a blank segment follows it"));
         }
-        self.index.add_segment(sequence, file.clone(), self.kept.next);
-        let end = self.records(sequence, &file, content)?;
+        self.index.add_segment(sequence, file.clone(), self.metadata.next);
+        let end = self.replay_records(sequence, &file, content)?;
         self.last = Some((sequence, matches!(end, SegmentEnd::Sealed)));
-        if let SegmentEnd::At(at) = end {
-            self.torn = self.judge_tail(sequence, content, at)?;
+        if let SegmentEnd::At(offset) = end {
+            self.torn = self.classify_tail(sequence, content, offset)?;
             let crc = self.crc.unwrap_or(0);
-            self.tail = Some(Tail { sequence, file, bytes: content.len(), at, crc });
+            self.tail = Some(Tail { sequence, file, bytes: content.len(), offset, crc });
         }
         Ok(())
     }
 
     /// Reads and checks the records of one segment.
-    fn records(
+    fn replay_records(
         &mut self,
         sequence: u64,
         file: &SegmentFile,
         content: &[u8],
     ) -> Result<SegmentEnd, LogError> {
         let path = segment::path(&self.dir, sequence);
-        let mut at = FIRST_RECORD;
+        let mut offset = FIRST_RECORD_OFFSET;
         loop {
-            let rest = content.get(at..).unwrap_or(&[]);
-            let Some(header) = record::header(rest) else { break };
-            let damaged = |why: String| Err(LogError::damaged(&path, at, why));
-            if (header.kind == Kind::Begin) != (at == FIRST_RECORD) {
+            let rest = content.get(offset..).unwrap_or(&[]);
+            let Some(header) = record::decode_header(rest) else { break };
+            let damaged = |reason: String| Err(LogError::damaged(&path, offset, reason));
+            if (header.kind == Kind::Begin) != (offset == FIRST_RECORD_OFFSET) {
                 return damaged(format!("a record of kind {:?} can't be here", header.kind));
             }
-            if self.crc.is_some_and(|crc| crc != header.previous) {
+            if self.crc.is_some_and(|crc| crc != header.previous_crc) {
                 return damaged("the record does not follow the one before it".into());
             }
             let Some(payload) = header.payload(rest) else { break };
@@ -195,25 +196,30 @@ impl Replay {
             let Some(content) = content else {
                 return damaged("the record can't be decrypted: it was altered".into());
             };
-            if let Err(why) = self.take(&header, content, at) {
-                return damaged(why);
+            if let Err(reason) = self.apply_record(&header, content, offset) {
+                return damaged(reason);
             }
             self.crc = Some(header.crc);
             self.marked = header.kind == Kind::Synced;
-            at += record::size(payload.len());
-            self.index.set_end(at as u32);
+            offset += record::size(payload.len());
+            self.index.set_end(offset as u32);
             let file = file.clone();
             let synced_to = header.synced_to as usize;
-            self.newest = Some(Newest { sequence, file, synced_to, end: at });
+            self.unsynced = Some(UnsyncedTail { sequence, file, synced_to, end: offset });
             if header.kind == Kind::Seal {
                 return Ok(SegmentEnd::Sealed);
             }
         }
-        Ok(SegmentEnd::At(at))
+        Ok(SegmentEnd::At(offset))
     }
 
-    fn take(&mut self, header: &record::Header, payload: Bytes, at: usize) -> Result<(), String> {
-        let kept = &mut self.kept;
+    fn apply_record(
+        &mut self,
+        header: &record::Header,
+        payload: Bytes,
+        offset: usize,
+    ) -> Result<(), String> {
+        let metadata = &mut self.metadata;
         let index = header.index;
         if index == u64::MAX {
             return Err("no entry has this index".to_owned());
@@ -226,28 +232,28 @@ impl Replay {
                     return Err(format!("the log begins at {first}, but continues at {index}"));
                 }
                 if self.crc.is_none() {
-                    kept.first = first;
-                    kept.next = index;
-                } else if (kept.first, kept.next) != (first, index) {
+                    metadata.first = first;
+                    metadata.next = index;
+                } else if (metadata.first, metadata.next) != (first, index) {
                     return Err(format!(
                         "the segment continues with entry {index}, not {}",
-                        kept.next
+                        metadata.next
                     ));
                 }
             }
             Kind::Entry => {
-                kept.append(index, 1).map_err(|error| error.to_string())?;
-                self.index.add(index, at as u32);
+                metadata.append(index, 1).map_err(|error| error.to_string())?;
+                self.index.add(index, offset as u32);
             }
-            Kind::Vote => kept.vote = Some(payload),
-            Kind::Committed => kept.committed = Some(payload),
-            Kind::Owner => kept.owner = Some(payload),
+            Kind::Vote => metadata.vote = Some(payload),
+            Kind::Committed => metadata.committed = Some(payload),
+            Kind::Owner => metadata.owner = Some(payload),
             Kind::Truncate => {
-                kept.truncate(index);
-                self.index.truncate(kept.next);
+                metadata.truncate(index);
+                self.index.truncate(metadata.next);
             }
             Kind::Purge => {
-                kept.purge(index, payload);
+                metadata.purge(index, payload);
                 self.index.purge(index);
             }
             Kind::Seal | Kind::Synced => {}
@@ -257,67 +263,72 @@ impl Replay {
 
     /// Classifies the bytes after the last valid record. Returns `None` if they are all zeros, the
     /// torn batch if they were never synced, and an error if they are corrupt.
-    fn judge_tail(
+    fn classify_tail(
         &self,
         sequence: u64,
         content: &[u8],
-        at: usize,
-    ) -> Result<Option<Torn>, LogError> {
-        let used = used(content);
-        if used <= at {
+        records_end: usize,
+    ) -> Result<Option<TornBatch>, LogError> {
+        let used = used_len(content);
+        if used <= records_end {
             return Ok(None);
         }
         let path = segment::path(&self.dir, sequence);
-        let witness = (at..used).step_by(8).find(|&offset| {
-            record::header(&content[offset..])
-                .is_some_and(|header| (at + 1..=offset).contains(&(header.synced_to as usize)))
+        let witness = (records_end..used).step_by(8).find(|&offset| {
+            record::decode_header(&content[offset..]).is_some_and(|header| {
+                (records_end + 1..=offset).contains(&(header.synced_to as usize))
+            })
         });
         match witness {
             Some(offset) => Err(LogError::damaged(
                 &path,
-                at,
+                records_end,
                 format!("the record can't be read, and the one at {offset} proves it was synced"),
             )),
-            None => Ok(Some(Torn { file: path, offset: at as u64, bytes: (used - at) as u64 })),
+            None => Ok(Some(TornBatch {
+                file: path,
+                offset: records_end as u64,
+                bytes: (used - records_end) as u64,
+            })),
         }
     }
 
-    fn finish(mut self) -> Result<Recovered, LogError> {
+    fn finish(mut self) -> Result<RecoveredLog, LogError> {
         let Some(tail) = self.tail.take() else {
             let next = self.last.map_or(1, |(sequence, _)| sequence + 1);
             return Err(self.missing(next, "the one before it ends with a seal"));
         };
         let (oldest, first) = self.index.oldest().unwrap_or((1, None));
-        if !self.kept.is_empty() && first.is_none_or(|first| first > self.kept.first) {
+        if !self.metadata.is_empty() && first.is_none_or(|first| first > self.metadata.first) {
             return Err(self.missing(oldest.saturating_sub(1), "entries not purged were in it"));
         }
-        self.write_newest_again()?;
-        self.cut_torn(&tail)?;
-        let unneeded = self.index.remove_unneeded();
+        self.rewrite_unsynced_tail()?;
+        self.zero_torn_batch(&tail)?;
+        let obsolete = self.index.remove_unneeded();
         let report = LogReport {
             segments: self.index.segments(),
-            entries: self.kept.next - self.kept.first,
+            entries: self.metadata.next - self.metadata.first,
             marked: self.marked && self.torn.is_none(),
             torn: self.torn,
         };
         let index = self.index;
-        let kept = self.kept;
+        let metadata = self.metadata;
         let blank = self.blank;
-        Ok(Recovered { index, kept, tail, blank, unneeded, report })
+        Ok(RecoveredLog { index, metadata, tail, blank, obsolete, report })
     }
 
-    fn write_newest_again(&self) -> Result<(), LogError> {
-        let Some(newest) = &self.newest else { return Ok(()) };
-        let path = segment::path(&self.dir, newest.sequence);
-        let mut bytes = vec![0; newest.end.saturating_sub(newest.synced_to)];
-        let at = newest.synced_to as u64;
-        newest.file.read_exact_at(&mut bytes, at).map_err(LogError::io("read", &path))?;
-        newest.file.write_at(&bytes, at).map_err(LogError::io("write", &path))?;
-        newest.file.sync().map_err(LogError::sync(&path))
+    fn rewrite_unsynced_tail(&self) -> Result<(), LogError> {
+        let Some(unsynced) = &self.unsynced else { return Ok(()) };
+        let path = segment::path(&self.dir, unsynced.sequence);
+        let mut bytes = vec![0; unsynced.end.saturating_sub(unsynced.synced_to)];
+        let offset = unsynced.synced_to as u64;
+        unsynced.file.read_exact_at(&mut bytes, offset).map_err(LogError::io("read", &path))?;
+        unsynced.file.write_at(&bytes, offset).map_err(LogError::io("write", &path))?;
+        unsynced.file.sync().map_err(LogError::sync(&path))
     }
 
-    fn cut_torn(&self, tail: &Tail) -> Result<(), LogError> {
-        let Some(Torn { file: path, offset, bytes }) = &self.torn else { return Ok(()) };
+    fn zero_torn_batch(&self, tail: &Tail) -> Result<(), LogError> {
+        let Some(TornBatch { file: path, offset, bytes }) = &self.torn else { return Ok(()) };
         let mut torn = vec![0; *bytes as usize];
         tail.file.read_exact_at(&mut torn, *offset).map_err(LogError::io("read", path))?;
         let zeros = vec![0; torn.len()];
@@ -331,20 +342,20 @@ impl Replay {
         })
     }
 
-    fn missing(&self, sequence: u64, why: &'static str) -> LogError {
-        LogError::Missing { file: segment::path(&self.dir, sequence), why }
+    fn missing(&self, sequence: u64, reason: &'static str) -> LogError {
+        LogError::Missing { file: segment::path(&self.dir, sequence), reason }
     }
 }
 
 /// Returns the length of a segment without its trailing zeros.
-fn used(content: &[u8]) -> usize {
+fn used_len(content: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];
     let mut end = content.len();
     // A page at a time first, because a segment is mostly zeros.
-    while end >= FIRST_RECORD + ZEROS.len() && content[end - ZEROS.len()..end] == ZEROS {
+    while end >= FIRST_RECORD_OFFSET + ZEROS.len() && content[end - ZEROS.len()..end] == ZEROS {
         end -= ZEROS.len();
     }
-    while end > FIRST_RECORD && content[end - 1] == 0 {
+    while end > FIRST_RECORD_OFFSET && content[end - 1] == 0 {
         end -= 1;
     }
     end
@@ -356,22 +367,22 @@ mod tests {
     use crate::disk::MemDisk;
 
     /// Recovers a one-segment log whose `Begin` record has these first and next indexes.
-    fn recovered(first: u64, next: u64) -> Result<Recovered, LogError> {
+    fn recover_with_range(first: u64, next: u64) -> Result<RecoveredLog, LogError> {
         let disk = MemDisk::new();
         let dir = Path::new("/log");
         disk.create_dir_all(dir).unwrap();
         let file = segment::create(&disk, dir, 1, 4_096)?;
         let mut begin = Vec::new();
         record::encode(&mut begin, Kind::Begin, next, &first.to_le_bytes(), 0, 0);
-        file.write_at(&begin, FIRST_RECORD as u64).unwrap();
+        file.write_at(&begin, FIRST_RECORD_OFFSET as u64).unwrap();
         recover(&disk, dir, 4_096)
     }
 
     #[test]
-    fn a_log_that_begins_behind_its_next_entry_is_damaged() {
-        assert!(recovered(7, 7).is_ok());
+    fn begin_record_with_an_invalid_index_range_is_corrupt() {
+        assert!(recover_with_range(7, 7).is_ok());
         for (first, next) in [(8, 7), (7, u64::MAX)] {
-            assert!(matches!(recovered(first, next), Err(LogError::Damaged { .. })));
+            assert!(matches!(recover_with_range(first, next), Err(LogError::Damaged { .. })));
         }
     }
 }

@@ -28,21 +28,23 @@ use bytes::{Buf, Bytes};
 use super::error::LogError;
 use super::record::{Header, Kind};
 use crate::disk::{Disk, DiskFile};
-use crate::encryption::{FileCipher, FileId, HEAD_BYTES, SEAL_BYTES, finish_head, id_of};
+use crate::encryption::{
+    FILE_HEADER_BYTES, FileCipher, FileId, SEAL_BYTES, finish_header, parse_file_id,
+};
 
 /// Offset of a segment's first record.
-pub const FIRST_RECORD: usize = HEAD_BYTES;
+pub const FIRST_RECORD_OFFSET: usize = FILE_HEADER_BYTES;
 /// Bytes of each segment that entries can't use: its header, the summary of earlier segments, the
 /// seal.
 pub const RESERVED_BYTES: usize = 1152;
 /// Bytes of each encrypted segment that entries can't use.
-pub const SEALED_RESERVED_BYTES: usize = 1344;
+pub const ENCRYPTED_RESERVED_BYTES: usize = 1344;
 /// Limit for a vote or a log id, so that they always fit into the reserved bytes.
-pub const SMALL_BYTES_MAX: usize = 256;
+pub const METADATA_BYTES_MAX: usize = 256;
 /// Maximum size of the owner record's payload, so that it fits into the reserved bytes.
 pub const OWNER_BYTES_MAX: usize = 64;
 /// Name of a segment that is being created.
-pub const TMP: &str = "next.tmp";
+pub const TMP_FILE_NAME: &str = "next.tmp";
 
 const MAGIC: [u8; 8] = *b"JETONLOG";
 const FORMAT: u32 = 1;
@@ -66,12 +68,12 @@ impl Deref for SegmentFile {
 }
 
 /// Builds the associated data that binds an encrypted payload to its record.
-fn place(kind: Kind, index: u64, previous: u32) -> [u8; 13] {
-    let mut place = [0; 13];
-    place[0] = kind as u8;
-    place[1..9].copy_from_slice(&index.to_le_bytes());
-    place[9..].copy_from_slice(&previous.to_le_bytes());
-    place
+fn associated_data(kind: Kind, index: u64, previous: u32) -> [u8; 13] {
+    let mut aad = [0; 13];
+    aad[0] = kind as u8;
+    aad[1..9].copy_from_slice(&index.to_le_bytes());
+    aad[9..].copy_from_slice(&previous.to_le_bytes());
+    aad
 }
 
 impl SegmentFile {
@@ -93,7 +95,7 @@ impl SegmentFile {
             return Cow::Borrowed(payload);
         };
         let mut sealed = Vec::with_capacity(payload.len() + SEAL_BYTES);
-        cipher.seal(&place(kind, index, previous), payload, &mut sealed);
+        cipher.seal(&associated_data(kind, index, previous), payload, &mut sealed);
         Cow::Owned(sealed)
     }
 
@@ -103,8 +105,8 @@ impl SegmentFile {
             return Some(payload);
         };
         let mut sealed = payload.to_vec();
-        let place = place(header.kind, header.index, header.previous);
-        let opened = cipher.open(&place, &mut sealed)?;
+        let aad = associated_data(header.kind, header.index, header.previous_crc);
+        let opened = cipher.open(&aad, &mut sealed)?;
         Some(Bytes::from(sealed).slice(opened))
     }
 }
@@ -115,7 +117,7 @@ pub fn path(dir: &Path, sequence: u64) -> PathBuf {
 }
 
 /// Parses the sequence number from a file name. Returns `None` if the file is not a segment.
-pub fn sequence(name: &str) -> Option<u64> {
+pub fn parse_sequence(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-").filter(|digits| digits.len() == 16)?;
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
@@ -127,31 +129,31 @@ pub fn create(
     sequence: u64,
     bytes: u64,
 ) -> Result<SegmentFile, LogError> {
-    let tmp = dir.join(TMP);
+    let tmp = dir.join(TMP_FILE_NAME);
     let key = disk.encryption().and_then(|encrypted| encrypted.keyring().new_file());
     let (id, cipher) = key.unzip();
-    let disk = below(disk);
-    let made = || -> io::Result<_> {
+    let disk = raw_disk(disk);
+    let create_file = || -> io::Result<_> {
         let file = disk.open_or_create(&tmp)?;
         file.set_len(0)?;
-        file.write_at(&header(sequence, bytes, id.as_ref()), 0)?;
+        file.write_at(&encode_header(sequence, bytes, id.as_ref()), 0)?;
         file.preallocate(bytes)?;
         file.sync()?;
         disk.rename(&tmp, &path(dir, sequence))?;
         disk.sync_dir(dir)?;
         Ok(file)
     };
-    let made = made().map_err(LogError::io("prepare", &tmp));
-    if matches!(&made, Err(error) if error.is_full()) {
+    let created = create_file().map_err(LogError::io("prepare", &tmp));
+    if matches!(&created, Err(error) if error.is_full()) {
         // Free the space for other files. If that fails too, the next attempt overwrites the file.
         let _ = disk.remove(&tmp);
     }
-    Ok(SegmentFile { file: made?, cipher: cipher.map(Arc::new), outdated: false })
+    Ok(SegmentFile { file: created?, cipher: cipher.map(Arc::new), outdated: false })
 }
 
 /// Returns the disk without its encryption wrapper, because segments encrypt their own records.
-fn below(disk: &dyn Disk) -> &dyn Disk {
-    disk.encryption().map_or(disk, |encrypted| encrypted.below())
+fn raw_disk(disk: &dyn Disk) -> &dyn Disk {
+    disk.encryption().map_or(disk, |encrypted| encrypted.inner())
 }
 
 /// Opens a segment and reads the whole file. Fails if its header is corrupt or its length is wrong.
@@ -160,59 +162,59 @@ pub fn open(
     path: &Path,
     sequence: u64,
 ) -> Result<(SegmentFile, Vec<u8>), LogError> {
-    let file = below(disk).open(path).map_err(LogError::io("open", path))?;
+    let file = raw_disk(disk).open(path).map_err(LogError::io("open", path))?;
     let content = file.read_all().map_err(LogError::io("read", path))?;
-    check(path, &content, sequence)?;
-    let id = id_of(&content);
+    check_header(path, &content, sequence)?;
+    let id = parse_file_id(&content);
     let keyring = disk.encryption().map(|encrypted| encrypted.keyring());
     let cipher = match (&id, keyring) {
         (None, None) => None,
-        (None, Some(keyring)) => keyring.admit_clear().err().map(Err),
+        (None, Some(keyring)) => keyring.check_plaintext_allowed().err().map(Err),
         (Some(id), Some(keyring)) => Some(keyring.cipher(id)),
         (Some(_), None) => Some(Err(io::Error::other("it is encrypted, and there is no key"))),
     };
     let cipher = cipher.transpose();
-    let cipher = cipher.map_err(|why| LogError::damaged(path, 0, why.to_string()))?;
+    let cipher = cipher.map_err(|error| LogError::damaged(path, 0, error.to_string()))?;
     let outdated = keyring.is_some_and(|keyring| keyring.is_outdated(id.as_ref()));
     Ok((SegmentFile { file, cipher: cipher.map(Arc::new), outdated }, content))
 }
 
-fn header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_RECORD] {
-    let mut header = [0; FIRST_RECORD];
+fn encode_header(sequence: u64, bytes: u64, id: Option<&FileId>) -> [u8; FIRST_RECORD_OFFSET] {
+    let mut header = [0; FIRST_RECORD_OFFSET];
     let format = if id.is_some() { ENCRYPTED_FORMAT } else { FORMAT };
     header[0..8].copy_from_slice(&MAGIC);
     header[8..12].copy_from_slice(&format.to_le_bytes());
     header[16..24].copy_from_slice(&sequence.to_le_bytes());
     header[24..32].copy_from_slice(&bytes.to_le_bytes());
-    finish_head(&mut header, id);
+    finish_header(&mut header, id);
     header
 }
 
 /// Checks that `content` starts with the header of this segment and has the length in that header.
-fn check(file: &Path, content: &[u8], expected: u64) -> Result<(), LogError> {
-    let damaged = |why: &str| LogError::damaged(file, 0, why);
-    let Some(found) = content.first_chunk::<FIRST_RECORD>() else {
+fn check_header(file: &Path, content: &[u8], expected: u64) -> Result<(), LogError> {
+    let damaged = |reason: &str| LogError::damaged(file, 0, reason);
+    let Some(found) = content.first_chunk::<FIRST_RECORD_OFFSET>() else {
         return Err(damaged("the file is shorter than a segment's header"));
     };
-    let number = |at: usize| (&found[at..]).get_u64_le();
-    if crc32fast::hash(&found[..60]) != (number(56) >> 32) as u32 {
+    let u64_at = |offset: usize| (&found[offset..]).get_u64_le();
+    if crc32fast::hash(&found[..60]) != (u64_at(56) >> 32) as u32 {
         return Err(damaged("the checksum of the segment's header does not match"));
     }
     if found[..8] != MAGIC {
         return Err(damaged("it does not start as a segment does"));
     }
-    let format = number(8) as u32;
+    let format = u64_at(8) as u32;
     if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
         let file = file.into();
         let known = ENCRYPTED_FORMAT;
         return Err(LogError::NewerFormat { file, found: format, known });
     }
-    if number(16) != expected {
+    if u64_at(16) != expected {
         return Err(damaged("its header names another segment: the file was renamed"));
     }
-    if number(24) != content.len() as u64 {
-        let why = format!("its header names {} bytes, it has {}", number(24), content.len());
-        return Err(damaged(&why));
+    if u64_at(24) != content.len() as u64 {
+        let reason = format!("its header names {} bytes, it has {}", u64_at(24), content.len());
+        return Err(damaged(&reason));
     }
     Ok(())
 }

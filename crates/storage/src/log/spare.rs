@@ -22,40 +22,40 @@ use crate::background;
 use crate::disk::{self, Disk};
 
 /// Time between checks whether a full disk has space again.
-const RETRY: Duration = Duration::from_millis(200);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Preallocates and removes segments. Shared by the flusher and the thread that runs [`Self::run`].
-pub struct Spare {
+pub struct SegmentAllocator {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     segment_bytes: u64,
     /// There is no background thread: each call does its work inline.
     inline: bool,
     /// In a simulation, each requested segment schedules [`Self::run_once`].
-    in_turns: bool,
+    is_simulated: bool,
     /// Bytes of the disk that are reserved for other files.
-    left_free: OnceLock<Arc<AtomicU64>>,
+    reserved_bytes: OnceLock<Arc<AtomicU64>>,
     /// Called when the disk becomes full or has space again.
     full_changed: OnceLock<Box<dyn Fn(bool) + Send + Sync>>,
     full: AtomicBool,
-    work: Mutex<Work>,
+    state: Mutex<AllocatorState>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Work {
-    wanted: Option<u64>,
+struct AllocatorState {
+    requested: Option<u64>,
     ready: Option<(u64, SegmentFile)>,
-    unneeded: VecDeque<u64>,
+    obsolete: VecDeque<u64>,
     failed: Option<LogError>,
     /// A removal failed, so no more segments are removed.
-    keeps_old: bool,
+    removal_failed: bool,
     /// Stop waiting for space.
     closing: bool,
     stop: bool,
 }
 
-impl Spare {
+impl SegmentAllocator {
     pub fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -68,11 +68,11 @@ impl Spare {
             dir,
             segment_bytes,
             inline,
-            in_turns: !inline && background::is_simulated(),
-            left_free: OnceLock::new(),
+            is_simulated: !inline && background::is_simulated(),
+            reserved_bytes: OnceLock::new(),
             full_changed: OnceLock::new(),
             full: AtomicBool::new(false),
-            work: Mutex::new(Work { ready: blank, ..Work::default() }),
+            state: Mutex::new(AllocatorState { ready: blank, ..AllocatorState::default() }),
             changed: Condvar::new(),
         }
     }
@@ -83,85 +83,87 @@ impl Spare {
     }
 
     fn set_full(&self, full: bool) -> bool {
-        let news = self.full.swap(full, Ordering::AcqRel) != full;
-        if let Some(changed) = self.full_changed.get().filter(|_| news) {
+        let has_changed = self.full.swap(full, Ordering::AcqRel) != full;
+        if let Some(changed) = self.full_changed.get().filter(|_| has_changed) {
             changed(full);
         }
-        news
+        has_changed
     }
 
     /// Reserves this many bytes of the disk for other files. Only the first call counts.
-    pub fn leave_free(&self, bytes: Arc<AtomicU64>) {
-        self.left_free.get_or_init(|| bytes);
+    pub fn reserve_disk_space(&self, bytes: Arc<AtomicU64>) {
+        self.reserved_bytes.get_or_init(|| bytes);
     }
 
-    /// Requests a segment that [`Spare::take`] will return later.
+    /// Requests a segment that [`SegmentAllocator::take`] will return later.
     pub fn prepare(self: &Arc<Self>, sequence: u64) {
-        let mut work = self.work.lock();
-        if work.ready.as_ref().is_none_or(|(ready, _)| *ready != sequence) {
-            work.wanted = Some(sequence);
-            drop(work);
+        let mut state = self.state.lock();
+        if state.ready.as_ref().is_none_or(|(ready, _)| *ready != sequence) {
+            state.requested = Some(sequence);
+            drop(state);
             self.wake();
         }
     }
 
     fn wake(self: &Arc<Self>) {
-        if !self.in_turns {
+        if !self.is_simulated {
             self.changed.notify_all();
             return;
         }
         let spare = Arc::clone(self);
-        background::start("jeton-log-spare", move || spare.turn()).expect("it starts no thread");
+        background::start("jeton-log-spare", move || spare.run_once())
+            .expect("it starts no thread");
     }
 
     /// Creates the requested segment as [`Self::run`] would, for simulations.
-    fn turn(self: &Arc<Self>) {
-        let mut work = self.work.lock();
-        let Some(sequence) = work.wanted.take().filter(|_| !work.stop && !work.closing) else {
+    fn run_once(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        let Some(sequence) = state.requested.take().filter(|_| !state.stop && !state.closing)
+        else {
             return;
         };
-        drop(work);
-        let made = self.create(sequence);
-        if self.note(&mut self.work.lock(), sequence, made) {
+        drop(state);
+        let created = self.create(sequence);
+        if self.record_result(&mut self.state.lock(), sequence, created) {
             self.wake();
         }
     }
 
-    /// Whether [`Spare::take`] returns without waiting for another thread.
+    /// Whether [`SegmentAllocator::take`] returns without waiting for another thread.
     pub fn is_ready(&self) -> bool {
-        self.inline || self.work.lock().ready.is_some()
+        self.inline || self.state.lock().ready.is_some()
     }
 
     /// Returns the requested segment, waiting until it is ready.
     pub fn take(&self, sequence: u64) -> Result<SegmentFile, LogError> {
-        let mut work = self.work.lock();
+        let mut state = self.state.lock();
         loop {
-            if let Some((_, file)) = work.ready.take_if(|(ready, _)| *ready == sequence) {
+            if let Some((_, file)) = state.ready.take_if(|(ready, _)| *ready == sequence) {
                 return Ok(file);
             }
-            if self.inline || self.in_turns {
-                work.wanted = None;
-                return self.create(sequence).map_err(|error| self.name_full(error));
+            if self.inline || self.is_simulated {
+                state.requested = None;
+                return self.create(sequence).map_err(|error| self.map_full_error(error));
             }
-            if let Some(error) = &work.failed {
+            if let Some(error) = &state.failed {
                 return Err(error.clone());
             }
-            if work.closing && self.full() {
+            if state.closing && self.full() {
                 return Err(LogError::Full { dir: self.dir.clone() });
             }
-            self.changed.wait(&mut work);
+            self.changed.wait(&mut state);
         }
     }
 
     /// Waits before the retry of a write to the live segment that found the disk full. Fails
     /// instead if the log is closing or has no threads.
     pub fn wait_for_space(&self) -> Result<(), LogError> {
-        let mut work = self.work.lock();
+        let mut state = self.state.lock();
         self.set_full(true);
-        if !self.inline && !self.in_turns && !work.closing {
-            self.changed.wait_for(&mut work, RETRY);
+        if !self.inline && !self.is_simulated && !state.closing {
+            self.changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
         }
-        if self.inline || self.in_turns || work.closing {
+        if self.inline || self.is_simulated || state.closing {
             return Err(LogError::Full { dir: self.dir.clone() });
         }
         Ok(())
@@ -170,33 +172,33 @@ impl Spare {
     /// Reports that a write succeeded after [`Self::wait_for_space`].
     pub fn found_space(&self) {
         // While the next segment is being created, `run` determines whether the disk is full.
-        let work = self.work.lock();
-        if work.ready.is_some() || work.failed.is_some() {
+        let state = self.state.lock();
+        if state.ready.is_some() || state.failed.is_some() {
             self.set_full(false);
         }
     }
 
     /// Creates the next segment synchronously, and returns whether that succeeded. Must not run
     /// concurrently with [`Self::run`].
-    pub fn make(&self, sequence: u64) -> bool {
-        let made = self.create(sequence).inspect_err(|error| {
+    pub fn create_now(&self, sequence: u64) -> bool {
+        let created = self.create(sequence).inspect_err(|error| {
             let cause: &dyn std::error::Error = error;
             tracing::warn!(cause, "the log can't continue in a new segment yet");
         });
-        let mut work = self.work.lock();
+        let mut state = self.state.lock();
         // After a failure, `run` must retry, or `take` would wait forever.
-        work.wanted = made.is_err().then_some(sequence);
-        work.ready = made.ok().map(|file| (sequence, file));
-        work.ready.is_some()
+        state.requested = created.is_err().then_some(sequence);
+        state.ready = created.ok().map(|file| (sequence, file));
+        state.ready.is_some()
     }
 
     /// Removes segments, oldest first. If that fails they stay until the next start.
     pub fn remove(&self, sequences: Vec<u64>) {
-        if self.inline || self.in_turns {
+        if self.inline || self.is_simulated {
             sequences.into_iter().for_each(|sequence| self.remove_one(sequence));
             return;
         }
-        self.work.lock().unneeded.extend(sequences);
+        self.state.lock().obsolete.extend(sequences);
         self.changed.notify_all();
     }
 
@@ -207,54 +209,62 @@ impl Spare {
 
     /// From now on, a full disk is an error instead of a reason to wait.
     pub fn close(&self) {
-        self.work.lock().closing = true;
+        self.state.lock().closing = true;
         self.changed.notify_all();
     }
 
-    /// Ends [`Spare::run`] after it has removed all segments passed to [`Spare::remove`].
+    /// Ends [`SegmentAllocator::run`] after it has removed all segments passed to
+    /// [`SegmentAllocator::remove`].
     pub fn stop(&self) {
-        self.work.lock().stop = true;
+        self.state.lock().stop = true;
         self.changed.notify_all();
     }
 
-    /// Creates and removes segments until [`Spare::stop`]. Runs on its own thread.
+    /// Creates and removes segments until [`SegmentAllocator::stop`]. Runs on its own thread.
     pub fn run(&self) {
-        let mut work = self.work.lock();
+        let mut state = self.state.lock();
         loop {
             // Prefer creation: removals are slow, and writes may be waiting for the next segment.
-            let creates_first =
-                work.wanted.is_some() && !work.stop && self.check_room().is_ok() && !self.full();
-            if let Some(sequence) = work.unneeded.pop_front_if(|_| !creates_first) {
-                drop(work);
+            let creates_first = state.requested.is_some()
+                && !state.stop
+                && self.check_free_space().is_ok()
+                && !self.full();
+            if let Some(sequence) = state.obsolete.pop_front_if(|_| !creates_first) {
+                drop(state);
                 self.remove_one(sequence);
-                work = self.work.lock();
-            } else if work.stop {
+                state = self.state.lock();
+            } else if state.stop {
                 return;
-            } else if let Some(sequence) = work.wanted.take() {
-                drop(work);
-                let made = self.create(sequence);
-                work = self.work.lock();
-                let full = self.note(&mut work, sequence, made);
-                if full && work.unneeded.is_empty() && !work.stop {
-                    self.changed.wait_for(&mut work, RETRY);
+            } else if let Some(sequence) = state.requested.take() {
+                drop(state);
+                let created = self.create(sequence);
+                state = self.state.lock();
+                let full = self.record_result(&mut state, sequence, created);
+                if full && state.obsolete.is_empty() && !state.stop {
+                    self.changed.wait_for(&mut state, DISK_FULL_RETRY_INTERVAL);
                 }
             } else {
-                self.changed.wait(&mut work);
+                self.changed.wait(&mut state);
             }
         }
     }
 
     /// Records the result of creating a segment. Returns `true` if the disk is full, so that the
     /// caller should retry.
-    fn note(&self, work: &mut Work, sequence: u64, made: Result<SegmentFile, LogError>) -> bool {
-        match made {
+    fn record_result(
+        &self,
+        state: &mut AllocatorState,
+        sequence: u64,
+        created: Result<SegmentFile, LogError>,
+    ) -> bool {
+        match created {
             Ok(file) => {
                 // Log at debug level: the caller of `full` alerts the operator if the disk stays
                 // full.
                 if self.set_full(false) {
                     tracing::debug!(dir = %self.dir.display(), "the log has room again");
                 }
-                work.ready = Some((sequence, file));
+                state.ready = Some((sequence, file));
                 self.changed.notify_all();
                 false
             }
@@ -263,43 +273,44 @@ impl Spare {
                     let cause: &dyn std::error::Error = &error;
                     tracing::debug!(cause, "the disk is full: no room for the next segment");
                 }
-                work.wanted.get_or_insert(sequence);
+                state.requested.get_or_insert(sequence);
                 self.changed.notify_all();
                 true
             }
             Err(error) => {
-                work.failed = Some(error);
+                state.failed = Some(error);
                 self.changed.notify_all();
                 false
             }
         }
     }
 
-    fn check_room(&self) -> Result<(), LogError> {
-        let left_free = self.left_free.get().map_or(0, |bytes| bytes.load(Ordering::Acquire));
-        let needed = self.segment_bytes.saturating_add(left_free);
-        disk::check_room(self.disk.as_ref(), &self.dir, needed)
+    fn check_free_space(&self) -> Result<(), LogError> {
+        let reserved_bytes =
+            self.reserved_bytes.get().map_or(0, |bytes| bytes.load(Ordering::Acquire));
+        let needed = self.segment_bytes.saturating_add(reserved_bytes);
+        disk::check_free_space(self.disk.as_ref(), &self.dir, needed)
             .map_err(LogError::io("make the next segment in", &self.dir))
     }
 
     fn create(&self, sequence: u64) -> Result<SegmentFile, LogError> {
-        self.check_room()?;
+        self.check_free_space()?;
         segment::create(self.disk.as_ref(), &self.dir, sequence, self.segment_bytes)
     }
 
-    fn name_full(&self, error: LogError) -> LogError {
+    fn map_full_error(&self, error: LogError) -> LogError {
         if error.is_full() { LogError::Full { dir: self.dir.clone() } } else { error }
     }
 
     /// Removes one segment durably before the next one. After the first failure nothing more is
     /// removed. So a crash leaves no gap, and a missing segment is always noticed.
     fn remove_one(&self, sequence: u64) {
-        if self.work.lock().keeps_old {
+        if self.state.lock().removal_failed {
             return;
         }
         let path = segment::path(&self.dir, sequence);
         if let Err(error) = self.disk.discard(&path).and_then(|()| self.disk.sync_dir(&self.dir)) {
-            self.work.lock().keeps_old = true;
+            self.state.lock().removal_failed = true;
             tracing::warn!(
                 file = %path.display(),
                 %error,

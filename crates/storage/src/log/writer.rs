@@ -9,10 +9,10 @@ use parking_lot::Mutex;
 
 use super::error::LogError;
 use super::index::Index;
-use super::log_state::Kept;
+use super::log_state::LogMetadata;
 use super::record::{self, Kind};
-use super::segment::{self, FIRST_RECORD, SegmentFile};
-use super::spare::Spare;
+use super::segment::{self, FIRST_RECORD_OFFSET, SegmentFile};
+use super::spare::SegmentAllocator;
 
 /// The page size of the kernel's page cache.
 const PAGE_BYTES: usize = 4096;
@@ -36,7 +36,7 @@ pub struct Tail {
     pub file: SegmentFile,
     pub bytes: usize,
     /// Offset of the next record. Everything before it is written.
-    pub at: usize,
+    pub offset: usize,
     /// Header crc of the last record.
     pub crc: u32,
 }
@@ -51,11 +51,11 @@ pub struct Writer {
     /// Whether there are written or buffered records since the last sync.
     dirty: bool,
     /// Whether a sync marker follows the last fsync.
-    marked: bool,
-    purged: bool,
-    kept: Kept,
+    has_sync_marker: bool,
+    may_have_obsolete_segments: bool,
+    metadata: LogMetadata,
     index: Arc<Mutex<Index>>,
-    spare: Arc<Spare>,
+    spare: Arc<SegmentAllocator>,
     pub syncs: u64,
     pub bytes: u64,
 }
@@ -64,13 +64,13 @@ impl Writer {
     pub fn new(
         dir: PathBuf,
         tail: Tail,
-        kept: Kept,
+        metadata: LogMetadata,
         index: Arc<Mutex<Index>>,
-        spare: Arc<Spare>,
-        marked: bool,
+        spare: Arc<SegmentAllocator>,
+        has_sync_marker: bool,
     ) -> Self {
-        let synced_to = tail.at;
-        let begun = tail.at > FIRST_RECORD;
+        let synced_to = tail.offset;
+        let has_records = tail.offset > FIRST_RECORD_OFFSET;
         spare.prepare(tail.sequence + 1);
         let mut writer = Self {
             dir,
@@ -78,16 +78,16 @@ impl Writer {
             buffer: Vec::new(),
             synced_to,
             dirty: false,
-            marked: marked || !begun,
-            purged: false,
-            kept,
+            has_sync_marker: has_sync_marker || !has_records,
+            may_have_obsolete_segments: false,
+            metadata,
             index,
             spare,
             syncs: 0,
             bytes: 0,
         };
-        if !begun {
-            writer.begin();
+        if !has_records {
+            writer.begin_segment();
         }
         writer
     }
@@ -98,7 +98,7 @@ impl Writer {
             Op::Entries { first, entries } => {
                 for (index, entry) in (*first..).zip(entries) {
                     let offset = self.put(Kind::Entry, index, entry)?;
-                    self.kept.append(index, 1)?;
+                    self.metadata.append(index, 1)?;
                     let mut positions = self.index.lock();
                     positions.add(index, offset);
                     positions.set_end(self.end() as u32);
@@ -106,32 +106,32 @@ impl Writer {
             }
             Op::Vote(vote) => {
                 self.put(Kind::Vote, 0, vote)?;
-                self.kept.vote = Some(vote.clone());
+                self.metadata.vote = Some(vote.clone());
             }
             Op::Committed(committed) => {
                 self.put(Kind::Committed, 0, committed)?;
-                self.kept.committed = Some(committed.clone());
+                self.metadata.committed = Some(committed.clone());
             }
             Op::Owner(owner) => {
                 self.put(Kind::Owner, 0, owner)?;
-                self.kept.owner = Some(owner.clone());
+                self.metadata.owner = Some(owner.clone());
             }
             Op::Truncate(index) => {
                 self.put(Kind::Truncate, *index, &[])?;
-                self.kept.truncate(*index);
-                self.index.lock().truncate(self.kept.next);
+                self.metadata.truncate(*index);
+                self.index.lock().truncate(self.metadata.next);
             }
             Op::Purge(index, log_id) => {
                 self.put(Kind::Purge, *index, log_id)?;
-                self.kept.purge(*index, log_id.clone());
+                self.metadata.purge(*index, log_id.clone());
                 self.index.lock().purge(*index);
-                self.purged = true;
+                self.may_have_obsolete_segments = true;
             }
             // Waiting for a segment could stop all writes for as long as the disk is full.
             Op::Seal if !self.spare.is_ready() => {}
             Op::Seal => {
                 self.rotate()?;
-                self.purged = true;
+                self.may_have_obsolete_segments = true;
             }
         }
         Ok(())
@@ -139,42 +139,42 @@ impl Writer {
 
     /// Makes all written records durable. Only then are unneeded segments removed.
     pub fn sync(&mut self) -> Result<(), LogError> {
-        self.write_out()?;
+        self.flush_buffer()?;
         if self.dirty {
             let path = || segment::path(&self.dir, self.tail.sequence);
             if !Fault::LostSync.is_planted() {
                 self.tail.file.sync().map_err(|error| LogError::sync(&path())(error))?;
             }
             self.syncs += 1;
-            self.synced_to = self.tail.at;
+            self.synced_to = self.tail.offset;
             self.dirty = false;
-            self.marked = false;
+            self.has_sync_marker = false;
         }
-        if std::mem::take(&mut self.purged) {
-            let unneeded = self.index.lock().remove_unneeded();
-            self.spare.remove(unneeded);
+        if std::mem::take(&mut self.may_have_obsolete_segments) {
+            let obsolete = self.index.lock().remove_unneeded();
+            self.spare.remove(obsolete);
         }
         Ok(())
     }
 
     /// Appends a sync marker, without an fsync. Once the marker is on disk, corruption of the last
     /// batch can't be mistaken for a torn write.
-    pub fn mark(&mut self) -> Result<(), LogError> {
-        if self.marked || self.end() + 2 * record::HEADER_BYTES > self.tail.bytes {
+    pub fn write_sync_marker(&mut self) -> Result<(), LogError> {
+        if self.has_sync_marker || self.end() + 2 * record::HEADER_BYTES > self.tail.bytes {
             return Ok(());
         }
         self.push(Kind::Synced, 0, &[]);
-        self.marked = true;
-        self.write_out()
+        self.has_sync_marker = true;
+        self.flush_buffer()
     }
 
     /// Returns the bytes left for entries in the live segment.
-    pub fn room(&self) -> u64 {
+    pub fn remaining_bytes(&self) -> u64 {
         self.tail.bytes.saturating_sub(self.end() + record::HEADER_BYTES) as u64
     }
 
     fn end(&self) -> usize {
-        self.tail.at + self.buffer.len()
+        self.tail.offset + self.buffer.len()
     }
 
     /// Adds one record and returns its offset. If it does not fit, the next segment becomes live
@@ -188,26 +188,26 @@ impl Writer {
     }
 
     fn push(&mut self, kind: Kind, index: u64, payload: &[u8]) -> u32 {
-        let at = self.end();
+        let offset = self.end();
         let sealed = self.tail.file.seal(kind, index, payload, self.tail.crc);
         let synced_to = self.synced_to as u32;
         self.tail.crc =
             record::encode(&mut self.buffer, kind, index, &sealed, self.tail.crc, synced_to);
-        at as u32
+        offset as u32
     }
 
-    fn write_out(&mut self) -> Result<(), LogError> {
+    fn flush_buffer(&mut self) -> Result<(), LogError> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let offset = self.tail.at as u64;
+        let offset = self.tail.offset as u64;
         let mut waited = false;
         let end = self.end();
         // Pad a write that starts a new page with zeros to the page's end. A partial write would
         // make the kernel read the page first if it is no longer cached.
         let padded = end.next_multiple_of(PAGE_BYTES).min(self.tail.bytes);
-        if padded > end.max(self.tail.at.next_multiple_of(PAGE_BYTES)) {
-            self.buffer.resize(padded - self.tail.at, 0);
+        if padded > end.max(self.tail.offset.next_multiple_of(PAGE_BYTES)) {
+            self.buffer.resize(padded - self.tail.offset, 0);
         }
         while let Err(error) = self.tail.file.write_at(&self.buffer, offset) {
             let path = segment::path(&self.dir, self.tail.sequence);
@@ -223,8 +223,8 @@ impl Writer {
         if waited {
             self.spare.found_space();
         }
-        self.bytes += (end - self.tail.at) as u64;
-        self.tail.at = end;
+        self.bytes += (end - self.tail.offset) as u64;
+        self.tail.offset = end;
         self.buffer.clear();
         self.dirty = true;
         Ok(())
@@ -232,13 +232,13 @@ impl Writer {
 
     /// Switches to a new segment if the live one uses outdated encryption. If the disk is too full
     /// for that, the live segment stays in use until it is full.
-    pub fn renew(&mut self) -> Result<(), LogError> {
-        if !self.tail.file.outdated || !self.spare.make(self.tail.sequence + 1) {
+    pub fn rotate_if_outdated(&mut self) -> Result<(), LogError> {
+        if !self.tail.file.outdated || !self.spare.create_now(self.tail.sequence + 1) {
             return Ok(());
         }
         self.rotate()?;
         // Make `sync` remove the segments without entries once the new segment is durable.
-        self.purged = true;
+        self.may_have_obsolete_segments = true;
         self.sync()
     }
 
@@ -249,33 +249,34 @@ impl Writer {
         let file = self.spare.take(sequence)?;
         let path = segment::path(&self.dir, sequence);
         let bytes = file.len().map_err(LogError::io("measure", &path))?;
-        self.push(Kind::Seal, self.kept.next, &[]);
+        self.push(Kind::Seal, self.metadata.next, &[]);
         self.index.lock().set_end(self.end() as u32);
         self.sync()?;
-        self.index.lock().add_segment(sequence, file.clone(), self.kept.next);
+        self.index.lock().add_segment(sequence, file.clone(), self.metadata.next);
         let crc = self.tail.crc;
-        self.tail = Tail { sequence, file, bytes: bytes as usize, at: FIRST_RECORD, crc };
-        self.synced_to = FIRST_RECORD;
+        self.tail =
+            Tail { sequence, file, bytes: bytes as usize, offset: FIRST_RECORD_OFFSET, crc };
+        self.synced_to = FIRST_RECORD_OFFSET;
         self.spare.prepare(sequence + 1);
-        self.begin();
+        self.begin_segment();
         Ok(())
     }
 
     /// Starts a segment with a summary of all earlier ones. So those can be removed later without
     /// copying anything.
-    fn begin(&mut self) {
-        let kept = self.kept.clone();
-        self.push(Kind::Begin, kept.next, &kept.first.to_le_bytes());
-        if let Some(owner) = &kept.owner {
+    fn begin_segment(&mut self) {
+        let metadata = self.metadata.clone();
+        self.push(Kind::Begin, metadata.next, &metadata.first.to_le_bytes());
+        if let Some(owner) = &metadata.owner {
             self.push(Kind::Owner, 0, owner);
         }
-        if let Some(vote) = &kept.vote {
+        if let Some(vote) = &metadata.vote {
             self.push(Kind::Vote, 0, vote);
         }
-        if let Some(committed) = &kept.committed {
+        if let Some(committed) = &metadata.committed {
             self.push(Kind::Committed, 0, committed);
         }
-        if let Some((index, log_id)) = &kept.purged {
+        if let Some((index, log_id)) = &metadata.purged {
             self.push(Kind::Purge, *index, log_id);
         }
         self.index.lock().set_end(self.end() as u32);

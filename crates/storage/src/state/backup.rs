@@ -25,7 +25,7 @@ use super::row_file::{Head, Kind, Reader, Writer, disk_error, publish};
 use crate::disk::{Disk, DiskFile};
 
 /// Filters a row for a backup: returns the value to store, or `None` to omit the row.
-pub type Strip<'s> = &'s dyn Fn(&[u8], &Bytes) -> Result<Option<Bytes>, TablesError>;
+pub type RowFilter<'s> = &'s dyn Fn(&[u8], &Bytes) -> Result<Option<Bytes>, TablesError>;
 
 /// Reads the rows of a backup in order of key.
 pub struct BackupReader {
@@ -38,8 +38,8 @@ impl BackupReader {
     ///
     /// # Errors
     /// [`StateError`] if the file can't be read, is damaged or is not a backup.
-    pub fn over(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, StateError> {
-        Ok(Self { reader: Reader::over(file, path, Kind::Backup)? })
+    pub fn from_file(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, StateError> {
+        Ok(Self { reader: Reader::from_file(file, path, Kind::Backup)? })
     }
 
     /// The marker of the file. Its opaque part is the backup's header, and its digest covers the
@@ -68,16 +68,16 @@ pub fn write_backup(
     disk: &dyn Disk,
     base: &Path,
     path: &Path,
-    strip: Strip<'_>,
+    strip: RowFilter<'_>,
     header: &dyn Fn(&Marker, u64) -> Result<Bytes, StateError>,
 ) -> Result<(Arc<dyn DiskFile>, u64), StateError> {
     let mut digest = 0_u128;
     let mut rows = 0_u64;
     // Open both readers before any slow work: a newer base may unlink this file.
-    let first = BaseReader::open(disk, base)?;
-    let second = BaseReader::open(disk, base)?;
-    let marker = first.marker().clone();
-    each(first, base, strip, &mut |key, value| {
+    let digest_reader = BaseReader::open(disk, base)?;
+    let copy_reader = BaseReader::open(disk, base)?;
+    let marker = digest_reader.marker().clone();
+    for_each_row(digest_reader, base, strip, &mut |key, value| {
         digest = digest.wrapping_add(row_digest(key, value));
         rows += 1;
         Ok(())
@@ -86,7 +86,8 @@ pub fn write_backup(
     let head =
         Head { marker: Marker { index: marker.index, rows: digest, opaque }, previous: None };
     let mut writer = Writer::create(disk, path, Kind::Backup, &head)?;
-    let written = each(second, base, strip, &mut |key, value| writer.push((key, Some(value))));
+    let written =
+        for_each_row(copy_reader, base, strip, &mut |key, value| writer.push((key, Some(value))));
     if let Err(error) = written {
         writer.abandon()?;
         return Err(error);
@@ -98,20 +99,20 @@ pub fn write_backup(
 }
 
 /// Calls `visit` with every row that `strip` keeps.
-fn each(
+fn for_each_row(
     mut reader: BaseReader,
     base: &Path,
-    strip: Strip<'_>,
-    take: &mut dyn FnMut(&Bytes, &Bytes) -> Result<(), StateError>,
+    strip: RowFilter<'_>,
+    visit: &mut dyn FnMut(&Bytes, &Bytes) -> Result<(), StateError>,
 ) -> Result<(), StateError> {
     while let Some(page) = reader.next_rows()? {
         for (key, value) in &page {
             let stripped = strip(key, value).map_err(|error| StateError::Damaged {
                 path: base.to_owned(),
-                why: format!("a row can't be read: {error}"),
+                reason: format!("a row can't be read: {error}"),
             })?;
             if let Some(value) = stripped {
-                take(key, &value)?;
+                visit(key, &value)?;
             }
         }
     }
@@ -122,7 +123,7 @@ fn each(
 ///
 /// # Errors
 /// [`StateError`] if the backup can't be read or is damaged, or the disk is full.
-pub fn base_of_backup(
+pub fn convert_backup_to_base(
     disk: &dyn Disk,
     mut reader: BackupReader,
     path: &Path,

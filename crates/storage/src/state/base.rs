@@ -14,8 +14,8 @@ use jeton_core::tables::digest::row_digest;
 
 use super::directory::Directory;
 use super::error::StateError;
-use super::files::{base_path, remove_later};
-use super::frame::{Frame, FrameRows};
+use super::files::{base_path, remove_best_effort};
+use super::frame::{Frame, FrameSummaryBuilder};
 use super::frames::{self, Frames};
 use super::marker::Marker;
 use super::redo::RedoFiles;
@@ -34,7 +34,7 @@ pub struct BaseInfo {
 }
 
 impl BaseInfo {
-    pub(super) fn of(base: &Reader) -> Self {
+    pub(super) fn from_reader(base: &Reader) -> Self {
         let marker = base.head().marker.clone();
         let path = base.path().to_owned();
         Self { marker, path, bytes: base.file_bytes() }
@@ -91,7 +91,7 @@ impl BaseReader {
 
 /// Reads a base file's metadata from its header.
 pub(super) fn info(disk: &dyn Disk, path: &Path) -> Result<BaseInfo, StateError> {
-    Ok(BaseInfo::of(&Reader::open(disk, path, Kind::Base)?))
+    Ok(BaseInfo::from_reader(&Reader::open(disk, path, Kind::Base)?))
 }
 
 /// Writes the base at `marker` by merging an older base with later changes. Calls `should_continue`
@@ -102,15 +102,15 @@ pub(super) fn write(
     marker: &Marker,
     older: &Frames,
     mut changes: RedoFiles<'_>,
-    go_on: &dyn Fn() -> Result<bool, StateError>,
+    should_continue: &dyn Fn() -> Result<bool, StateError>,
 ) -> Result<Option<Frames>, StateError> {
     let path = base_path(dir, marker.index);
-    let mut making = BaseBuilder::new(disk, &path, marker)?;
-    match making.write(older, &mut changes, go_on) {
-        Ok(true) => making.finish(&path, marker).map(Some),
-        Ok(false) => making.writer.abandon().map(|()| None),
+    let mut builder = BaseBuilder::new(disk, &path, marker)?;
+    match builder.write(older, &mut changes, should_continue) {
+        Ok(true) => builder.finish(&path, marker).map(Some),
+        Ok(false) => builder.writer.abandon().map(|()| None),
         Err(error) => {
-            remove_later(disk, &tmp_path(&path));
+            remove_best_effort(disk, &tmp_path(&path));
             Err(error)
         }
     }
@@ -126,25 +126,29 @@ pub(super) fn write_pages(
     mut changes: RedoFiles<'_>,
 ) -> Result<(), StateError> {
     let path = base_path(dir, marker.index);
-    let mut making = BaseBuilder::new(disk, &path, marker)?;
+    let mut builder = BaseBuilder::new(disk, &path, marker)?;
     while let page @ [_, ..] = &next_page()?[..] {
-        making.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
+        builder.merge(page.iter().map(|(key, value)| (&key[..], &value[..])), &mut changes)?;
     }
-    making.write(&Frames::default(), &mut changes, &|| Ok(true))?;
-    making.finish(&path, marker).map(drop)
+    builder.write(&Frames::default(), &mut changes, &|| Ok(true))?;
+    builder.finish(&path, marker).map(drop)
 }
 
 struct BaseBuilder<'d> {
     writer: Writer<'d>,
     frames: Directory<Frame>,
-    open: FrameRows,
+    open_frame: FrameSummaryBuilder,
 }
 
 impl<'d> BaseBuilder<'d> {
     fn new(disk: &'d dyn Disk, path: &Path, marker: &Marker) -> Result<Self, StateError> {
         let head = Head { marker: marker.clone(), previous: None };
         let writer = Writer::create(disk, path, Kind::Base, &head)?;
-        Ok(Self { writer, frames: Directory::default(), open: FrameRows::default() })
+        Ok(Self {
+            writer,
+            frames: Directory::default(),
+            open_frame: FrameSummaryBuilder::default(),
+        })
     }
 
     /// Finishes the file, if the digest of its rows is correct.
@@ -156,7 +160,7 @@ impl<'d> BaseBuilder<'d> {
         let file = Arc::clone(self.writer.file());
         let bytes = self.writer.finish()?;
         let info = BaseInfo { marker: marker.clone(), path: path.to_owned(), bytes };
-        Ok(Frames::of(file, info, self.frames))
+        Ok(Frames::new(file, info, self.frames))
     }
 
     /// Writes all rows. Returns false if `should_continue` aborted the build.
@@ -164,41 +168,42 @@ impl<'d> BaseBuilder<'d> {
         &mut self,
         older: &Frames,
         changes: &mut RedoFiles<'_>,
-        go_on: &dyn Fn() -> Result<bool, StateError>,
+        should_continue: &dyn Fn() -> Result<bool, StateError>,
     ) -> Result<bool, StateError> {
         let frames = older.frames();
-        for at in frames.from(b"") {
-            if !go_on()? {
+        for slot in frames.iter_from(b"") {
+            if !should_continue()? {
                 return Ok(false);
             }
-            let frame = &frames[at];
-            let end = frames.end(at);
+            let frame = &frames[slot];
+            let end = frames.end(slot);
             let changed = changes.peek().is_some_and(|(key, _)| end.is_none_or(|end| key < end));
-            if !changed && self.open.is_empty() && frame.summary.is_well_sized() {
+            if !changed && self.open_frame.is_empty() && frame.summary.is_well_sized() {
                 let mut summary = frame.summary.clone();
-                summary.place.at = self.writer.push_frame(&older.stored(frame)?, summary.rows)?;
-                self.frames.insert(frames.edge(at).into(), Frame::new(summary));
+                summary.location.offset =
+                    self.writer.push_frame(&older.stored(frame)?, summary.rows)?;
+                self.frames.insert(frames.lower_bound(slot).into(), Frame::new(summary));
                 continue;
             }
-            self.merge(base_rows(&older.payload(at)?)?.into_iter(), changes)?;
+            self.merge(base_rows(&older.payload(slot)?)?.into_iter(), changes)?;
             self.push_changes(changes, end)?;
             // Close the frame here, so that the following frames can be copied as they are.
             if self.writer.open_bytes() >= BASE_FRAME_BYTES / 2 {
-                self.close()?;
+                self.close_frame()?;
             }
         }
         self.push_changes(changes, None)?;
-        self.close()?;
+        self.close_frame()?;
         Ok(true)
     }
 
     /// Merges `old_rows` with the changes that sort before the last of those rows.
     fn merge<'r>(
         &mut self,
-        olds: impl Iterator<Item = BaseRow<'r>>,
+        old_rows: impl Iterator<Item = BaseRow<'r>>,
         changes: &mut RedoFiles<'_>,
     ) -> Result<(), StateError> {
-        for (key, value) in olds {
+        for (key, value) in old_rows {
             if !self.push_changes(changes, Some(key))? {
                 self.push(key, value)?;
             }
@@ -223,15 +228,17 @@ impl<'d> BaseBuilder<'d> {
     }
 
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
-        self.open.add(key, value);
+        self.open_frame.add(key, value);
         self.writer.add((key, Some(value)));
-        if self.writer.open_bytes() >= BASE_FRAME_BYTES { self.close() } else { Ok(()) }
+        if self.writer.open_bytes() >= BASE_FRAME_BYTES { self.close_frame() } else { Ok(()) }
     }
 
-    fn close(&mut self) -> Result<(), StateError> {
+    fn close_frame(&mut self) -> Result<(), StateError> {
         let closed = self.writer.close_frame()?;
-        if let Some((edge, summary)) = closed.and_then(|place| self.open.finish(place)) {
-            self.frames.insert(edge, Frame::new(summary));
+        if let Some((first_key, summary)) =
+            closed.and_then(|location| self.open_frame.finish(location))
+        {
+            self.frames.insert(first_key, Frame::new(summary));
         }
         Ok(())
     }

@@ -31,19 +31,19 @@ use super::filter::Filter;
 use super::frame::{Frame, FrameSummary};
 use super::frames::Frames;
 use super::marker::Marker;
-use super::row_file::{FramePlace, Head, Kind, Reader, Writer, disk_error};
+use super::row_file::{FrameLocation, Head, Kind, Reader, Writer, disk_error};
 use super::{Location, State};
-use crate::disk::check_room;
+use crate::disk::check_free_space;
 
 /// Bytes of a row's value before its filter.
 const FIXED_BYTES: usize = 8 + 4 + 4 + 8 + 16;
 /// Bytes of a base file that one maintenance step verifies.
-const CHECKED_BYTES: usize = 32 << 20;
+const VERIFY_STEP_BYTES: usize = 32 << 20;
 
 impl State {
     /// Returns whether [`State::maintain_base`] has work to do.
     #[must_use]
-    pub fn base_needs_tending(&self) -> bool {
+    pub fn base_needs_maintenance(&self) -> bool {
         let base = self.layers().base();
         base.is_unchecked() || self.lacks_index(&base) || self.uses_sled()
     }
@@ -54,79 +54,80 @@ impl State {
     ///
     /// # Errors
     /// Corruption and I/O errors stop the store. A full disk does not.
-    pub fn tend_base(&self) -> Result<(), StateError> {
+    pub fn maintain_base(&self) -> Result<(), StateError> {
         let Some(_building) = self.inner.building.try_lock() else { return Ok(()) };
         let base = self.layers().base();
-        let tended = match base.info() {
-            Some(info) if self.lacks_index(&base) => write(&self.inner.place, &base, info),
-            Some(info) => base.check_next(CHECKED_BYTES).map_err(|error| match error {
-                RowsError::Damaged(why) => {
-                    StateError::Damaged { path: info.path.clone(), why: why.into() }
+        let result = match base.info() {
+            Some(info) if self.lacks_index(&base) => write(&self.inner.location, &base, info),
+            Some(info) => base.check_next(VERIFY_STEP_BYTES).map_err(|error| match error {
+                RowsError::Damaged(reason) => {
+                    StateError::Damaged { path: info.path.clone(), reason: reason.into() }
                 }
                 other => other.into(),
             }),
             None => Ok(()),
         };
-        self.tend_sled().and(tended).map_err(|error| self.stopped_by(error))
+        self.maintain_sled().and(result).map_err(|error| self.stop_on_error(error))
     }
 
     fn lacks_index(&self, base: &Frames) -> bool {
         let sizes = base.info().zip(self.inner.options.indexed_bytes_min);
-        sizes.is_some_and(|(info, least)| info.bytes >= least) && base.may_get_index()
+        sizes.is_some_and(|(info, bytes_min)| info.bytes >= bytes_min) && base.can_write_index()
     }
 }
 
 /// Returns the index header that identifies exactly this base file.
-fn head_for(base: &Reader) -> Result<Head, StateError> {
+fn index_header(base: &Reader) -> Result<Head, StateError> {
     let marker = Marker { opaque: base.last_frame()?, ..base.head().marker };
     Ok(Head { marker, previous: None })
 }
 
-fn write(place: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateError> {
-    let disk = place.disk.as_ref();
-    let path = index_path(&place.dir, info.marker.index);
+fn write(location: &Location, base: &Frames, info: &BaseInfo) -> Result<(), StateError> {
+    let disk = location.disk.as_ref();
+    let path = index_path(&location.dir, info.marker.index);
     // An index has about a fifteenth of its base's size. The next base must still fit.
-    check_room(disk, &place.dir, info.bytes / 8 * 9).map_err(disk_error("write", &path))?;
-    let head = head_for(&Reader::open(disk, &info.path, Kind::Base)?)?;
+    check_free_space(disk, &location.dir, info.bytes / 8 * 9)
+        .map_err(disk_error("write", &path))?;
+    let head = index_header(&Reader::open(disk, &info.path, Kind::Base)?)?;
     let mut writer = Writer::create(disk, &path, Kind::Index, &head)?;
     let frames = base.frames();
-    for at in frames.from(b"") {
-        let value = encode(&frames[at].summary);
-        if let Err(error) = writer.push((frames.edge(at), Some(&value))) {
+    for slot in frames.iter_from(b"") {
+        let value = encode(&frames[slot].summary);
+        if let Err(error) = writer.push((frames.lower_bound(slot), Some(&value))) {
             return writer.abandon().and(Err(error));
         }
     }
     writer.finish()?;
-    base.note_index(Arc::clone(&place.disk), path);
+    base.set_index_file(Arc::clone(&location.disk), path);
     Ok(())
 }
 
 /// Opens the base at `index` by its index file, without reading its rows.
-pub(super) fn read(place: &Location, index: u64) -> Result<Frames, StateError> {
-    let disk = place.disk.as_ref();
-    let path = index_path(&place.dir, index);
-    let base = Reader::open(disk, &base_path(&place.dir, index), Kind::Base)?;
+pub(super) fn read(location: &Location, index: u64) -> Result<Frames, StateError> {
+    let disk = location.disk.as_ref();
+    let path = index_path(&location.dir, index);
+    let base = Reader::open(disk, &base_path(&location.dir, index), Kind::Base)?;
     let mut reader = Reader::open(disk, &path, Kind::Index)?;
-    if *reader.head() != head_for(&base)? {
-        return Err(StateError::Damaged { path, why: "it belongs to another base file".into() });
+    if *reader.head() != index_header(&base)? {
+        return Err(StateError::Damaged { path, reason: "it belongs to another base file".into() });
     }
     let mut frames = Directory::default();
     while let Some(page) = reader.next_page()? {
-        for (edge, value) in page {
+        for (first_key, value) in page {
             let summary = decode(value).ok_or(RowsError::Damaged("a row of an index is short"))?;
-            frames.insert(edge[..].into(), Frame::new(summary));
+            frames.insert(first_key[..].into(), Frame::new(summary));
         }
     }
-    let frames = Frames::of_file(&base, frames)?.unchecked();
-    frames.note_index(Arc::clone(&place.disk), path);
+    let frames = Frames::from_reader(&base, frames)?.unchecked();
+    frames.set_index_file(Arc::clone(&location.disk), path);
     Ok(frames)
 }
 
-fn encode(FrameSummary { place, rows, digest, keys }: &FrameSummary) -> Vec<u8> {
+fn encode(FrameSummary { location, rows, digest, keys }: &FrameSummary) -> Vec<u8> {
     let mut value = Vec::with_capacity(FIXED_BYTES + size_of_val(keys.words()));
-    value.put_u64(place.at);
-    value.put_u32(place.stored as u32);
-    value.put_u32(place.raw as u32);
+    value.put_u64(location.offset);
+    value.put_u32(location.stored as u32);
+    value.put_u32(location.raw as u32);
     value.put_u64(*rows);
     value.put_u128(*digest);
     keys.words().iter().for_each(|word| value.put_u64(*word));
@@ -136,11 +137,11 @@ fn encode(FrameSummary { place, rows, digest, keys }: &FrameSummary) -> Vec<u8> 
 fn decode(mut value: Bytes) -> Option<FrameSummary> {
     let (words @ [_, ..], []) = value.get(FIXED_BYTES..)?.as_chunks() else { return None };
     let keys = Filter::from_words(words.iter().map(|word| u64::from_be_bytes(*word)).collect());
-    let at = value.get_u64();
+    let offset = value.get_u64();
     let stored = value.get_u32() as usize;
     let raw = value.get_u32() as usize;
-    let place = FramePlace { at, stored, raw };
-    Some(FrameSummary { place, rows: value.get_u64(), digest: value.get_u128(), keys })
+    let location = FrameLocation { offset, stored, raw };
+    Some(FrameSummary { location, rows: value.get_u64(), digest: value.get_u128(), keys })
 }
 
 #[cfg(test)]
@@ -152,10 +153,11 @@ mod tests {
 
     /// Golden bytes: if the meaning of a stored filter changed, existing rows would appear absent.
     #[test]
-    fn stored_summaries_keep_their_meaning() {
+    fn frame_summary_encoding_is_stable() {
         let hashes: Vec<_> = (0..6).map(|key| hash(&[key])).collect();
-        let place = FramePlace { at: 1, stored: 2, raw: 3 };
-        let summary = FrameSummary { place, rows: 6, digest: 5, keys: Filter::of(&hashes) };
+        let location = FrameLocation { offset: 1, stored: 2, raw: 3 };
+        let summary =
+            FrameSummary { location, rows: 6, digest: 5, keys: Filter::from_hashes(&hashes) };
         let golden = "\
             00000000000000010000000200000003000000000000000600000000000000000000000000000005\
             8104a0004a000000a808581e08080000";

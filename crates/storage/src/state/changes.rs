@@ -10,11 +10,11 @@ use super::State;
 use super::error::RowsError;
 use super::layers::{Layers, Writes};
 use super::marker::Marker;
-use super::rows::Reach;
+use super::rows::ReadMode;
 use super::view::tables_error;
 
 /// Static storage for every one-byte value, so that such values need no allocation.
-static SINGLE: [u8; 256] = {
+static SINGLE_BYTE_VALUES: [u8; 256] = {
     let mut all = [0; 256];
     let mut byte = 0;
     while byte < 256 {
@@ -25,10 +25,10 @@ static SINGLE: [u8; 256] = {
 };
 
 /// Row budget of a non-blocking entry, which amounts to a few milliseconds of work.
-const SHORT_ROWS_MAX: usize = 1_000;
+const NONBLOCKING_ROWS_MAX: usize = 1_000;
 
 /// How long [`Changes::try_commit`] waits for readers. In-memory reads finish sooner.
-const READERS_WAIT: Duration = Duration::from_micros(100);
+const COMMIT_LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// The reads and writes of one entry. Its reads include its own writes. Other readers see the
 /// writes only after [`Changes::commit`]; dropping this without a commit discards them.
@@ -41,14 +41,14 @@ pub struct Changes {
 }
 
 impl Changes {
-    pub(super) fn new(state: State, may_take_long: bool) -> Self {
-        let rows_left = (!may_take_long).then(|| Cell::new(SHORT_ROWS_MAX));
+    pub(super) fn new(state: State, may_block: bool) -> Self {
+        let rows_left = (!may_block).then(|| Cell::new(NONBLOCKING_ROWS_MAX));
         Self { state, writes: Writes::new(), rows_left }
     }
 
     /// Returns whether a read failed because it would have blocked or exceeded the row budget.
     #[must_use]
-    pub fn takes_long(&self) -> bool {
+    pub fn would_block(&self) -> bool {
         self.rows_left.as_ref().is_some_and(|left| left.get() == 0)
     }
 
@@ -56,20 +56,20 @@ impl Changes {
     fn read<T>(
         &self,
         rows_max: usize,
-        read: impl FnOnce(&Layers, usize, Reach) -> Result<T, RowsError>,
+        read: impl FnOnce(&Layers, usize, ReadMode) -> Result<T, RowsError>,
         count: impl FnOnce(&T) -> usize,
     ) -> Result<T, TablesError> {
         let Some(rows_left) = &self.rows_left else {
-            return read(&self.state.layers(), rows_max, Reach::Disk).map_err(tables_error);
+            return read(&self.state.layers(), rows_max, ReadMode::Disk).map_err(tables_error);
         };
         // `take` leaves the budget at 0 if the read fails.
         let left = rows_left.take();
-        let layers = self.state.inner.layers.try_read().ok_or(RowsError::Waits);
-        let found = layers.and_then(|layers| read(&layers, rows_max.min(left), Reach::Memory));
+        let layers = self.state.inner.layers.try_read().ok_or(RowsError::WouldBlock);
+        let found = layers.and_then(|layers| read(&layers, rows_max.min(left), ReadMode::Memory));
         let found = found.map_err(tables_error)?;
         // Looking up an absent row costs as much as reading one.
         rows_left.set(left.saturating_sub(count(&found).max(1)));
-        if self.takes_long() { Err(tables_error(RowsError::Waits)) } else { Ok(found) }
+        if self.would_block() { Err(tables_error(RowsError::WouldBlock)) } else { Ok(found) }
     }
 
     /// Publishes the entry's writes to all readers at once.
@@ -89,7 +89,7 @@ impl Changes {
     #[must_use]
     pub fn try_commit(mut self, marker: Marker) -> bool {
         let writes = std::mem::take(&mut self.writes);
-        let layers = self.state.inner.layers.try_write_for(READERS_WAIT);
+        let layers = self.state.inner.layers.try_write_for(COMMIT_LOCK_TIMEOUT);
         layers.map(|layers| self.state.merge(layers, writes, marker)).is_some()
     }
 }
@@ -114,8 +114,9 @@ impl ReadTables for Changes {
         to: &[u8],
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
-        let own = Some(&self.writes);
-        let scan = |layers: &Layers, rows_max, reach| layers.scan(own, from, to, rows_max, reach);
+        let pending = Some(&self.writes);
+        let scan =
+            |layers: &Layers, rows_max, reach| layers.scan(pending, from, to, rows_max, reach);
         self.read(rows_max, scan, Vec::len)
     }
 }
@@ -124,7 +125,9 @@ impl Tables for Changes {
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         let value = match value[..] {
             // Index rows have one-byte values, so use static storage instead of allocating.
-            [byte] => Bytes::from_static(std::slice::from_ref(&SINGLE[usize::from(byte)])),
+            [byte] => {
+                Bytes::from_static(std::slice::from_ref(&SINGLE_BYTE_VALUES[usize::from(byte)]))
+            }
             _ => value.into(),
         };
         self.writes.insert(key, Some(value));
@@ -153,7 +156,7 @@ mod tests {
     }
 
     /// Returns a state with `rows` rows, and the sum of their digests.
-    fn filled(options: StateOptions, rows: u64) -> (State, u128) {
+    fn state_with_rows(options: StateOptions, rows: u64) -> (State, u128) {
         let (state, _) = State::open(Arc::new(MemDisk::new()), Path::new("/s"), options).unwrap();
         let mut changes = state.begin().unwrap();
         let mut sum = 0_u128;
@@ -166,30 +169,30 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_must_not_take_long_gives_up_if_it_reads_many_rows() {
-        let (state, _) = filled(StateOptions::default(), 2_000);
+    fn nonblocking_entry_fails_beyond_its_row_budget() {
+        let (state, _) = state_with_rows(StateOptions::default(), 2_000);
         let scan = |changes: &Changes, rows| {
             let found = changes.scan(&row(0).0, &row(u64::MAX).0, rows);
             found.map(|found| found.len()).ok()
         };
-        let short = state.try_begin().unwrap();
-        assert_eq!((scan(&short, 500), short.takes_long()), (Some(500), false));
-        assert_eq!((scan(&short, 2_000), short.takes_long()), (None, true));
-        drop(short);
+        let nonblocking = state.try_begin().unwrap();
+        assert_eq!((scan(&nonblocking, 500), nonblocking.would_block()), (Some(500), false));
+        assert_eq!((scan(&nonblocking, 2_000), nonblocking.would_block()), (None, true));
+        drop(nonblocking);
         assert_eq!(scan(&state.begin().unwrap(), 2_000), Some(2_000));
     }
 
     #[test]
-    fn an_entry_that_must_not_take_long_gives_up_if_rows_are_only_on_disk() {
+    fn nonblocking_entry_fails_if_a_row_is_only_on_disk() {
         let options = StateOptions { memory_bytes: 256 << 10, ..StateOptions::default() };
-        let (state, rows) = filled(options, 8_000);
+        let (state, rows) = state_with_rows(options, 8_000);
         state.checkpoint(&|_| Ok(())).unwrap();
         state.build_base().unwrap();
 
         let on_disk = |number: &u64| {
             let changes = state.try_begin().unwrap();
             let failed = changes.get(&row(*number).0).is_err();
-            assert_eq!(failed, changes.takes_long());
+            assert_eq!(failed, changes.would_block());
             failed
         };
         let number = (0..8_000).find(on_disk).expect("most rows are only on disk");

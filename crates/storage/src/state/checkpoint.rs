@@ -8,32 +8,32 @@ use std::sync::atomic::Ordering;
 
 use super::base::{self, BaseInfo};
 use super::error::StateError;
-use super::layers::Frozen;
+use super::layers::FrozenOverlay;
 use super::marker::Marker;
-use super::recovery::damage;
+use super::recovery::describe_damage;
 use super::redo::RedoFiles;
 use super::row_file::disk_error;
-use super::{State, base_bytes, files, redo};
+use super::{State, files, next_base_bytes, redo};
 use crate::{background, disk};
 
 /// A callback that blocks until the log is durable up to the given index.
-pub type Synced<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>>;
+pub type WaitForLog<'l> = &'l dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>>;
 
 /// From this value of [`State::base_due_percent`] on, a base build is neither delayed nor
 /// throttled.
 pub const OVERDUE_PERCENT: usize = 140;
 /// A new base is due when cold changes reach the base's uncompressed size divided by this, but not
 /// before [`COLD_BYTES_MIN`].
-const COLD_PART: usize = 6;
+const COLD_BYTES_DIVISOR: usize = 6;
 const COLD_BYTES_MIN: usize = 48 << 20;
 /// A new base is due when the redo files reach the base's uncompressed size, clamped to this range.
 /// The upper bound keeps startup fast.
-const REDO_BYTES: (usize, usize) = (256 << 20, 768 << 20);
+const REDO_BYTES_RANGE: (usize, usize) = (256 << 20, 768 << 20);
 /// Redo files may always grow to the base's size divided by this. Otherwise write amplification
 /// would grow with the state.
-const REDO_PART_MIN: usize = 8;
+const REDO_BYTES_DIVISOR: usize = 8;
 /// Memory budgeted per redo file, which limits their number: a base build holds one frame of each.
-const MEMORY_FOR_EACH_REDO: usize = 1 << 20;
+const MEMORY_PER_REDO_FILE: usize = 1 << 20;
 
 impl State {
     /// Makes the current state durable and frees the overlay. Returns the marker of the state on
@@ -45,7 +45,7 @@ impl State {
     /// # Errors
     /// If the disk is full ([`StateError::is_disk_full`]), nothing is lost and the caller may try
     /// again. Any other error stops the store.
-    pub fn checkpoint(&self, synced: Synced<'_>) -> Result<Option<Marker>, StateError> {
+    pub fn checkpoint(&self, synced: WaitForLog<'_>) -> Result<Option<Marker>, StateError> {
         let mut durable = self.inner.durable.lock();
         self.inner.gate.check()?;
         let Some(mut frozen) = self.freeze(durable.as_ref()) else {
@@ -60,13 +60,13 @@ impl State {
         if self.inner.gate.set_disk_full(full) {
             tracing::debug!(full, "the disk has no room for checkpoints, or has it again");
         }
-        let bytes = written.map_err(|error| self.stopped_by(error))?;
+        let bytes = written.map_err(|error| self.stop_on_error(error))?;
         self.checkpoint_sled(&frozen);
         *durable = Some(frozen.marker.clone());
         self.inner.checkpointed.store(frozen.marker.index, Ordering::Release);
         self.inner.redo_bytes.fetch_add(bytes, Ordering::AcqRel);
-        self.inner.layers.write().thaw(&mut frozen);
-        self.count_memory();
+        self.inner.layers.write().release_frozen(&mut frozen);
+        self.update_accounting();
         Ok(durable.clone())
     }
 
@@ -74,16 +74,16 @@ impl State {
     /// time, the current base is the node's only copy, or some files use outdated encryption.
     #[must_use]
     pub fn wants_base(&self) -> bool {
-        if self.inner.outdated.load(Ordering::Acquire) {
+        if self.inner.has_outdated_encryption.load(Ordering::Acquire) {
             return true;
         }
         let layers = self.layers();
-        let based = layers.base().info().map(|info| info.marker.index);
-        if layers.marker().map(|marker| marker.index) <= based {
+        let base_index = layers.base().info().map(|info| info.marker.index);
+        if layers.marker().map(|marker| marker.index) <= base_index {
             return false;
         }
         drop(layers);
-        self.base_due_percent() >= 100 || self.inner.lonely.load(Ordering::Acquire)
+        self.base_due_percent() >= 100 || self.inner.base_is_only_copy.load(Ordering::Acquire)
     }
 
     /// Returns the changes since the last base as a percentage of the threshold for a new base.
@@ -95,17 +95,20 @@ impl State {
         let redo = self.inner.redo_bytes.load(Ordering::Acquire) as usize;
         let memory = self.inner.options.memory_bytes;
         let percent = |bytes: usize, limit: usize| bytes * 100 / limit.max(1);
-        percent(changes.cold_bytes, (raw / COLD_PART).max(COLD_BYTES_MIN))
+        percent(changes.cold_bytes, (raw / COLD_BYTES_DIVISOR).max(COLD_BYTES_MIN))
             .max(percent(changes.bytes, memory / 4))
-            .max(percent(layers.checkpoints(), (memory / MEMORY_FOR_EACH_REDO).max(32)))
-            .max(percent(redo, raw.clamp(REDO_BYTES.0, REDO_BYTES.1).max(raw / REDO_PART_MIN)))
+            .max(percent(layers.checkpoints(), (memory / MEMORY_PER_REDO_FILE).max(32)))
+            .max(percent(
+                redo,
+                raw.clamp(REDO_BYTES_RANGE.0, REDO_BYTES_RANGE.1).max(raw / REDO_BYTES_DIVISOR),
+            ))
     }
 
     /// Returns whether changes accumulate faster than checkpoints and base builds flush them. Large
     /// writes should then wait, or else all writes will stall or the changes will exceed the memory
     /// limit.
     #[must_use]
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_backlogged(&self) -> bool {
         let options = &self.inner.options;
         self.overlay_bytes() > options.overlay_bytes_max / 4 * 3
             || self.inner.changes_bytes.load(Ordering::Relaxed) > options.memory_bytes / 2
@@ -129,27 +132,27 @@ impl State {
     pub fn build_base(&self) -> Result<Option<BaseInfo>, StateError> {
         let _building = self.inner.building.lock();
         self.inner.gate.check()?;
-        let Some(wanted) = self.inner.durable.lock().clone() else { return Ok(None) };
-        let is_current = self.base().is_some_and(|base| base.marker.index >= wanted.index)
-            && !self.inner.outdated.load(Ordering::Acquire);
-        let is_built = is_current || self.build().map_err(|error| self.stopped_by(error))?;
+        let Some(target) = self.inner.durable.lock().clone() else { return Ok(None) };
+        let is_current = self.base().is_some_and(|base| base.marker.index >= target.index)
+            && !self.inner.has_outdated_encryption.load(Ordering::Acquire);
+        let is_built = is_current || self.build().map_err(|error| self.stop_on_error(error))?;
         Ok(self.base().filter(|_| is_built))
     }
 
     /// Checks that the next base fits on the disk. If it only fits without the older base and its
     /// redo files, those are deleted: the next base frees space, and without it the disk would stay
     /// full.
-    fn make_room(&self) -> Result<(), StateError> {
-        let disk = self.inner.place.disk.as_ref();
-        let dir = self.inner.place.dir.as_path();
-        let needed = base_bytes(&self.layers());
-        let Err(full) = disk::check_room(disk, dir, needed) else { return Ok(()) };
-        let bytes = self.inner.spared_bytes.load(Ordering::Acquire);
-        if bytes == 0 || disk::check_room(disk, dir, needed.saturating_sub(bytes)).is_err() {
+    fn ensure_free_space(&self) -> Result<(), StateError> {
+        let disk = self.inner.location.disk.as_ref();
+        let dir = self.inner.location.dir.as_path();
+        let needed = next_base_bytes(&self.layers());
+        let Err(full) = disk::check_free_space(disk, dir, needed) else { return Ok(()) };
+        let bytes = self.inner.fallback_bytes.load(Ordering::Acquire);
+        if bytes == 0 || disk::check_free_space(disk, dir, needed.saturating_sub(bytes)).is_err() {
             return Err(disk_error("write the next base file in", dir)(full));
         }
         tracing::debug!(bytes, "the disk is nearly full: the older base file is deleted");
-        self.remove_second_way()?;
+        self.remove_fallback()?;
         self.measure_files()
     }
 
@@ -160,11 +163,11 @@ impl State {
     /// Any I/O error. The store keeps running unless the newest base can't be read.
     pub fn remove_older_files(&self) -> Result<(), StateError> {
         let _building = self.inner.building.lock();
-        let disk = self.inner.place.disk.as_ref();
-        let dir = self.inner.place.dir.as_path();
-        self.check_rest_of_base().map_err(|error| self.stopped_by(error))?;
-        for (path, _) in self.second_way()? {
-            self.inner.lonely.store(true, Ordering::Release);
+        let disk = self.inner.location.disk.as_ref();
+        let dir = self.inner.location.dir.as_path();
+        self.check_rest_of_base().map_err(|error| self.stop_on_error(error))?;
+        for (path, _) in self.fallback_files()? {
+            self.inner.base_is_only_copy.store(true, Ordering::Release);
             files::remove(disk, &path)?;
         }
         self.discard_sled()?;
@@ -173,11 +176,11 @@ impl State {
     }
 
     /// Removes the fallback: all files that the newest base supersedes.
-    fn remove_second_way(&self) -> Result<(), StateError> {
+    fn remove_fallback(&self) -> Result<(), StateError> {
         self.check_rest_of_base()?;
-        self.inner.lonely.store(true, Ordering::Release);
-        for (path, _) in self.second_way()? {
-            files::remove_later(self.inner.place.disk.as_ref(), &path);
+        self.inner.base_is_only_copy.store(true, Ordering::Release);
+        for (path, _) in self.fallback_files()? {
+            files::remove_best_effort(self.inner.location.disk.as_ref(), &path);
         }
         Ok(())
     }
@@ -188,61 +191,61 @@ impl State {
         Ok(base.check_next(usize::MAX)?)
     }
 
-    fn second_way(&self) -> Result<Vec<(PathBuf, u64)>, StateError> {
-        let place = &self.inner.place;
+    fn fallback_files(&self) -> Result<Vec<(PathBuf, u64)>, StateError> {
+        let location = &self.inner.location;
         let Some(newest) = self.base() else { return Ok(Vec::new()) };
-        files::second_way(place.disk.as_ref(), &place.dir, newest.marker.index)
+        files::fallback_files(location.disk.as_ref(), &location.dir, newest.marker.index)
     }
 
     /// Updates the total sizes of the fallback files and of the redo files that startup would read.
     pub(super) fn measure_files(&self) -> Result<(), StateError> {
-        let bytes = self.second_way()?.iter().map(|(_, bytes)| bytes).sum();
-        self.inner.spared_bytes.store(bytes, Ordering::Release);
-        let place = &self.inner.place;
+        let bytes = self.fallback_files()?.iter().map(|(_, bytes)| bytes).sum();
+        self.inner.fallback_bytes.store(bytes, Ordering::Release);
+        let location = &self.inner.location;
         let base = self.base().map(|base| base.marker.index);
-        let bytes = files::redo_bytes(place.disk.as_ref(), &place.dir, base)?;
+        let bytes = files::redo_bytes(location.disk.as_ref(), &location.dir, base)?;
         self.inner.redo_bytes.store(bytes, Ordering::Release);
         Ok(())
     }
 
     /// Builds one base, from the last one and the redo files that lead to the last checkpoint.
     fn build(&self) -> Result<bool, StateError> {
-        self.make_room()?;
-        let (marker, based, rows) = {
+        self.ensure_free_space()?;
+        let (marker, checkpointed, rows) = {
             let durable = self.inner.durable.lock();
             let Some(marker) = durable.clone() else { return Ok(false) };
             let layers = self.layers();
             (marker, layers.checkpointed(), Arc::clone(layers.rows()))
         };
-        let disk = self.inner.place.disk.as_ref();
-        let dir = self.inner.place.dir.as_path();
-        let go_on = || {
+        let disk = self.inner.location.disk.as_ref();
+        let dir = self.inner.location.dir.as_path();
+        let should_continue = || {
             if !self.inner.is_overdue.load(Ordering::Relaxed) {
-                background::give_way();
+                background::maybe_yield();
             }
             self.inner.gate.check()?;
             Ok(!self.inner.installing.load(Ordering::Acquire))
         };
         let older = self.base().map(|base| base.marker.index);
         let changes = RedoFiles::open(disk, dir, &redo::chain(disk, dir, older, marker.index)?)?;
-        let made = base::write(disk, dir, &marker, &rows.base(), changes, &go_on)?;
-        let Some(made) = made else { return Ok(false) };
-        self.inner.layers.write().note_base(based);
-        rows.rebase(made, based, || matches!(go_on(), Ok(true)))?;
-        self.count_memory();
-        self.inner.lonely.store(false, Ordering::Release);
-        if self.inner.outdated.swap(false, Ordering::AcqRel) {
-            self.remove_second_way()?;
+        let new_base = base::write(disk, dir, &marker, &rows.base(), changes, &should_continue)?;
+        let Some(new_base) = new_base else { return Ok(false) };
+        self.inner.layers.write().record_base(checkpointed);
+        rows.rebase(new_base, checkpointed, || matches!(should_continue(), Ok(true)))?;
+        self.update_accounting();
+        self.inner.base_is_only_copy.store(false, Ordering::Release);
+        if self.inner.has_outdated_encryption.swap(false, Ordering::AcqRel) {
+            self.remove_fallback()?;
         }
-        files::remove_outdated(disk, dir)?;
+        files::remove_obsolete(disk, dir)?;
         self.measure_files()?;
-        self.count_memory();
+        self.update_accounting();
         Ok(true)
     }
 
     /// Returns the overlay to write: one that an earlier attempt left frozen, or the active one.
     /// `None` if nothing changed.
-    fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<Frozen>> {
+    fn freeze(&self, durable: Option<&Marker>) -> Option<Arc<FrozenOverlay>> {
         let mut layers = self.inner.layers.write();
         if let Some(frozen) = layers.frozen() {
             return Some(Arc::clone(frozen));
@@ -256,29 +259,29 @@ impl State {
     fn write_redo(
         &self,
         previous: Option<u64>,
-        frozen: &Frozen,
-        synced: Synced<'_>,
+        frozen: &FrozenOverlay,
+        synced: WaitForLog<'_>,
     ) -> Result<u64, StateError> {
         let index = frozen.marker.index;
         synced(index).map_err(|source| StateError::Log { index, source })?;
-        let disk = self.inner.place.disk.as_ref();
-        let dir = self.inner.place.dir.as_path();
+        let disk = self.inner.location.disk.as_ref();
+        let dir = self.inner.location.dir.as_path();
         // The next base, which will contain these changes too, must still fit beside the redo file.
-        let base = self.inner.left_free.load(Ordering::Acquire);
-        let bytes = redo::bytes(frozen);
-        disk::check_room(disk, dir, base + 2 * bytes)
+        let base = self.inner.reserved_disk_bytes.load(Ordering::Acquire);
+        let bytes = redo::estimate_bytes(frozen);
+        disk::check_free_space(disk, dir, base + 2 * bytes)
             .map_err(disk_error("write a checkpoint in", dir))?;
         redo::write(disk, dir, previous, frozen)
     }
 
     /// Stops the store because of `error`, unless the disk is only full.
-    pub(super) fn stopped_by(&self, error: StateError) -> StateError {
+    pub(super) fn stop_on_error(&self, error: StateError) -> StateError {
         if !error.is_disk_full() {
             self.inner.gate.stop(&error);
         }
-        if damage(&error).is_some() {
+        if describe_damage(&error).is_some() {
             let base = self.layers().base();
-            base.distrust();
+            base.invalidate_index();
         }
         error
     }

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 
 use super::State;
 use super::error::StateError;
-use crate::background::{self, let_others_first};
+use crate::background::{self, lower_priority};
 
 /// Retry interval for checkpoints while the disk is full.
-const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of the idle thread's wait. The value is arbitrary, because new work wakes the thread.
-const IDLE: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A shared callback that blocks until the log is durable up to the given index.
 pub type SyncLog = Arc<dyn Fn(u64) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync>;
@@ -44,7 +44,7 @@ impl Checkpointer {
             let state = state.clone();
             let stop = Arc::clone(&stop);
             background::thread("checkpointer", move || {
-                let_others_first();
+                lower_priority();
                 run(&state, &sync_log, &stop);
             })?
         };
@@ -64,7 +64,7 @@ impl Drop for Checkpointer {
     fn drop(&mut self) {
         *self.state.inner.inline.lock() = None;
         self.stop.store(true, Ordering::Release);
-        self.state.inner.gate.nudge();
+        self.state.inner.gate.wake();
         if let Some(thread) = self.thread.lock().take()
             && thread.join().is_err()
         {
@@ -95,22 +95,22 @@ impl State {
 }
 
 /// Stops the store if the thread panics, so that no writer waits forever.
-struct Guard<'s>(&'s State);
+struct PanicGuard<'s>(&'s State);
 
-impl Drop for Guard<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let why = StateError::Stopped("the checkpointer panicked".to_owned());
-            self.0.inner.gate.stop(&why);
+            let error = StateError::Stopped("the checkpointer panicked".to_owned());
+            self.0.inner.gate.stop(&error);
         }
     }
 }
 
 fn run(state: &State, sync_log: &SyncLog, stop: &AtomicBool) {
-    let _guard = Guard(state);
+    let _guard = PanicGuard(state);
     let gate = &state.inner.gate;
     loop {
-        gate.wait_due(IDLE);
+        gate.wait_due(IDLE_TIMEOUT);
         if stop.load(Ordering::Acquire) || gate.check().is_err() {
             return;
         }
@@ -119,7 +119,7 @@ fn run(state: &State, sync_log: &SyncLog, stop: &AtomicBool) {
         }
         match state.checkpoint(sync_log.as_ref()) {
             Ok(_) => {}
-            Err(error) if error.is_disk_full() => gate.pause(DISK_FULL_PAUSE),
+            Err(error) if error.is_disk_full() => gate.wait_for_change(DISK_FULL_RETRY_INTERVAL),
             Err(error) => {
                 let cause: &dyn Error = &error;
                 tracing::error!(cause, "the checkpoint failed: this node accepts no more writes");

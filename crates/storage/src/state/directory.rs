@@ -18,14 +18,14 @@ pub(super) fn key_start(key: &[u8]) -> KeyStart {
     let mut bytes = [0; 32];
     let len = key.len().min(bytes.len());
     bytes[..len].copy_from_slice(&key[..len]);
-    std::array::from_fn(|nth| u64::from_be_bytes(bytes.as_chunks().0[nth]))
+    std::array::from_fn(|index| u64::from_be_bytes(bytes.as_chunks().0[index]))
 }
 
 /// The location of a part, valid until the next insertion or removal. Defaults to the first part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Slot {
     group: usize,
-    nth: usize,
+    index: usize,
 }
 
 /// Parts sorted by key. Each covers the keys from its lower bound up to the next part's. The first
@@ -38,10 +38,10 @@ pub(super) struct Directory<T> {
 
 struct Group<T> {
     /// Length of the prefix that all keys in this group share.
-    shared: usize,
+    prefix_len: usize,
     /// The sort hint of each lower bound, taken after the shared prefix.
     hints: Vec<u32>,
-    edges: Vec<Box<[u8]>>,
+    lower_bounds: Vec<Box<[u8]>>,
     parts: Vec<T>,
 }
 
@@ -70,115 +70,125 @@ fn last_before<H: Ord>(hints: &[H], hint: &H, is_before: impl Fn(usize) -> bool)
 
 impl<T> Directory<T> {
     /// Returns the slot of the part that covers `key`, or `None` if there are no parts.
-    pub(super) fn find(&self, key: &[u8]) -> Option<Place> {
-        let group =
-            last_before(&self.starts, &key_start(key), |at| *self.groups[at].edges[0] <= *key);
-        let Group { shared, hints, edges, .. } = self.groups.get(group)?;
-        let nth = last_before(hints, &sort_hint(&key[*shared..]), |at| *edges[at] <= *key);
-        Some(Place { group, nth })
+    pub(super) fn find(&self, key: &[u8]) -> Option<Slot> {
+        let group = last_before(&self.starts, &key_start(key), |group_index| {
+            *self.groups[group_index].lower_bounds[0] <= *key
+        });
+        let Group { prefix_len, hints, lower_bounds, .. } = self.groups.get(group)?;
+        let index = last_before(hints, &sort_hint(&key[*prefix_len..]), |part_index| {
+            *lower_bounds[part_index] <= *key
+        });
+        Some(Slot { group, index })
     }
 
     /// Iterates over the slots of the part that covers `key` and of all later parts.
-    pub(super) fn from(&self, key: &[u8]) -> impl Iterator<Item = Place> + use<'_, T> {
-        std::iter::successors(self.find(key), |place| self.after(*place))
+    pub(super) fn iter_from(&self, key: &[u8]) -> impl Iterator<Item = Slot> + use<'_, T> {
+        std::iter::successors(self.find(key), |slot| self.after(*slot))
     }
 
-    fn after(&self, Place { group, nth }: Place) -> Option<Place> {
-        if nth + 1 < self.groups[group].parts.len() {
-            return Some(Place { group, nth: nth + 1 });
+    fn after(&self, Slot { group, index }: Slot) -> Option<Slot> {
+        if index + 1 < self.groups[group].parts.len() {
+            return Some(Slot { group, index: index + 1 });
         }
-        (group + 1 < self.groups.len()).then_some(Place { group: group + 1, nth: 0 })
+        (group + 1 < self.groups.len()).then_some(Slot { group: group + 1, index: 0 })
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &T> {
         self.groups.iter().flat_map(|group| &group.parts)
     }
 
-    pub(super) fn edge(&self, place: Place) -> &[u8] {
-        &self.groups[place.group].edges[place.nth]
+    pub(super) fn lower_bound(&self, slot: Slot) -> &[u8] {
+        &self.groups[slot.group].lower_bounds[slot.index]
     }
 
     /// Returns a part's exclusive upper bound, or `None` for the last part.
-    pub(super) fn end(&self, place: Place) -> Option<&[u8]> {
-        self.after(place).map(|next| self.edge(next))
+    pub(super) fn end(&self, slot: Slot) -> Option<&[u8]> {
+        self.after(slot).map(|next| self.lower_bound(next))
     }
 
     /// Adds a part. Its lower bound must be unique, and greater than that of the first part.
-    pub(super) fn insert(&mut self, edge: Box<[u8]>, part: T) {
-        let Some(before) = self.find(&edge) else {
-            return self.insert_group(0, vec![edge], vec![part]);
+    pub(super) fn insert(&mut self, lower_bound: Box<[u8]>, part: T) {
+        let Some(before) = self.find(&lower_bound) else {
+            return self.insert_group(0, vec![lower_bound], vec![part]);
         };
-        debug_assert!(*self.edge(before) < *edge);
+        debug_assert!(*self.lower_bound(before) < *lower_bound);
         let group = &mut self.groups[before.group];
-        let nth = before.nth + 1;
+        let index = before.index + 1;
         if group.parts.len() == group.parts.capacity() {
             // Doubling would waste a third of the directory's memory.
             group.parts.reserve_exact(GROUP_PARTS_MAX / 8);
         }
-        group.hints.insert(nth, sort_hint(&edge[group.shared..]));
-        group.edges.insert(nth, edge);
-        group.parts.insert(nth, part);
+        group.hints.insert(index, sort_hint(&lower_bound[group.prefix_len..]));
+        group.lower_bounds.insert(index, lower_bound);
+        group.parts.insert(index, part);
         if group.parts.len() > GROUP_PARTS_MAX {
             let half = group.parts.len() / 2;
-            let edges = group.edges.split_off(half);
+            let lower_bounds = group.lower_bounds.split_off(half);
             let parts = group.parts.split_off(half);
-            group.edges.shrink_to_fit();
+            group.lower_bounds.shrink_to_fit();
             group.parts.shrink_to_fit();
-            self.insert_group(before.group + 1, edges, parts);
-            self.renew_hints(before.group);
+            self.insert_group(before.group + 1, lower_bounds, parts);
+            self.rebuild_hints(before.group);
         }
     }
 
     /// Removes a part, but not the first. Its keys then belong to the part before it.
-    pub(super) fn remove(&mut self, Place { group: at, nth }: Place) -> T {
-        let group = &mut self.groups[at];
-        group.hints.remove(nth);
-        group.edges.remove(nth);
-        let part = group.parts.remove(nth);
-        if nth > 0 {
+    pub(super) fn remove(&mut self, Slot { group: group_index, index }: Slot) -> T {
+        let group = &mut self.groups[group_index];
+        group.hints.remove(index);
+        group.lower_bounds.remove(index);
+        let part = group.parts.remove(index);
+        if index > 0 {
             return part;
         }
-        if let Some(edge) = group.edges.first() {
-            self.starts[at] = key_start(edge);
+        if let Some(lower_bound) = group.lower_bounds.first() {
+            self.starts[group_index] = key_start(lower_bound);
         } else {
-            self.starts.remove(at);
-            self.groups.remove(at);
+            self.starts.remove(group_index);
+            self.groups.remove(group_index);
         }
-        self.renew_hints(at - 1);
+        self.rebuild_hints(group_index - 1);
         part
     }
 
-    fn insert_group(&mut self, at: usize, edges: Vec<Box<[u8]>>, parts: Vec<T>) {
-        self.starts.insert(at, key_start(&edges[0]));
-        self.groups.insert(at, Group { shared: 0, hints: Vec::new(), edges, parts });
-        self.renew_hints(at);
+    fn insert_group(&mut self, group_index: usize, lower_bounds: Vec<Box<[u8]>>, parts: Vec<T>) {
+        self.starts.insert(group_index, key_start(&lower_bounds[0]));
+        self.groups
+            .insert(group_index, Group { prefix_len: 0, hints: Vec::new(), lower_bounds, parts });
+        self.rebuild_hints(group_index);
     }
 
-    fn renew_hints(&mut self, at: usize) {
+    fn rebuild_hints(&mut self, group_index: usize) {
         // The first and the last group are open at one end, so their keys share nothing.
-        let shared = match &self.groups[at..] {
-            [group, next, ..] if at > 0 => common_prefix(&group.edges[0], &next.edges[0]),
+        let prefix_len = match &self.groups[group_index..] {
+            [group, next, ..] if group_index > 0 => {
+                common_prefix(&group.lower_bounds[0], &next.lower_bounds[0])
+            }
             _ => 0,
         };
-        let group = &mut self.groups[at];
-        if (group.shared, group.hints.len()) != (shared, group.edges.len()) {
-            group.shared = shared;
-            group.hints = group.edges.iter().map(|edge| sort_hint(&edge[shared..])).collect();
+        let group = &mut self.groups[group_index];
+        if (group.prefix_len, group.hints.len()) != (prefix_len, group.lower_bounds.len()) {
+            group.prefix_len = prefix_len;
+            group.hints = group
+                .lower_bounds
+                .iter()
+                .map(|lower_bound| sort_hint(&lower_bound[prefix_len..]))
+                .collect();
         }
     }
 }
 
-impl<T> Index<Place> for Directory<T> {
+impl<T> Index<Slot> for Directory<T> {
     type Output = T;
 
-    fn index(&self, place: Place) -> &T {
-        &self.groups[place.group].parts[place.nth]
+    fn index(&self, slot: Slot) -> &T {
+        &self.groups[slot.group].parts[slot.index]
     }
 }
 
-impl<T> IndexMut<Place> for Directory<T> {
-    fn index_mut(&mut self, place: Place) -> &mut T {
-        &mut self.groups[place.group].parts[place.nth]
+impl<T> IndexMut<Slot> for Directory<T> {
+    fn index_mut(&mut self, slot: Slot) -> &mut T {
+        &mut self.groups[slot.group].parts[slot.index]
     }
 }
 
@@ -190,8 +200,9 @@ mod tests {
     use super::*;
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        let same = prop_oneof![Just(0_usize), Just(3), Just(31), Just(40)];
-        (same, vec(0_u8..2, 0..9)).prop_map(|(same, rest)| [vec![1; same], rest].concat())
+        let prefix_len = prop_oneof![Just(0_usize), Just(3), Just(31), Just(40)];
+        (prefix_len, vec(0_u8..2, 0..9))
+            .prop_map(|(prefix_len, rest)| [vec![1; prefix_len], rest].concat())
     }
 
     proptest! {

@@ -17,7 +17,7 @@ pub enum RowsError {
     Damaged(&'static str),
     /// A non-blocking read found the rows locked or not in memory.
     #[error("the rows can't be read without waiting")]
-    Waits,
+    WouldBlock,
     /// sled, which stored rows in earlier releases, failed.
     #[error("the row engine of an earlier release failed: {0}")]
     Engine(String),
@@ -34,7 +34,7 @@ pub enum StateError {
     #[error("could not {operation} {}", path.display())]
     Disk {
         /// The operation.
-        what: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The file system's error.
@@ -46,7 +46,7 @@ pub enum StateError {
         /// The file.
         path: PathBuf,
         /// A description of the corruption.
-        why: String,
+        reason: String,
     },
     /// A newer release wrote the file.
     #[error("{} has format version {version}: a newer release wrote it", path.display())]

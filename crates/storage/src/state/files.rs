@@ -24,7 +24,7 @@ pub(super) const SLED_DIR: &str = "rows-999999";
 
 /// The files in the directory, each list in ascending order.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct StateFiles {
     pub(super) redos: Vec<u64>,
     pub(super) bases: Vec<u64>,
     pub(super) indexes: Vec<u64>,
@@ -53,59 +53,59 @@ pub(super) fn incoming_path(dir: &Path, index: u64) -> PathBuf {
 }
 
 /// Lists the directory. Ignores unknown names.
-pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found, StateError> {
-    let mut found = Found::default();
+pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<StateFiles, StateError> {
+    let mut files = StateFiles::default();
     for name in disk.list(dir).map_err(disk_error("list", dir))? {
         if let Some(stem) = name.strip_suffix(".tmp") {
             match stem.strip_prefix("index-").and_then(|number| number.parse().ok()) {
-                Some(number) => found.indexes.push(number),
-                None => found.unfinished.push(name),
+                Some(number) => files.indexes.push(number),
+                None => files.unfinished.push(name),
             }
             continue;
         }
         let Some((kind, number)) = name.split_once('-') else { continue };
         let Ok(number) = number.parse() else { continue };
         match kind {
-            "redo" => found.redos.push(number),
-            "base" => found.bases.push(number),
-            "incoming" => found.incoming.push(number),
-            "rows" if name != SLED_DIR => found.generations.push(number),
+            "redo" => files.redos.push(number),
+            "base" => files.bases.push(number),
+            "incoming" => files.incoming.push(number),
+            "rows" if name != SLED_DIR => files.generations.push(number),
             _ => {}
         }
     }
-    for numbers in [&mut found.redos, &mut found.bases, &mut found.incoming, &mut found.generations]
+    for numbers in [&mut files.redos, &mut files.bases, &mut files.incoming, &mut files.generations]
     {
         numbers.sort_unstable();
     }
-    Ok(found)
+    Ok(files)
 }
 
 /// Removes the files that a new base makes obsolete: earlier indexes, all bases but the newest two,
 /// and the redo files up to the older of those two.
-pub(super) fn remove_outdated(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
-    let found = find(disk, dir)?;
-    found.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
-    let Some(older) = found.bases.len().checked_sub(2).map(|at| found.bases[at]) else {
+pub(super) fn remove_obsolete(disk: &dyn Disk, dir: &Path) -> Result<(), StateError> {
+    let files = find(disk, dir)?;
+    files.indexes.iter().try_for_each(|index| remove(disk, &index_path(dir, *index)))?;
+    let Some(older) = files.bases.len().checked_sub(2).map(|index| files.bases[index]) else {
         return Ok(());
     };
-    let bases = found.bases.iter().filter(|base| **base < older).map(|base| base_path(dir, *base));
-    let redos = found.redos.iter().filter(|redo| **redo <= older).map(|redo| redo_path(dir, *redo));
-    bases.chain(redos).for_each(|path| remove_later(disk, &path));
+    let bases = files.bases.iter().filter(|base| **base < older).map(|base| base_path(dir, *base));
+    let redos = files.redos.iter().filter(|redo| **redo <= older).map(|redo| redo_path(dir, *redo));
+    bases.chain(redos).for_each(|path| remove_best_effort(disk, &path));
     Ok(())
 }
 
 /// Returns the paths and sizes of the fallback for a corrupt newest base: the previous base, and
 /// the redo files between the two.
-pub(super) fn second_way(
+pub(super) fn fallback_files(
     disk: &dyn Disk,
     dir: &Path,
     newest: u64,
 ) -> Result<Vec<(PathBuf, u64)>, StateError> {
-    let found = find(disk, dir)?;
-    let bases = found.bases.iter().filter(|base| **base < newest).map(|base| base_path(dir, *base));
-    let redos = found.redos.iter().filter(|redo| **redo <= newest);
+    let files = find(disk, dir)?;
+    let bases = files.bases.iter().filter(|base| **base < newest).map(|base| base_path(dir, *base));
+    let redos = files.redos.iter().filter(|redo| **redo <= newest);
     let paths = bases.chain(redos.map(|redo| redo_path(dir, *redo)));
-    paths.map(|path| length(disk, &path).map(|bytes| (path, bytes))).collect()
+    paths.map(|path| file_len(disk, &path).map(|bytes| (path, bytes))).collect()
 }
 
 /// Returns the total size of the redo files after `base`.
@@ -115,18 +115,18 @@ pub(super) fn redo_bytes(
     base: Option<u64>,
 ) -> Result<u64, StateError> {
     let later = find(disk, dir)?.redos.into_iter().filter(|redo| Some(*redo) > base);
-    later.map(|redo| length(disk, &redo_path(dir, redo))).sum()
+    later.map(|redo| file_len(disk, &redo_path(dir, redo))).sum()
 }
 
-fn length(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
+fn file_len(disk: &dyn Disk, path: &Path) -> Result<u64, StateError> {
     disk.open(path).and_then(|file| file.len()).map_err(disk_error("measure", path))
 }
 
 /// Returns whether any state file uses outdated encryption. Outdated incoming bases are removed
 /// instead: their transfers can't be resumed, and will start over.
-pub(super) fn are_outdated(disk: &dyn Disk, dir: &Path) -> Result<bool, StateError> {
+pub(super) fn has_outdated_encryption(disk: &dyn Disk, dir: &Path) -> Result<bool, StateError> {
     let Some(encrypted) = disk.encryption() else { return Ok(false) };
-    let mut outdated = outdated_files(encrypted.below(), dir, encrypted.keyring())
+    let mut outdated = outdated_files(encrypted.inner(), dir, encrypted.keyring())
         .map_err(disk_error("read", dir))?;
     let is_received = |path: &mut PathBuf| {
         let name = path.file_name().unwrap_or_default().as_encoded_bytes();
@@ -145,7 +145,7 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path) -> Result<(), StateError> {
 
 /// Removes a file that is no longer needed. A failure is only logged, because the next start
 /// removes the file.
-pub(super) fn remove_later(disk: &dyn Disk, path: &Path) {
+pub(super) fn remove_best_effort(disk: &dyn Disk, path: &Path) {
     if let Err(error) = disk.discard(path)
         && error.kind() != ErrorKind::NotFound
     {

@@ -23,10 +23,10 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 
 impl Filter {
     /// Creates a filter of the keys with these hashes.
-    pub(super) fn of(hashes: &[u64]) -> Self {
+    pub(super) fn from_hashes(hashes: &[u64]) -> Self {
         let mut words = vec![0; hashes.len() * 16 / KEYS_PER_16_WORDS + 1];
         for hash in hashes {
-            let (word, bits) = place(*hash, words.len());
+            let (word, bits) = word_and_mask(*hash, words.len());
             words[word] |= bits;
         }
         Self::from_words(words.into())
@@ -41,14 +41,14 @@ impl Filter {
     }
 
     /// Returns false only if the key does not exist.
-    pub(super) fn may_have(&self, hash: u64) -> bool {
-        let (word, bits) = place(hash, self.words.len());
+    pub(super) fn may_contain(&self, hash: u64) -> bool {
+        let (word, bits) = word_and_mask(hash, self.words.len());
         self.words.get(word).is_some_and(|word| word & bits == bits)
     }
 }
 
 /// Returns the word index, from the upper half of `hash`, and the bit mask, from its lower half.
-fn place(hash: u64, words: usize) -> (usize, u64) {
+fn word_and_mask(hash: u64, words: usize) -> (usize, u64) {
     let word = ((hash >> 32) as usize * words) >> 32;
     let bits = (0..4).fold(0, |bits, nth| bits | 1 << (hash >> (6 * nth) & 63));
     (word, bits)
@@ -59,12 +59,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_is_always_found_and_little_else() {
+    fn filter_has_no_false_negatives_and_few_false_positives() {
         let hashes = |from: u64| (from..from + 10_000).map(|key| hash(&key.to_be_bytes()));
-        let filter = Filter::of(&hashes(0).collect::<Vec<_>>());
-        assert!(hashes(0).all(|hash| filter.may_have(hash)));
-        let wrong = hashes(10_000).filter(|hash| filter.may_have(*hash)).count();
-        assert!(wrong < 500, "{wrong} of 10,000 that are not there");
-        assert!(!Filter::default().may_have(7));
+        let filter = Filter::from_hashes(&hashes(0).collect::<Vec<_>>());
+        assert!(hashes(0).all(|hash| filter.may_contain(hash)));
+        let false_positives = hashes(10_000).filter(|hash| filter.may_contain(*hash)).count();
+        assert!(false_positives < 500, "{false_positives} of 10,000 that are not there");
+        assert!(!Filter::default().may_contain(7));
     }
 }

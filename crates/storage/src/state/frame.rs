@@ -6,10 +6,10 @@ use jeton_core::tables::digest::row_digest;
 use jeton_core::tables::{COLD_KINDS, PINNED_END};
 
 use super::filter::{Filter, hash};
-use super::row_file::{BASE_FRAME_BYTES, FramePlace};
+use super::row_file::{BASE_FRAME_BYTES, FrameLocation};
 
 /// A frame with at most this many rows is never split, however large the rows are.
-const FEW_ROWS: u64 = 64;
+const UNSPLIT_ROWS_MAX: u64 = 64;
 
 /// Returns whether a row should be cached in the table only while it is in use. This includes
 /// pinned rows, which are served from elsewhere.
@@ -20,7 +20,7 @@ pub(super) fn is_cold(key: &[u8]) -> bool {
 /// A frame's location, row count, digest and key filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FrameSummary {
-    pub(super) place: FramePlace,
+    pub(super) location: FrameLocation,
     pub(super) rows: u64,
     /// Wrapping sum of its rows' digests.
     pub(super) digest: u128,
@@ -33,20 +33,21 @@ impl FrameSummary {
     /// written by other releases, or that lost many rows, may not qualify. A frame of a few large
     /// rows does, because rewriting it would yield the same size.
     pub(super) fn is_well_sized(&self) -> bool {
-        let is_small_enough = self.place.raw <= BASE_FRAME_BYTES * 4 || self.rows <= FEW_ROWS;
-        self.place.raw >= BASE_FRAME_BYTES / 4 && is_small_enough
+        let is_small_enough =
+            self.location.raw <= BASE_FRAME_BYTES * 4 || self.rows <= UNSPLIT_ROWS_MAX;
+        self.location.raw >= BASE_FRAME_BYTES / 4 && is_small_enough
     }
 }
 
 /// Collects the summary of a frame while its rows are written or read.
 #[derive(Default)]
-pub(super) struct FrameRows {
+pub(super) struct FrameSummaryBuilder {
     first_key: Option<Box<[u8]>>,
     hashes: Vec<u64>,
     digest: u128,
 }
 
-impl FrameRows {
+impl FrameSummaryBuilder {
     pub(super) fn is_empty(&self) -> bool {
         self.first_key.is_none()
     }
@@ -61,12 +62,12 @@ impl FrameRows {
     }
 
     /// Returns the first key and the summary, if there were rows, and begins the next frame.
-    pub(super) fn finish(&mut self, place: FramePlace) -> Option<(Box<[u8]>, FrameSummary)> {
+    pub(super) fn finish(&mut self, location: FrameLocation) -> Option<(Box<[u8]>, FrameSummary)> {
         let rows = self.hashes.len() as u64;
-        let keys = Filter::of(&self.hashes);
+        let keys = Filter::from_hashes(&self.hashes);
         self.hashes.clear();
         let digest = std::mem::take(&mut self.digest);
-        Some((self.first_key.take()?, FrameSummary { place, rows, digest, keys }))
+        Some((self.first_key.take()?, FrameSummary { location, rows, digest, keys }))
     }
 }
 

@@ -11,10 +11,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::base::BaseInfo;
-use super::directory::{Directory, Place};
+use super::directory::{Directory, Slot};
 use super::error::{RowsError, StateError};
-use super::files::remove_later;
-use super::frame::{Frame, FrameRows};
+use super::files::remove_best_effort;
+use super::frame::{Frame, FrameSummaryBuilder};
 use super::row_file::{Reader, check_frame, read_frame, rows_in_frame};
 use super::sorted::Span;
 use crate::disk::{Disk, DiskFile};
@@ -27,9 +27,9 @@ pub(super) struct Frames {
     raw_bytes: usize,
     /// The verification cursor: the first frame not verified since startup, or a frame that a read
     /// found corrupt.
-    unchecked: Mutex<Option<Place>>,
+    unchecked: Mutex<Option<Slot>>,
     index_file: OnceLock<(Arc<dyn Disk>, PathBuf)>,
-    is_distrusted: AtomicBool,
+    is_index_invalidated: AtomicBool,
 }
 
 /// Returns the wrapping sum of the digests of all rows in `frames`.
@@ -39,15 +39,18 @@ pub(super) fn digest(frames: &Directory<Frame>) -> u128 {
 
 impl Frames {
     /// Wraps a base file whose frames are already known.
-    pub(super) fn of(file: Arc<dyn DiskFile>, info: BaseInfo, frames: Directory<Frame>) -> Self {
-        let raw_bytes = frames.parts().map(|frame| frame.summary.place.raw).sum();
+    pub(super) fn new(file: Arc<dyn DiskFile>, info: BaseInfo, frames: Directory<Frame>) -> Self {
+        let raw_bytes = frames.parts().map(|frame| frame.summary.location.raw).sum();
         Self { file: Some((file, info)), frames, raw_bytes, ..Self::default() }
     }
 
     /// Wraps an open base file. Fails if the digest of `frames` doesn't match the file's marker.
-    pub(super) fn of_file(reader: &Reader, frames: Directory<Frame>) -> Result<Self, StateError> {
+    pub(super) fn from_reader(
+        reader: &Reader,
+        frames: Directory<Frame>,
+    ) -> Result<Self, StateError> {
         reader.head().marker.check(digest(&frames))?;
-        Ok(Self::of(Arc::clone(reader.file()), BaseInfo::of(reader), frames))
+        Ok(Self::new(Arc::clone(reader.file()), BaseInfo::from_reader(reader), frames))
     }
 
     /// Reads a whole base, passes each row's key and digest to `each`, and checks the end of the
@@ -57,20 +60,20 @@ impl Frames {
         mut each: impl FnMut(&[u8], u128),
     ) -> Result<Self, StateError> {
         let mut frames = Directory::default();
-        let mut rows = FrameRows::default();
+        let mut rows = FrameSummaryBuilder::default();
         while reader
             .visit_rows(|_, key, value| each(key, rows.add(key, value.unwrap_or(&[]))))?
             .is_some()
         {
-            if let Some((edge, summary)) = rows.finish(reader.place()) {
-                frames.insert(edge, Frame::new(summary));
+            if let Some((first_key, summary)) = rows.finish(reader.location()) {
+                frames.insert(first_key, Frame::new(summary));
             }
         }
-        Self::of_file(&reader, frames)
+        Self::from_reader(&reader, frames)
     }
 
     /// Updates the file handle and path after the base file was renamed.
-    pub(super) fn moved(mut self, file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
+    pub(super) fn with_file(mut self, file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
         if let Some((old, info)) = &mut self.file {
             *old = file;
             info.path = path;
@@ -103,32 +106,32 @@ impl Frames {
     /// Verifies the checksums of the next unverified frames, about `bytes` in total.
     pub(super) fn check_next(&self, mut bytes: usize) -> Result<(), RowsError> {
         let Some(first) = *self.unchecked.lock() else { return Ok(()) };
-        let mut rest = self.frames.from(self.frames.edge(first));
+        let mut rest = self.frames.iter_from(self.frames.lower_bound(first));
         while bytes > 0
-            && let Some(at) = rest.next()
+            && let Some(slot) = rest.next()
         {
-            bytes = bytes.saturating_sub(self.stored(&self.frames[at])?.len());
+            bytes = bytes.saturating_sub(self.stored(&self.frames[slot])?.len());
         }
         *self.unchecked.lock() = rest.next();
         Ok(())
     }
 
-    pub(super) fn may_get_index(&self) -> bool {
-        self.index_file.get().is_none() && !self.is_distrusted.load(Ordering::SeqCst)
+    pub(super) fn can_write_index(&self) -> bool {
+        self.index_file.get().is_none() && !self.is_index_invalidated.load(Ordering::SeqCst)
     }
 
-    pub(super) fn note_index(&self, disk: Arc<dyn Disk>, path: PathBuf) {
+    pub(super) fn set_index_file(&self, disk: Arc<dyn Disk>, path: PathBuf) {
         self.index_file.get_or_init(|| (disk, path));
-        if self.is_distrusted.load(Ordering::SeqCst) {
-            self.distrust();
+        if self.is_index_invalidated.load(Ordering::SeqCst) {
+            self.invalidate_index();
         }
     }
 
     /// Removes the index file, so that the next start reads and verifies all rows.
-    pub(super) fn distrust(&self) {
-        self.is_distrusted.store(true, Ordering::SeqCst);
+    pub(super) fn invalidate_index(&self) {
+        self.is_index_invalidated.store(true, Ordering::SeqCst);
         if let Some((disk, path)) = self.index_file.get() {
-            remove_later(disk.as_ref(), path);
+            remove_best_effort(disk.as_ref(), path);
         }
     }
 
@@ -136,11 +139,11 @@ impl Frames {
     fn fetch<T>(
         &self,
         frame: &Frame,
-        open: impl FnOnce(Bytes) -> Result<T, RowsError>,
+        decode: impl FnOnce(Bytes) -> Result<T, RowsError>,
     ) -> Result<T, RowsError> {
         let Some((file, _)) = &self.file else { return Err(RowsError::Damaged("no base")) };
-        let stored = read_frame(file.as_ref(), frame.summary.place);
-        stored.and_then(open).inspect_err(|_| self.distrust())
+        let stored = read_frame(file.as_ref(), frame.summary.location);
+        stored.and_then(decode).inspect_err(|_| self.invalidate_index())
     }
 
     /// Reads and verifies a frame's bytes as they are stored in the file.
@@ -150,20 +153,23 @@ impl Frames {
 
     /// Reads and decompresses a frame's rows. After a failure, [`Frames::check_next`] rechecks the
     /// frame.
-    pub(super) fn payload(&self, at: Place) -> Result<Bytes, RowsError> {
-        self.fetch(&self.frames[at], |stored| rows_in_frame(&stored)).inspect_err(|_| {
-            self.unchecked.lock().get_or_insert(at);
+    pub(super) fn payload(&self, slot: Slot) -> Result<Bytes, RowsError> {
+        self.fetch(&self.frames[slot], |stored| rows_in_frame(&stored)).inspect_err(|_| {
+            self.unchecked.lock().get_or_insert(slot);
         })
     }
 
     /// Returns the key range of a frame. The frames' ranges cover the whole key space.
-    pub(super) fn span(&self, at: Place) -> Span<'_> {
-        (if at == Place::default() { &[] } else { self.frames.edge(at) }, self.frames.end(at))
+    pub(super) fn span(&self, slot: Slot) -> Span<'_> {
+        (
+            if slot == Slot::default() { &[] } else { self.frames.lower_bound(slot) },
+            self.frames.end(slot),
+        )
     }
 
     /// Whether all frames with keys of this span are loaded.
     pub(super) fn is_loaded(&self, (from, end): Span<'_>) -> bool {
-        let is_inside = |at: &Place| end.is_none_or(|end| self.span(*at).0 < end);
-        self.frames.from(from).take_while(is_inside).all(|at| self.frames[at].is_loaded())
+        let is_inside = |slot: &Slot| end.is_none_or(|end| self.span(*slot).0 < end);
+        self.frames.iter_from(from).take_while(is_inside).all(|slot| self.frames[slot].is_loaded())
     }
 }

@@ -35,7 +35,7 @@ impl Gaps {
     }
 
     /// Records that a scan passed `skipped` removals and found no row with `from <= key < to`.
-    pub(super) fn found(&mut self, from: &[u8], to: &[u8], skipped: usize) {
+    pub(super) fn record_gap(&mut self, from: &[u8], to: &[u8], skipped: usize) {
         if skipped < SKIPPED_MIN || from >= to {
             return;
         }
@@ -52,7 +52,7 @@ impl Gaps {
     }
 
     /// Records that a row was written to `key`.
-    pub(super) fn filled(&mut self, key: &[u8]) {
+    pub(super) fn record_write(&mut self, key: &[u8]) {
         self.gaps.retain_mut(|gap| {
             if gap.from <= key && key < gap.to {
                 gap.to = Bytes::copy_from_slice(key);
@@ -69,32 +69,32 @@ mod tests {
     #[test]
     fn a_gap_is_skipped_until_it_is_written_into() {
         let mut gaps = Gaps::default();
-        gaps.found(b"b", b"m", SKIPPED_MIN);
+        gaps.record_gap(b"b", b"m", SKIPPED_MIN);
         assert_eq!(gaps.skip(b"b", b"z"), "m");
         assert_eq!(gaps.skip(b"c", b"z"), "m");
         assert_eq!(gaps.skip(b"c", b"d"), "d");
         assert_eq!(gaps.skip(b"a", b"z"), "a");
         assert_eq!(gaps.skip(b"m", b"z"), "m");
-        gaps.filled(b"f");
+        gaps.record_write(b"f");
         assert_eq!(gaps.skip(b"b", b"z"), "f");
         assert_eq!(gaps.skip(b"g", b"z"), "g");
-        gaps.filled(b"b");
+        gaps.record_write(b"b");
         assert_eq!(gaps.skip(b"b", b"z"), "b");
     }
 
     #[test]
-    fn gaps_that_touch_become_one() {
+    fn adjacent_gaps_are_merged() {
         let mut gaps = Gaps::default();
-        gaps.found(b"b", b"f", SKIPPED_MIN);
-        gaps.found(b"f", b"k", SKIPPED_MIN);
+        gaps.record_gap(b"b", b"f", SKIPPED_MIN);
+        gaps.record_gap(b"f", b"k", SKIPPED_MIN);
         assert_eq!(gaps.skip(b"b", b"z"), "k");
     }
 
     #[test]
-    fn only_so_many_are_remembered() {
+    fn number_of_recorded_gaps_is_bounded() {
         let mut gaps = Gaps::default();
         for first in b'a'..=b'y' {
-            gaps.found(&[first], &[first, 1], SKIPPED_MIN);
+            gaps.record_gap(&[first], &[first, 1], SKIPPED_MIN);
         }
         assert_eq!(gaps.gaps.len(), GAPS_MAX);
     }

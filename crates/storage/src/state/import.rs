@@ -19,8 +19,8 @@ use super::base::{self, BaseReader};
 use super::error::{RowsError, StateError};
 use super::files::{self, base_path, remove};
 use super::marker::Marker;
-use super::recovery::{Finding, damage};
-use super::redo::{self, RedoFiles, Unreadable};
+use super::recovery::{Finding, describe_damage};
+use super::redo::{self, RedoFiles, UnreadableRedo};
 use super::row_file::disk_error;
 use crate::disk::Disk;
 
@@ -28,7 +28,7 @@ use crate::disk::Disk;
 const PAGE_ROWS: usize = 512;
 
 /// The rows of an earlier release.
-pub(super) trait KeptRows {
+pub(super) trait LegacyRows {
     /// Returns the stored marker, if any.
     fn marker(&self) -> Result<Option<Bytes>, RowsError>;
 
@@ -37,7 +37,7 @@ pub(super) trait KeptRows {
 }
 
 /// Opens the rows in a directory.
-pub(super) type OpenKept<'o> = &'o dyn Fn(&Path) -> Result<Box<dyn KeptRows>, RowsError>;
+pub(super) type OpenLegacyRows<'o> = &'o dyn Fn(&Path) -> Result<Box<dyn LegacyRows>, RowsError>;
 
 fn rows_dir(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("rows-{generation:06}"))
@@ -47,7 +47,7 @@ fn rows_dir(dir: &Path, generation: u64) -> PathBuf {
 pub(super) fn run(
     disk: &dyn Disk,
     dir: &Path,
-    open_kept: OpenKept<'_>,
+    open_legacy: OpenLegacyRows<'_>,
     findings: &mut Vec<Finding>,
 ) -> Result<(), StateError> {
     let found = files::find(disk, dir)?;
@@ -61,21 +61,21 @@ pub(super) fn run(
     if let Some(generation) = ready {
         let rows = rows_dir(dir, generation);
         if exists(rows.join("suspect"))? {
-            let why = "an earlier process found them damaged".to_owned();
-            findings.push(Finding::RowsDamaged { why });
+            let reason = "an earlier process found them damaged".to_owned();
+            findings.push(Finding::RowsDamaged { reason });
         } else {
             tracing::info!(path = %rows.display(), "importing the rows of an earlier release");
-            if let Err(error) = take_over(disk, dir, &rows, &found, open_kept, findings) {
-                let Some(why) = damage(&error) else { return Err(error) };
-                findings.push(Finding::RowsDamaged { why });
+            if let Err(error) = import_rows(disk, dir, &rows, &found, open_legacy, findings) {
+                let Some(reason) = describe_damage(&error) else { return Err(error) };
+                findings.push(Finding::RowsDamaged { reason });
             }
         }
     }
     for generation in found.generations {
         let rows = rows_dir(dir, generation);
-        let sign = rows.join("ready");
-        if exists(sign.clone())? {
-            remove(disk, &sign)?;
+        let ready_file = rows.join("ready");
+        if exists(ready_file.clone())? {
+            remove(disk, &ready_file)?;
             disk.sync_dir(&rows).map_err(disk_error("sync", &rows))?;
         }
         disk.remove_dir_all(&rows).map_err(disk_error("remove", &rows))?;
@@ -83,26 +83,26 @@ pub(super) fn run(
     Ok(())
 }
 
-fn take_over(
+fn import_rows(
     disk: &dyn Disk,
     dir: &Path,
     rows: &Path,
-    found: &files::Found,
-    open_kept: OpenKept<'_>,
+    found: &files::StateFiles,
+    open_legacy: OpenLegacyRows<'_>,
     findings: &mut Vec<Finding>,
 ) -> Result<(), StateError> {
-    let kept = open_kept(rows)?;
-    let stored = kept.marker()?.as_deref().map(Marker::decode).transpose()?;
+    let legacy = open_legacy(rows)?;
+    let stored = legacy.marker()?.as_deref().map(Marker::decode).transpose()?;
     let mut index = stored.as_ref().map(|marker| marker.index);
     let newest = found.bases.last().copied();
     // A checkpoint may have been interrupted, so the rows may contain any part of it.
     let mut interrupted = None;
     let mut marker = stored;
     for redo in found.redos.iter().rev() {
-        let head = match redo::head(disk, dir, *redo) {
+        let head = match redo::read_head(disk, dir, *redo) {
             Ok(head) if head.previous <= index && index <= Some(head.marker.index) => head,
             Ok(_) => continue,
-            Err(error) if damage(&error).is_some() => continue,
+            Err(error) if describe_damage(&error).is_some() => continue,
             Err(error) => return Err(error),
         };
         match redo::read(disk, dir, &[*redo]) {
@@ -113,14 +113,14 @@ fn take_over(
                 marker = Some(head.marker);
                 break;
             }
-            Err(Unreadable { error, .. }) => {
-                let Some(why) = damage(&error) else { return Err(error) };
-                findings.push(Finding::RedoDamaged { index: *redo, why });
+            Err(UnreadableRedo { error, .. }) => {
+                let Some(reason) = describe_damage(&error) else { return Err(error) };
+                findings.push(Finding::RedoDamaged { index: *redo, reason });
             }
         }
     }
     let Some(marker) = marker else {
-        if kept.page(b"", 1)?.is_empty() {
+        if legacy.page(b"", 1)?.is_empty() {
             return Ok(());
         }
         return Err(RowsError::Damaged("there are rows, but no record of their index").into());
@@ -137,7 +137,7 @@ fn take_over(
     }
     let mut from = Vec::new();
     let mut page = || {
-        let page = kept.page(&from, PAGE_ROWS)?;
+        let page = legacy.page(&from, PAGE_ROWS)?;
         if let Some((last, _)) = page.last() {
             from = [last, [0].as_slice()].concat();
         }
@@ -175,7 +175,7 @@ mod tests {
         marker: Option<Marker>,
     }
 
-    impl KeptRows for TestRows {
+    impl LegacyRows for TestRows {
         fn marker(&self) -> Result<Option<Bytes>, RowsError> {
             Ok(self.marker.as_ref().map(|marker| marker.encode().into()))
         }
@@ -203,12 +203,12 @@ mod tests {
 
     /// Returns a disk as an earlier release left it: a base at index `base`, a redo file that leads
     /// to index `redo`, and a directory of rows.
-    fn left(base: Option<u64>, redo: Option<u64>) -> MemDisk {
+    fn legacy_disk(base: Option<u64>, redo: Option<u64>) -> MemDisk {
         let disk = MemDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let (state, _) = State::open(shared, Path::new(DIR), StateOptions::default()).unwrap();
         let mut at = 0;
-        for (index, whole) in
+        for (index, is_base) in
             base.map(|at| (at, true)).into_iter().chain(redo.map(|at| (at, false)))
         {
             let apply = |index: u64| {
@@ -216,13 +216,13 @@ mod tests {
                 rows(index).into_iter().for_each(|(key, value)| changes.put(key, value));
                 changes.commit(marker(index));
             };
-            if !whole && at + 1 < index {
+            if !is_base && at + 1 < index {
                 apply(index - 1);
                 state.checkpoint(&|_| Ok(())).unwrap();
             }
             apply(index);
             state.checkpoint(&|_| Ok(())).unwrap();
-            if whole {
+            if is_base {
                 state.build_base().unwrap();
             }
             at = index;
@@ -230,9 +230,9 @@ mod tests {
         drop(state);
         let dir = Path::new(DIR);
         for name in disk.list(dir).unwrap() {
-            let kept =
+            let retained =
                 [base.map(|at| base_path(dir, at)), redo.map(|at| files::redo_path(dir, at))];
-            if !kept.iter().flatten().any(|path| path.ends_with(&name)) {
+            if !retained.iter().flatten().any(|path| path.ends_with(&name)) {
                 disk.remove(&dir.join(name)).unwrap();
             }
         }
@@ -246,10 +246,10 @@ mod tests {
         disk
     }
 
-    fn open(disk: &MemDisk, kept: &TestRows) -> Result<OpenReport, StateError> {
-        let place = Location { disk: Arc::new(disk.clone()), dir: DIR.into() };
-        let open_kept: OpenKept<'_> = &|_| Ok(Box::new(kept.clone()));
-        recover(&place, open_kept, false).map(|found| found.report)
+    fn open(disk: &MemDisk, legacy: &TestRows) -> Result<OpenReport, StateError> {
+        let location = Location { disk: Arc::new(disk.clone()), dir: DIR.into() };
+        let open_legacy: OpenLegacyRows<'_> = &|_| Ok(Box::new(legacy.clone()));
+        recover(&location, open_legacy, false).map(|found| found.report)
     }
 
     /// Asserts that the state reopens at `index` with all its rows and no findings.
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_taken_over_whenever_the_power_fails() {
+    fn import_survives_power_failure_at_every_step() {
         // Finished checkpoints, and one whose redo file was only partly copied to the rows.
         let half: Rows = rows(3).into_iter().filter(|(key, _)| key[8] % 2 == 0).collect();
         let copied: Rows = rows(2).into_iter().chain(half).collect();
@@ -276,14 +276,14 @@ mod tests {
         ];
         let mut cuts = 0;
         for (base, redo, rows, at) in cases {
-            let kept = TestRows { rows, marker: Some(marker(at)) };
+            let legacy = TestRows { rows, marker: Some(marker(at)) };
             for calls in 0.. {
-                let disk = left(base, redo);
+                let disk = legacy_disk(base, redo);
                 disk.stop_after(calls);
-                let opened = open(&disk, &kept);
+                let opened = open(&disk, &legacy);
                 disk.crash(Loss::Some(calls));
-                let again = open(&disk, &kept).unwrap();
-                assert_eq!(again.applied, Some(marker(3)), "{base:?}, {redo:?}: cut at {calls}");
+                let reopened = open(&disk, &legacy).unwrap();
+                assert_eq!(reopened.applied, Some(marker(3)), "{base:?}, {redo:?}: cut at {calls}");
                 check(&disk, 3);
                 cuts += 1;
                 if opened.is_ok() {
@@ -296,21 +296,21 @@ mod tests {
 
     #[test]
     fn damaged_rows_are_reported_and_the_base_is_used() {
-        let mut lacking = rows(3);
-        lacking.remove(&rows(1).into_keys().next().unwrap());
-        let kept = TestRows { rows: lacking, marker: Some(marker(3)) };
-        let disk = left(Some(2), None);
-        let report = open(&disk, &kept).unwrap();
+        let mut incomplete = rows(3);
+        incomplete.remove(&rows(1).into_keys().next().unwrap());
+        let legacy = TestRows { rows: incomplete, marker: Some(marker(3)) };
+        let disk = legacy_disk(Some(2), None);
+        let report = open(&disk, &legacy).unwrap();
         assert!(matches!(report.findings[..], [Finding::RowsDamaged { .. }]), "{report:?}");
         assert!(report.rebuilt);
         check(&disk, 2);
     }
 
     #[test]
-    fn rows_behind_the_base_are_left_out() {
-        let kept = TestRows { rows: rows(1), marker: Some(marker(1)) };
-        let disk = left(Some(3), None);
-        let report = open(&disk, &kept).unwrap();
+    fn rows_older_than_the_base_are_ignored() {
+        let legacy = TestRows { rows: rows(1), marker: Some(marker(1)) };
+        let disk = legacy_disk(Some(3), None);
+        let report = open(&disk, &legacy).unwrap();
         assert_eq!(report.findings, [Finding::BaseAhead { base: 3, rows: Some(1) }]);
         check(&disk, 3);
     }

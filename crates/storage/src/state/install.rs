@@ -8,21 +8,21 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use super::error::StateError;
-use super::files::{Found, base_path, find, incoming_path, index_path, redo_path, remove};
+use super::files::{StateFiles, base_path, find, incoming_path, index_path, redo_path, remove};
 use super::layers::Layers;
 use super::marker::Marker;
 use super::recovery::LoadedBase;
-use super::redo::Redone;
+use super::redo::ReplayedChanges;
 use super::row_file::{disk_error, publish};
 use super::{State, base};
 
 /// A base that was read completely and is ready to be installed.
-pub struct Received {
+pub struct ReceivedBase {
     file: PathBuf,
     loaded: LoadedBase,
 }
 
-impl Received {
+impl ReceivedBase {
     /// Returns the marker of the received state.
     #[must_use]
     pub fn marker(&self) -> &Marker {
@@ -37,11 +37,11 @@ impl State {
     /// # Errors
     /// [`StateError::NotNewer`] if the state is not behind it; [`StateError::Damaged`] or
     /// [`StateError::Digest`] if the file was altered; and errors of the disk.
-    pub fn receive(&self, file: &Path) -> Result<Received, StateError> {
-        let disk = self.inner.place.disk.as_ref();
+    pub fn receive(&self, file: &Path) -> Result<ReceivedBase, StateError> {
+        let disk = self.inner.location.disk.as_ref();
         self.refuse_older(base::info(disk, file)?.marker.index)?;
-        let loaded = LoadedBase::read(disk, Some(file), &Redone::default())?;
-        Ok(Received { file: file.to_owned(), loaded })
+        let loaded = LoadedBase::read(disk, Some(file), &ReplayedChanges::default())?;
+        Ok(ReceivedBase { file: file.to_owned(), loaded })
     }
 
     /// Replaces the whole state by a received base, durably.
@@ -52,8 +52,8 @@ impl State {
     ///
     /// # Panics
     /// If an entry is being applied at the same time.
-    pub fn install_received(&self, received: Received) -> Result<Marker, StateError> {
-        let Received { file, loaded } = received;
+    pub fn install_received(&self, received: ReceivedBase) -> Result<Marker, StateError> {
+        let ReceivedBase { file, loaded } = received;
         self.install_loaded(&file, || Ok(loaded))
     }
 
@@ -87,7 +87,7 @@ impl State {
         self.inner.gate.check()?;
         let loaded = load()?;
         self.refuse_older(loaded.marker.as_ref().map_or(0, |marker| marker.index))?;
-        let marker = self.switch(file, loaded).map_err(|error| self.stopped_by(error))?;
+        let marker = self.switch(file, loaded).map_err(|error| self.stop_on_error(error))?;
         *durable = Some(marker.clone());
         self.inner.checkpointed.store(marker.index, Ordering::Release);
         if let Err(error) = self.clean_up_below(marker.index) {
@@ -107,7 +107,7 @@ impl State {
 
     /// Makes the received base the state. Once the file has its new name, the next start uses it.
     fn switch(&self, file: &Path, mut loaded: LoadedBase) -> Result<Marker, StateError> {
-        let place = &self.inner.place;
+        let place = &self.inner.location;
         let disk = place.disk.as_ref();
         let marker = loaded.marker.clone().unwrap_or_else(|| unreachable!("a base has a marker"));
         let path = base_path(&place.dir, marker.index);
@@ -116,26 +116,27 @@ impl State {
         received.sync().map_err(disk_error("sync", file))?;
         publish(disk, file, &path)?;
         let opened = disk.open(&path).map_err(disk_error("open", &path))?;
-        loaded.base = loaded.base.moved(opened, path);
+        loaded.base = loaded.base.with_file(opened, path);
 
         assert!(!self.inner.writing.load(Ordering::Acquire), "no entry is applied meanwhile");
         self.discard_sled()?;
-        let layers = Layers::new(loaded, Redone::default(), self.inner.options.memory_bytes);
+        let layers =
+            Layers::new(loaded, ReplayedChanges::default(), self.inner.options.memory_bytes);
         let old = std::mem::replace(&mut *self.inner.layers.write(), layers);
-        self.inner.lonely.store(true, Ordering::Release);
-        self.inner.outdated.store(false, Ordering::Release);
-        self.inner.spared_bytes.store(0, Ordering::Release);
+        self.inner.base_is_only_copy.store(true, Ordering::Release);
+        self.inner.has_outdated_encryption.store(false, Ordering::Release);
+        self.inner.fallback_bytes.store(0, Ordering::Release);
         self.inner.redo_bytes.store(0, Ordering::Release);
         drop(old);
-        self.count_memory();
+        self.update_accounting();
         Ok(marker)
     }
 
     /// Removes the replaced files at once instead of gradually, because Raft waits for the install.
     fn clean_up_below(&self, index: u64) -> Result<(), StateError> {
-        let disk = self.inner.place.disk.as_ref();
-        let dir = &self.inner.place.dir;
-        let Found { redos, bases, indexes, incoming, .. } = find(disk, dir)?;
+        let disk = self.inner.location.disk.as_ref();
+        let dir = &self.inner.location.dir;
+        let StateFiles { redos, bases, indexes, incoming, .. } = find(disk, dir)?;
         let indexes = indexes.into_iter().map(|older| index_path(dir, older));
         let redos = redos.into_iter().map(|redo| redo_path(dir, redo));
         let incoming = incoming.into_iter().filter(|older| *older <= index);

@@ -19,17 +19,17 @@ use super::marker::Marker;
 use super::overlay::Overlay;
 use super::packed::{Row, WriteNumber};
 use super::recovery::LoadedBase;
-use super::redo::{REDONE, Redone};
-use super::rows::{Reach, Rows};
+use super::redo::{REPLAYED_WRITE, ReplayedChanges};
+use super::rows::{ReadMode, Rows};
 use super::sled_engine::Database;
-use super::tally::{Amount, Tally};
-use super::touched::Touched;
+use super::tally::{ChangeSize, Tally};
+use super::touched::TouchedKeyCollector;
 
 /// The writes of one entry; `None` is a removal.
 pub(super) type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 /// An overlay that accepts no more writes, while a checkpoint writes it to a redo file.
-pub(super) struct Frozen {
+pub(super) struct FrozenOverlay {
     pub(super) overlay: Overlay,
     /// Marker of the state when the overlay was frozen.
     pub(super) marker: Marker,
@@ -42,7 +42,7 @@ pub(super) struct Layers {
     sled: Option<Arc<Database>>,
     /// Recent writes that are in the log, but not in any redo file yet.
     active: Overlay,
-    frozen: Option<Arc<Frozen>>,
+    frozen: Option<Arc<FrozenOverlay>>,
     /// The number of the last write that is stored in a redo file.
     checkpointed: WriteNumber,
     tally: Tally,
@@ -52,7 +52,7 @@ pub(super) struct Layers {
     /// Marker of the last merged entry; `None` before the first.
     marker: Option<Marker>,
     gaps: Mutex<Gaps>,
-    touched: Mutex<Touched>,
+    touched: Mutex<TouchedKeyCollector>,
 }
 
 /// Whether the row with this key is pinned, that is, always in memory.
@@ -66,17 +66,17 @@ fn pinned_bytes(key: &[u8], value: &[u8]) -> usize {
 }
 
 impl Layers {
-    pub(super) fn new(loaded: LoadedBase, redone: Redone, memory_bytes: usize) -> Self {
+    pub(super) fn new(loaded: LoadedBase, redone: ReplayedChanges, memory_bytes: usize) -> Self {
         let LoadedBase { base, pinned, marker, .. } = loaded;
-        let Redone { table, mut tally } = redone;
-        tally.note_freeze(REDONE);
-        tally.note_checkpoint();
+        let ReplayedChanges { table, mut tally } = redone;
+        tally.record_freeze(REPLAYED_WRITE);
+        tally.record_checkpoint();
         Self {
             rows: Arc::new(Rows::new(base, table, memory_bytes)),
             sled: None,
-            active: Overlay::after(REDONE),
+            active: Overlay::after(REPLAYED_WRITE),
             frozen: None,
-            checkpointed: REDONE,
+            checkpointed: REPLAYED_WRITE,
             tally,
             pinned_bytes: pinned.iter().map(|(key, value)| pinned_bytes(key, value)).sum(),
             pinned,
@@ -87,7 +87,7 @@ impl Layers {
         }
     }
 
-    pub(super) fn touched(&self) -> &Mutex<Touched> {
+    pub(super) fn touched(&self) -> &Mutex<TouchedKeyCollector> {
         &self.touched
     }
 
@@ -117,7 +117,7 @@ impl Layers {
     }
 
     /// The changes from the base to the last checkpoint.
-    pub(super) fn changes(&self) -> Amount {
+    pub(super) fn changes(&self) -> ChangeSize {
         self.tally.checkpointed()
     }
 
@@ -126,8 +126,8 @@ impl Layers {
     }
 
     /// Records that a base contains all writes up to `last_write`.
-    pub(super) fn note_base(&mut self, based: WriteNumber) {
-        self.tally.note_base(based);
+    pub(super) fn record_base(&mut self, last_write: WriteNumber) {
+        self.tally.record_base(last_write);
     }
 
     /// Returns the memory usage of the pinned rows.
@@ -162,7 +162,7 @@ impl Layers {
                 self.expiry_growth += if value.is_some() { 1 } else { -1 };
             }
             if value.is_some() {
-                self.gaps.get_mut().filled(key);
+                self.gaps.get_mut().record_write(key);
             }
         }
         for (key, value) in writes.into_iter().take_while(|(key, _)| is_pinned(key)) {
@@ -178,37 +178,37 @@ impl Layers {
 
     /// Freezes the active overlay and starts a new one. There must be no frozen overlay yet.
     /// Returns `None` before the first entry.
-    pub(super) fn freeze(&mut self) -> Option<Arc<Frozen>> {
+    pub(super) fn freeze(&mut self) -> Option<Arc<FrozenOverlay>> {
         assert!(self.frozen.is_none(), "one overlay is frozen at a time");
         let marker = self.marker.clone()?;
         let overlay = self.active.freeze();
-        self.tally.note_freeze(overlay.last());
-        self.frozen = Some(Arc::new(Frozen { overlay, marker }));
+        self.tally.record_freeze(overlay.last());
+        self.frozen = Some(Arc::new(FrozenOverlay { overlay, marker }));
         self.frozen.clone()
     }
 
-    pub(super) fn frozen(&self) -> Option<&Arc<Frozen>> {
+    pub(super) fn frozen(&self) -> Option<&Arc<FrozenOverlay>> {
         self.frozen.as_ref()
     }
 
     /// Removes the frozen overlay after it was written to a redo file. The caller frees its
     /// remaining memory outside the lock.
-    pub(super) fn thaw(&mut self, written: &mut Arc<Frozen>) {
+    pub(super) fn release_frozen(&mut self, written: &mut Arc<FrozenOverlay>) {
         self.frozen = None;
         self.checkpointed = written.overlay.last();
-        self.tally.note_checkpoint();
+        self.tally.record_checkpoint();
         if let Some(written) = Arc::get_mut(written) {
             self.active.reuse(&mut written.overlay);
         }
     }
 
-    pub(super) fn get(&self, key: &[u8], reach: Reach) -> Result<Option<Bytes>, RowsError> {
+    pub(super) fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>, RowsError> {
         if is_pinned(key) {
             return Ok(self.pinned.get(key).cloned());
         }
         match self.sled() {
-            Some(sled) => sled.get(&self.rows, self.checkpointed, key, reach),
-            None => self.rows.get(key, reach),
+            Some(sled) => sled.get(&self.rows, self.checkpointed, key, mode),
+            None => self.rows.get(key, mode),
         }
     }
 
@@ -216,30 +216,37 @@ impl Layers {
     /// precedence.
     pub(super) fn scan(
         &self,
-        own: Option<&Writes>,
+        uncommitted: Option<&Writes>,
         from: &[u8],
         to: &[u8],
         rows_max: usize,
-        reach: Reach,
+        mode: ReadMode,
     ) -> Result<Vec<(Bytes, Bytes)>, RowsError> {
         if from >= to || rows_max == 0 {
             return Ok(Vec::new());
         }
-        let own = own.map(|own| own.range::<[u8], _>(span(from, to)));
-        let mut own = own.into_iter().flatten().peekable();
+        let uncommitted =
+            uncommitted.map(|uncommitted| uncommitted.range::<[u8], _>(key_range(from, to)));
+        let mut uncommitted = uncommitted.into_iter().flatten().peekable();
         let mut found = Vec::new();
         let copy = |(key, value): (&Vec<u8>, &Option<Bytes>)| {
             value.clone().map(|value| (Bytes::copy_from_slice(key), value))
         };
-        self.visit(from, to, reach, |key, value| {
-            let earlier = std::iter::from_fn(|| own.next_if(|(own, _)| own[..] < key[..]));
+        self.visit(from, to, mode, |key, value| {
+            let earlier = std::iter::from_fn(|| {
+                uncommitted.next_if(|(pending_key, _)| pending_key[..] < key[..])
+            });
             found.extend(earlier.filter_map(copy).take(rows_max - found.len()));
             if found.len() < rows_max {
-                found.extend(own.next_if(|(own, _)| **own == key).map_or(Some((key, value)), copy));
+                found.extend(
+                    uncommitted
+                        .next_if(|(pending_key, _)| **pending_key == key)
+                        .map_or(Some((key, value)), copy),
+                );
             }
             if found.len() < rows_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
-        found.extend(own.filter_map(copy).take(rows_max - found.len()));
+        found.extend(uncommitted.filter_map(copy).take(rows_max - found.len()));
         Ok(found)
     }
 
@@ -248,12 +255,12 @@ impl Layers {
         &self,
         from: &[u8],
         to: &[u8],
-        reach: Reach,
-        mut each: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
+        mode: ReadMode,
+        mut visitor: impl FnMut(Bytes, Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
-        let mut pinned = self.pinned.range::<[u8], _>(span(from, to));
+        let mut pinned = self.pinned.range::<[u8], _>(key_range(from, to));
         let from = from.max(&[PINNED_END]);
-        if pinned.try_for_each(|(key, value)| each(key.clone(), value.clone())).is_break()
+        if pinned.try_for_each(|(key, value)| visitor(key.clone(), value.clone())).is_break()
             || from >= to
         {
             return Ok(());
@@ -269,17 +276,17 @@ impl Layers {
             };
             let key = Bytes::from(row.key());
             first.get_or_insert_with(|| key.clone());
-            each(key, Bytes::copy_from_slice(value))
+            visitor(key, Bytes::copy_from_slice(value))
         };
         match self.sled() {
-            Some(sled) => sled.visit(&self.rows, self.checkpointed, (&start, to), reach, each_row),
-            None => self.rows.visit((&start, to), reach, each_row),
+            Some(sled) => sled.visit(&self.rows, self.checkpointed, (&start, to), mode, each_row),
+            None => self.rows.visit((&start, to), mode, each_row),
         }?;
-        self.gaps.lock().found(from, first.as_deref().unwrap_or(to), removals);
+        self.gaps.lock().record_gap(from, first.as_deref().unwrap_or(to), removals);
         Ok(())
     }
 }
 
-fn span<'k>(from: &'k [u8], to: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
+fn key_range<'k>(from: &'k [u8], to: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
     (Bound::Included(from), Bound::Excluded(to))
 }

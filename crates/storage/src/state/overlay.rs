@@ -17,39 +17,39 @@ const SPARE_CHUNKS_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct Overlay {
     /// The number of the last write before this overlay.
-    before: WriteNumber,
+    previous_write: WriteNumber,
     /// The storage slot of each write. A slot is empty if a later write has replaced it.
-    rooms: Vec<Room>,
+    slots: Vec<Slot>,
     chunks: Vec<Vec<u8>>,
     spare: Vec<Vec<u8>>,
     bytes: usize,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Room {
+struct Slot {
     chunk: u32,
-    at: u32,
+    offset: u32,
     bytes: u32,
 }
 
 impl Overlay {
-    pub(super) fn after(before: WriteNumber) -> Self {
-        Self { before, ..Self::default() }
+    pub(super) fn after(previous_write: WriteNumber) -> Self {
+        Self { previous_write, ..Self::default() }
     }
 
     /// The number of the last write.
     pub(super) fn last(&self) -> WriteNumber {
-        self.before + self.writes() as u64
+        self.previous_write + self.writes() as u64
     }
 
     /// Returns the number of writes, including repeated writes of a key.
     pub(super) fn writes(&self) -> usize {
-        self.rooms.len()
+        self.slots.len()
     }
 
     /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes + size_of_val(&self.rooms[..])
+        self.bytes + size_of_val(&self.slots[..])
     }
 
     /// Returns an upper bound on the size of the rows in a redo file.
@@ -59,23 +59,23 @@ impl Overlay {
 
     /// Appends a write. `replaced` is the number of the previous write of the same key.
     pub(super) fn push(&mut self, row: StoredRow<'_>, replaced: Option<WriteNumber>) {
-        let earlier = replaced.and_then(|number| number.checked_sub(self.before + 1));
+        let earlier = replaced.and_then(|number| number.checked_sub(self.previous_write + 1));
         let bytes = row_bytes(row);
-        let room = match earlier.map(|nth| std::mem::take(&mut self.rooms[nth as usize])) {
-            Some(room) if bytes <= room.bytes as usize => room,
+        let slot = match earlier.map(|index| std::mem::take(&mut self.slots[index as usize])) {
+            Some(slot) if bytes <= slot.bytes as usize => slot,
             // The row has grown and will probably grow again.
-            Some(_) => self.new_room(bytes + bytes / 4),
-            None => self.new_room(bytes),
+            Some(_) => self.allocate_slot(bytes + bytes / 4),
+            None => self.allocate_slot(bytes),
         };
-        put_row(&mut self.chunks[room.chunk as usize][room.at as usize..], row);
-        self.rooms.push(room);
+        put_row(&mut self.chunks[slot.chunk as usize][slot.offset as usize..], row);
+        self.slots.push(slot);
     }
 
-    fn new_room(&mut self, bytes: usize) -> Room {
+    fn allocate_slot(&mut self, bytes: usize) -> Slot {
         // A large row gets a dedicated chunk, while small rows keep filling earlier chunks.
-        let has_room =
-            |nth: &usize| self.chunks[*nth].len() + bytes <= self.chunks[*nth].capacity();
-        let chunk = (0..self.chunks.len()).rev().take(16).find(has_room).unwrap_or_else(|| {
+        let has_capacity =
+            |index: &usize| self.chunks[*index].len() + bytes <= self.chunks[*index].capacity();
+        let chunk = (0..self.chunks.len()).rev().take(16).find(has_capacity).unwrap_or_else(|| {
             self.chunks.push(if bytes > CHUNK_BYTES / 4 {
                 Vec::with_capacity(bytes)
             } else {
@@ -83,10 +83,10 @@ impl Overlay {
             });
             self.chunks.len() - 1
         });
-        let at = self.chunks[chunk].len();
-        self.chunks[chunk].resize(at + bytes, 0);
+        let offset = self.chunks[chunk].len();
+        self.chunks[chunk].resize(offset + bytes, 0);
         self.bytes += bytes;
-        Room { chunk: chunk as u32, at: at as u32, bytes: bytes as u32 }
+        Slot { chunk: chunk as u32, offset: offset as u32, bytes: bytes as u32 }
     }
 
     /// Moves all writes into the returned overlay, leaving `self` empty.
@@ -104,14 +104,14 @@ impl Overlay {
 
     /// Returns the latest write of each key, in key order.
     pub(super) fn sorted(&self) -> impl Iterator<Item = StoredRow<'_>> {
-        let row = |room: &Room| {
-            let mut stored = &self.chunks[room.chunk as usize][room.at as usize..];
+        let row = |slot: &Slot| {
+            let mut stored = &self.chunks[slot.chunk as usize][slot.offset as usize..];
             take_row(&mut stored).expect("a slot begins with a row")
         };
-        let rooms = self.rooms.iter().filter(|room| room.bytes > 0);
-        let mut rooms: Vec<_> = rooms.map(|room| (key_start(row(room).0), room)).collect();
-        rooms.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| row(a.1).0.cmp(row(b.1).0)));
-        rooms.into_iter().map(move |(_, room)| row(room))
+        let slots = self.slots.iter().filter(|slot| slot.bytes > 0);
+        let mut slots: Vec<_> = slots.map(|slot| (key_start(row(slot).0), slot)).collect();
+        slots.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| row(a.1).0.cmp(row(b.1).0)));
+        slots.into_iter().map(move |(_, slot)| row(slot))
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_that_keeps_growing_takes_a_few_times_its_size() {
+    fn growing_row_uses_a_bounded_multiple_of_its_size() {
         let mut overlay = Overlay::after(7);
         let value = vec![1; 100_000];
         overlay.push((b"b", None), Some(7));

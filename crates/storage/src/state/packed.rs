@@ -36,7 +36,7 @@ pub(super) struct Row<'r> {
 
 /// Metadata of an overwritten row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Replaced {
+pub(super) struct ReplacedRow {
     pub(super) number: WriteNumber,
     pub(super) value_bytes: Option<usize>,
 }
@@ -74,28 +74,28 @@ impl<'r> Row<'r> {
     }
 
     /// Bytes of the row in a piece whose keys share no prefix.
-    pub(super) fn cost(&self) -> usize {
+    pub(super) fn encoded_len(&self) -> usize {
         HEAD_BYTES + self.key_len() + self.value.map_or(0, <[u8]>::len)
     }
 
-    pub(super) fn replaced(&self) -> Replaced {
-        Replaced { number: self.number, value_bytes: self.value.map(<[u8]>::len) }
+    pub(super) fn replaced(&self) -> ReplacedRow {
+        ReplacedRow { number: self.number, value_bytes: self.value.map(<[u8]>::len) }
     }
 }
 
 /// A piece of the table: rows and removals in ascending key order.
 #[derive(Default)]
-pub(super) struct Packed {
+pub(super) struct PackedRows {
     slots: Vec<Slot>,
     bytes: Vec<u8>,
     /// The length of the prefix that all keys share.
-    prefix: usize,
+    prefix_len: usize,
 }
 
 #[derive(Clone, Copy)]
 struct Slot {
     hint: u32,
-    at: u32,
+    offset: u32,
 }
 
 /// The row can't be written in place, so the piece must be repacked.
@@ -110,47 +110,47 @@ fn size_class(len: usize) -> usize {
 /// Returns the capacity to allocate for a piece. Nearly all pieces get the same capacity, so they
 /// can reuse each other's memory. Growing through many sizes would fragment the heap.
 fn capacity_for(len: usize, rows: usize) -> usize {
-    let is_usual = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
-    if is_usual { PIECE_BYTES_MAX } else { size_class(len) }
+    let is_typical = rows > 2 && (PIECE_BYTES_MAX / 3..=PIECE_BYTES_MAX).contains(&len);
+    if is_typical { PIECE_BYTES_MAX } else { size_class(len) }
 }
 
-impl Packed {
-    pub(super) fn of(rows: &[Row<'_>]) -> Self {
+impl PackedRows {
+    pub(super) fn from_rows(rows: &[Row<'_>]) -> Self {
         debug_assert!(rows.windows(2).all(|pair| pair[0].cmp_key(&pair[1].key()).is_lt()));
         let first = rows.first().map(Row::key).unwrap_or_default();
-        let prefix = match rows {
+        let prefix_len = match rows {
             [_, .., last] => common_prefix(&first, &last.key()),
             _ => 0,
         };
-        let len = prefix + rows.iter().map(|row| row.cost() - prefix).sum::<usize>();
+        let len = prefix_len + rows.iter().map(|row| row.encoded_len() - prefix_len).sum::<usize>();
         let mut bytes = Vec::with_capacity(capacity_for(len, rows.len()));
-        bytes.extend_from_slice(&first[..prefix]);
+        bytes.extend_from_slice(&first[..prefix_len]);
         bytes.resize(len, 0);
         let slots = Vec::with_capacity(size_class(rows.len() + 1));
-        let mut packed = Self { slots, bytes, prefix };
-        let mut at = prefix;
+        let mut packed = Self { slots, bytes, prefix_len };
+        let mut offset = prefix_len;
         for row in rows {
-            let slot = packed.write(at, row);
+            let slot = packed.write(offset, row);
             packed.slots.push(slot);
-            at += row.cost() - prefix;
+            offset += row.encoded_len() - prefix_len;
         }
         packed
     }
 
     /// # Panics
     /// If the key is longer than [`KEY_BYTES_MAX`]; the state machine has no such key.
-    fn write(&mut self, at: usize, row: &Row<'_>) -> Slot {
+    fn write(&mut self, offset: usize, row: &Row<'_>) -> Slot {
         assert!(row.key_len() <= KEY_BYTES_MAX, "a key of {} bytes", row.key_len());
         assert!(row.number >> 48 == 0, "the numbers of writes are used up: restart the node");
-        let rest_len = row.key_len() - self.prefix;
-        let mut to = &mut self.bytes[at..];
-        to.put_u64_ne(row.number << 16 | rest_len as u64);
+        let suffix_len = row.key_len() - self.prefix_len;
+        let mut to = &mut self.bytes[offset..];
+        to.put_u64_ne(row.number << 16 | suffix_len as u64);
         to.put_u32_ne(row.value.map_or(REMOVED, |value| value.len() as u32));
-        to.put_slice(&row.head[self.prefix.min(row.head.len())..]);
-        to.put_slice(&row.tail[self.prefix.saturating_sub(row.head.len())..]);
+        to.put_slice(&row.head[self.prefix_len.min(row.head.len())..]);
+        to.put_slice(&row.tail[self.prefix_len.saturating_sub(row.head.len())..]);
         to.put_slice(row.value.unwrap_or_default());
-        let hint = sort_hint(&self.bytes[at + HEAD_BYTES..][..rest_len]);
-        Slot { hint, at: u32::try_from(at).expect("a piece is far below 4 GiB") }
+        let hint = sort_hint(&self.bytes[offset + HEAD_BYTES..][..suffix_len]);
+        Slot { hint, offset: u32::try_from(offset).expect("a piece is far below 4 GiB") }
     }
 
     /// Writes a row or its removal in place. `key` must equal the row's key.
@@ -158,27 +158,28 @@ impl Packed {
         &mut self,
         key: &[u8],
         row: &Row<'_>,
-    ) -> Result<Option<Replaced>, DoesNotFit> {
-        let found = self.find_rest(key.strip_prefix(&self.bytes[..self.prefix]).ok_or(DoesNotFit)?);
-        let (at, old_bytes, replaced) = match found.map(|nth| self.slots[nth]) {
+    ) -> Result<Option<ReplacedRow>, DoesNotFit> {
+        let found =
+            self.find_suffix(key.strip_prefix(&self.bytes[..self.prefix_len]).ok_or(DoesNotFit)?);
+        let (offset, old_bytes, replaced) = match found.map(|index| self.slots[index]) {
             Ok(slot) => {
                 let old = self.row(slot);
-                (slot.at as usize, old.cost() - self.prefix, Some(old.replaced()))
+                (slot.offset as usize, old.encoded_len() - self.prefix_len, Some(old.replaced()))
             }
             Err(_) => (self.bytes.len(), 0, None),
         };
-        let new_bytes = row.cost() - self.prefix;
+        let new_bytes = row.encoded_len() - self.prefix_len;
         let has_others = self.len() > usize::from(found.is_ok());
         if has_others && self.bytes.len() - old_bytes + new_bytes > PIECE_BYTES_MAX {
             return Err(DoesNotFit);
         }
         if old_bytes != new_bytes {
-            self.move_rows(at + old_bytes, at + new_bytes);
+            self.move_rows(offset + old_bytes, offset + new_bytes);
         }
-        let slot = self.write(at, row);
-        if let Err(nth) = found {
+        let slot = self.write(offset, row);
+        if let Err(index) = found {
             self.slots.reserve_exact(size_class(self.len() + 1) - self.len());
-            self.slots.insert(nth, slot);
+            self.slots.insert(index, slot);
         }
         Ok(replaced)
     }
@@ -194,8 +195,8 @@ impl Packed {
         }
         if from < old_len {
             self.bytes.copy_within(from..old_len, to);
-            for slot in self.slots.iter_mut().filter(|slot| slot.at as usize >= from) {
-                slot.at = (slot.at as usize - from + to) as u32;
+            for slot in self.slots.iter_mut().filter(|slot| slot.offset as usize >= from) {
+                slot.offset = (slot.offset as usize - from + to) as u32;
             }
         }
         self.bytes.truncate(len);
@@ -215,51 +216,51 @@ impl Packed {
     }
 
     fn row(&self, slot: Slot) -> Row<'_> {
-        let mut stored = &self.bytes[slot.at as usize..];
+        let mut stored = &self.bytes[slot.offset as usize..];
         let first = stored.get_u64_ne();
         let value_len = stored.get_u32_ne();
         let (tail, value) = stored.split_at(usize::from(first as u16));
         let value = (value_len != REMOVED).then(|| &value[..value_len as usize]);
-        Row { head: &self.bytes[..self.prefix], tail, value, number: first >> 16 }
+        Row { head: &self.bytes[..self.prefix_len], tail, value, number: first >> 16 }
     }
 
     /// Returns the rows and removals starting at `index`.
-    pub(super) fn rows_from(&self, at: usize) -> impl Iterator<Item = Row<'_>> {
-        self.slots[at..].iter().map(|slot| self.row(*slot))
+    pub(super) fn rows_from(&self, index: usize) -> impl Iterator<Item = Row<'_>> {
+        self.slots[index..].iter().map(|slot| self.row(*slot))
     }
 
     /// The index of a key, or the index where it would be inserted.
     pub(super) fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let (start, rest) = key.split_at(self.prefix.min(key.len()));
-        match self.bytes[..self.prefix].cmp(start) {
+        let (start, suffix) = key.split_at(self.prefix_len.min(key.len()));
+        match self.bytes[..self.prefix_len].cmp(start) {
             Ordering::Less => Err(self.len()),
             Ordering::Greater => Err(0),
-            Ordering::Equal => self.find_rest(rest),
+            Ordering::Equal => self.find_suffix(suffix),
         }
     }
 
-    fn find_rest(&self, rest: &[u8]) -> Result<usize, usize> {
-        let hint = sort_hint(rest);
+    fn find_suffix(&self, suffix: &[u8]) -> Result<usize, usize> {
+        let hint = sort_hint(suffix);
         self.slots.binary_search_by(|slot| {
-            slot.hint.cmp(&hint).then_with(|| self.row(*slot).tail.cmp(rest))
+            slot.hint.cmp(&hint).then_with(|| self.row(*slot).tail.cmp(suffix))
         })
     }
 
     /// The row or removal with this key.
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
-        self.find(key).ok().map(|nth| self.row(self.slots[nth]))
+        self.find(key).ok().map(|index| self.row(self.slots[index]))
     }
 }
 
 /// Returns the first four bytes as a number. Hints that differ sort like their byte strings.
 pub(super) fn sort_hint(bytes: &[u8]) -> u32 {
-    let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+    let padded = || std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0));
     u32::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(padded))
 }
 
 /// Length of the common prefix of two keys.
-pub(super) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
-    one.iter().zip(other).take_while(|(a, b)| a == b).count()
+pub(super) fn common_prefix(left: &[u8], right: &[u8]) -> usize {
+    left.iter().zip(right).take_while(|(a, b)| a == b).count()
 }
 
 #[cfg(test)]
@@ -272,14 +273,14 @@ mod tests {
 
     type Rows = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-    fn pack(rows: &Rows) -> Packed {
+    fn pack(rows: &Rows) -> PackedRows {
         let rows: Vec<_> = rows.iter().map(|(k, v)| Row::new(k, v.as_deref(), 1 << 47)).collect();
-        Packed::of(&rows)
+        PackedRows::from_rows(&rows)
     }
 
     fn rows() -> impl Strategy<Value = Rows> {
         let key = (0_usize..4, proptest::collection::vec(0_u8..2, 0..7))
-            .prop_map(|(same, rest)| [vec![7; same], rest].concat());
+            .prop_map(|(same, suffix)| [vec![7; same], suffix].concat());
         let value = prop_oneof![
             16 => proptest::collection::vec(any::<u8>(), 0..9).prop_map(Some),
             4 => Just(None),
@@ -315,7 +316,7 @@ mod tests {
             }
             // Packing the rows again, with their keys in two parts, gives the same piece.
             let again: Vec<_> = packed.rows_from(0).collect();
-            prop_assert_eq!(Packed::of(&again).bytes, pack(&model).bytes);
+            prop_assert_eq!(PackedRows::from_rows(&again).bytes, pack(&model).bytes);
         }
     }
 }

@@ -9,11 +9,11 @@ use jeton_core::tables::PINNED_END;
 use jeton_core::tables::digest::row_digest;
 
 use super::error::{RowsError, StateError};
-use super::files::{self, Found, base_path, incoming_path, index_path, remove};
+use super::files::{self, StateFiles, base_path, incoming_path, index_path, remove};
 use super::frames::Frames;
-use super::import::{self, OpenKept};
+use super::import::{self, OpenLegacyRows};
 use super::marker::Marker;
-use super::redo::{Redone, Unreadable};
+use super::redo::{ReplayedChanges, UnreadableRedo};
 use super::row_file::{Kind, Reader, base_rows, disk_error};
 use super::{Location, base_index, redo};
 use crate::disk::Disk;
@@ -45,12 +45,12 @@ pub enum Finding {
         /// The log index of the redo file.
         index: u64,
         /// A description of the damage.
-        why: String,
+        reason: String,
     },
     /// The rows in a sled database can't be used.
     RowsDamaged {
         /// A description of the damage.
-        why: String,
+        reason: String,
     },
     /// The base is ahead of the rows of an earlier release. Either that release was interrupted
     /// while it installed another node's base, or the end of its rows was lost.
@@ -65,26 +65,26 @@ pub enum Finding {
         /// The log index of the base.
         index: u64,
         /// A description of the damage.
-        why: String,
+        reason: String,
     },
 }
 
 /// A state that is ready for use.
-pub(super) struct Recovered {
+pub(super) struct RecoveredState {
     pub(super) loaded: LoadedBase,
-    pub(super) changes: Redone,
+    pub(super) changes: ReplayedChanges,
     /// If the base were damaged, it could not be rebuilt from other files.
-    pub(super) lonely: bool,
+    pub(super) base_is_only_copy: bool,
     pub(super) report: OpenReport,
 }
 
 pub(super) fn recover(
-    place: &Location,
-    open_kept: OpenKept<'_>,
+    location: &Location,
+    open_legacy: OpenLegacyRows<'_>,
     uses_index: bool,
-) -> Result<Recovered, StateError> {
-    let disk = place.disk.as_ref();
-    let dir = place.dir.as_path();
+) -> Result<RecoveredState, StateError> {
+    let disk = location.disk.as_ref();
+    let dir = location.dir.as_path();
     disk.create_dir_all(dir).map_err(disk_error("create", dir))?;
     for name in files::find(disk, dir)?.unfinished {
         remove(disk, &dir.join(name))?;
@@ -92,10 +92,10 @@ pub(super) fn recover(
     // The log may be purged because of a base found here, so its name must survive a power cut.
     disk.sync_dir(dir).map_err(disk_error("sync", dir))?;
     let mut findings = Vec::new();
-    import::run(disk, dir, open_kept, &mut findings)?;
+    import::run(disk, dir, open_legacy, &mut findings)?;
     let found = files::find(disk, dir)?;
     let report = OpenReport { findings, ..OpenReport::default() };
-    let recovered = Recovery { place, uses_index, disk, dir, found, report }.run()?;
+    let recovered = Recovery { location, uses_index, disk, dir, found, report }.run()?;
     for finding in &recovered.report.findings {
         tracing::warn!(?finding, "opening the state");
     }
@@ -103,43 +103,46 @@ pub(super) fn recover(
 }
 
 struct Recovery<'p> {
-    place: &'p Location,
+    location: &'p Location,
     uses_index: bool,
     disk: &'p dyn Disk,
     dir: &'p Path,
-    found: Found,
+    found: StateFiles,
     report: OpenReport,
 }
 
 impl Recovery<'_> {
-    fn run(mut self) -> Result<Recovered, StateError> {
+    fn run(mut self) -> Result<RecoveredState, StateError> {
         let mut damaged = None;
         for base in self.found.bases.clone().into_iter().rev() {
-            match self.from(Some(base)) {
-                Ok((loaded, changes)) => return self.done(loaded, changes),
+            match self.load_from_base(Some(base)) {
+                Ok((loaded, changes)) => return self.finish(loaded, changes),
                 Err(error) => {
-                    let Some(why) = damage(&error) else { return Err(error) };
-                    self.report.findings.push(Finding::BaseDamaged { index: base, why });
+                    let Some(reason) = describe_damage(&error) else { return Err(error) };
+                    self.report.findings.push(Finding::BaseDamaged { index: base, reason });
                     damaged.get_or_insert(error);
                 }
             }
         }
         // Replay from the beginning. This is possible as long as there was at most one base.
-        let (loaded, changes) = self.from(None)?;
+        let (loaded, changes) = self.load_from_base(None)?;
         match damaged {
             Some(base) if loaded.marker.is_none() => {
                 let rows = "the changes before it are missing".to_owned();
                 Err(StateError::Lost { rows, base: Box::new(base) })
             }
-            _ => self.done(loaded, changes),
+            _ => self.finish(loaded, changes),
         }
     }
 
     /// Builds the state from a base and the redo files after it.
-    fn from(&mut self, base: Option<u64>) -> Result<(LoadedBase, Redone), StateError> {
+    fn load_from_base(
+        &mut self,
+        base: Option<u64>,
+    ) -> Result<(LoadedBase, ReplayedChanges), StateError> {
         let path = base.map(|base| base_path(self.dir, base));
-        let (changes, last) = self.follow(base)?;
-        if let Some(mut loaded) = base.and_then(|base| self.by_index(base, &changes)) {
+        let (changes, last) = self.read_redo_chain(base)?;
+        if let Some(mut loaded) = base.and_then(|base| self.open_with_index(base, &changes)) {
             loaded.marker = last.or(loaded.marker);
             return Ok((loaded, changes));
         }
@@ -153,9 +156,9 @@ impl Recovery<'_> {
             Err(error) => {
                 // The log still has the content of these redo files.
                 let index = last.index;
-                let why = error.to_string();
-                self.report.findings.push(Finding::RedoDamaged { index, why });
-                let changes = Redone::default();
+                let reason = error.to_string();
+                self.report.findings.push(Finding::RedoDamaged { index, reason });
+                let changes = ReplayedChanges::default();
                 let loaded = LoadedBase::read(self.disk, path.as_deref(), &changes)?;
                 Ok((loaded, changes))
             }
@@ -164,26 +167,29 @@ impl Recovery<'_> {
 
     /// Opens a base through its index file, if that is usable. Otherwise the caller reads the whole
     /// base, which reveals whether the base is damaged, too.
-    fn by_index(&self, base: u64, changes: &Redone) -> Option<LoadedBase> {
+    fn open_with_index(&self, base: u64, changes: &ReplayedChanges) -> Option<LoadedBase> {
         if !self.uses_index || !self.found.indexes.contains(&base) {
             return None;
         }
-        let frames = base_index::read(self.place, base);
-        let loaded = frames.and_then(|frames| LoadedBase::of(frames, changes, None));
+        let frames = base_index::read(self.location, base);
+        let loaded = frames.and_then(|frames| LoadedBase::from_frames(frames, changes, None));
         loaded.inspect_err(|error| tracing::warn!(%error, "the whole base file must be read")).ok()
     }
 
     /// Reads the redo files that continue from `index`, up to the first damaged one. Also returns
     /// the marker of the last one.
-    fn follow(&mut self, mut index: Option<u64>) -> Result<(Redone, Option<Marker>), StateError> {
+    fn read_redo_chain(
+        &mut self,
+        mut index: Option<u64>,
+    ) -> Result<(ReplayedChanges, Option<Marker>), StateError> {
         let mut chain = Vec::new();
         let mut markers = Vec::new();
         for redo in self.found.redos.clone() {
             if Some(redo) <= index {
                 continue;
             }
-            match redo::head(self.disk, self.dir, redo) {
-                Ok(head) if redo::leads_on(&head, index) => {
+            match redo::read_head(self.disk, self.dir, redo) {
+                Ok(head) if redo::continues_from(&head, index) => {
                     index = Some(head.marker.index);
                     chain.push(redo);
                     markers.push(head.marker);
@@ -192,7 +198,7 @@ impl Recovery<'_> {
                 // it.
                 Ok(_) => break,
                 Err(error) => {
-                    self.note_damaged_redo(redo, error)?;
+                    self.record_damaged_redo(redo, error)?;
                     break;
                 }
             }
@@ -200,8 +206,8 @@ impl Recovery<'_> {
         loop {
             match redo::read(self.disk, self.dir, &chain) {
                 Ok(changes) => return Ok((changes, markers[..chain.len()].last().cloned())),
-                Err(Unreadable { index: damaged, error }) => {
-                    self.note_damaged_redo(damaged, error)?;
+                Err(UnreadableRedo { index: damaged, error }) => {
+                    self.record_damaged_redo(damaged, error)?;
                     chain.retain(|redo| *redo < damaged);
                 }
             }
@@ -209,15 +215,19 @@ impl Recovery<'_> {
     }
 
     /// Records a finding for a damaged redo file. Returns `error` if it has another cause.
-    fn note_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
-        let finding = Finding::RedoDamaged { index, why: damage(&error).ok_or(error)? };
+    fn record_damaged_redo(&mut self, index: u64, error: StateError) -> Result<(), StateError> {
+        let finding = Finding::RedoDamaged { index, reason: describe_damage(&error).ok_or(error)? };
         if !self.report.findings.contains(&finding) {
             self.report.findings.push(finding);
         }
         Ok(())
     }
 
-    fn done(mut self, loaded: LoadedBase, changes: Redone) -> Result<Recovered, StateError> {
+    fn finish(
+        mut self,
+        loaded: LoadedBase,
+        changes: ReplayedChanges,
+    ) -> Result<RecoveredState, StateError> {
         let applied = loaded.marker.as_ref().map(|marker| marker.index);
         let used = loaded.base.info().map(|info| info.marker.index);
         // Redo files beyond the opened state were damaged or don't continue it. The log has their
@@ -237,29 +247,31 @@ impl Recovery<'_> {
         for index in self.found.indexes.iter().filter(|index| Some(**index) != used_index) {
             remove(self.disk, &index_path(self.dir, *index))?;
         }
-        let lonely = used.is_some_and(|used| !self.can_do_without(used));
+        let base_is_only_copy = used.is_some_and(|used| !self.can_rebuild_without(used));
         self.report.rebuilt = self.report.findings.iter().any(|finding| {
             matches!(finding, Finding::BaseDamaged { .. } | Finding::RowsDamaged { .. })
         });
         self.report.rows = loaded.sums.map(|sums| sums.rows);
         self.report.applied.clone_from(&loaded.marker);
-        Ok(Recovered { loaded, changes, lonely, report: self.report })
+        Ok(RecoveredState { loaded, changes, base_is_only_copy, report: self.report })
     }
 
     /// Whether the state could be rebuilt without the base at `index`: redo files lead to it from
     /// an older base or from the beginning.
-    fn can_do_without(&self, index: u64) -> bool {
-        let mut at = self.found.bases.iter().copied().filter(|older| *older < index).max();
+    fn can_rebuild_without(&self, index: u64) -> bool {
+        let mut reached = self.found.bases.iter().copied().filter(|older| *older < index).max();
         for redo in &self.found.redos {
-            if Some(*redo) <= at || at >= Some(index) {
+            if Some(*redo) <= reached || reached >= Some(index) {
                 continue;
             }
-            match redo::head(self.disk, self.dir, *redo) {
-                Ok(head) if redo::leads_on(&head, at) => at = Some(head.marker.index),
+            match redo::read_head(self.disk, self.dir, *redo) {
+                Ok(head) if redo::continues_from(&head, reached) => {
+                    reached = Some(head.marker.index)
+                }
                 _ => return false,
             }
         }
-        at >= Some(index)
+        reached >= Some(index)
     }
 }
 
@@ -292,37 +304,41 @@ impl LoadedBase {
     pub(super) fn read(
         disk: &dyn Disk,
         path: Option<&Path>,
-        changes: &Redone,
+        changes: &ReplayedChanges,
     ) -> Result<Self, StateError> {
         let mut sums = Sums::default();
-        let mut news = changes.table.range((&[], None)).peekable();
-        let each = |key: &[u8], digest| {
-            while news.next_if(|new| new.cmp_key(key).is_lt()).is_some() {}
-            if news.next_if(|new| new.cmp_key(key).is_eq()).is_none() {
+        let mut changed_rows = changes.table.range((&[], None)).peekable();
+        let visit_row = |key: &[u8], digest| {
+            while changed_rows.next_if(|change| change.cmp_key(key).is_lt()).is_some() {}
+            if changed_rows.next_if(|change| change.cmp_key(key).is_eq()).is_none() {
                 sums.add(digest);
             }
         };
         let base = match path {
-            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, each)?,
+            Some(path) => Frames::read(Reader::open(disk, path, Kind::Base)?, visit_row)?,
             None => Frames::default(),
         };
         let mut key = Vec::new();
-        for new in changes.table.range((&[], None)) {
-            if let Some(value) = new.value {
-                sums.add(row_digest(new.key_in(&mut key), value));
+        for change in changes.table.range((&[], None)) {
+            if let Some(value) = change.value {
+                sums.add(row_digest(change.key_in(&mut key), value));
             }
         }
-        Self::of(base, changes, Some(sums))
+        Self::from_frames(base, changes, Some(sums))
     }
 
     /// Reads the pinned rows.
-    fn of(base: Frames, changes: &Redone, sums: Option<Sums>) -> Result<Self, StateError> {
+    fn from_frames(
+        base: Frames,
+        changes: &ReplayedChanges,
+        sums: Option<Sums>,
+    ) -> Result<Self, StateError> {
         let mut pinned = BTreeMap::new();
         let frames = base.frames();
         let end = [PINNED_END].as_slice();
         let copy = Bytes::copy_from_slice;
-        for at in frames.from(b"").take_while(|at| frames.edge(*at) < end) {
-            let payload = base.payload(at)?;
+        for frame in frames.iter_from(b"").take_while(|frame| frames.lower_bound(*frame) < end) {
+            let payload = base.payload(frame)?;
             let rows = base_rows(&payload)?.into_iter().take_while(|(key, _)| *key < end);
             pinned.extend(rows.map(|(key, value)| (copy(key), copy(value))));
         }
@@ -339,7 +355,7 @@ impl LoadedBase {
 
 /// Describes the corruption that `error` reports. Returns `None` for other errors, such as I/O
 /// failures.
-pub(super) fn damage(error: &StateError) -> Option<String> {
+pub(super) fn describe_damage(error: &StateError) -> Option<String> {
     let damaged = match error {
         StateError::Rows(RowsError::Disk(_)) => false,
         StateError::Rows(_)

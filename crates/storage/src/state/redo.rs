@@ -12,23 +12,23 @@ use bytes::{Buf as _, Bytes};
 
 use super::directory::{KeyStart, key_start};
 use super::error::StateError;
-use super::files::{find, redo_path, remove_later};
-use super::layers::Frozen;
+use super::files::{find, redo_path, remove_best_effort};
+use super::layers::FrozenOverlay;
 use super::packed::{Row, WriteNumber};
 use super::row_file::{Head, Kind, Reader, StoredRow, Writer, put_row, row_bytes, take_row};
-use super::sorted::Sorted;
+use super::sorted::SortedTable;
 use super::tally::Tally;
 use crate::disk::{Disk, tmp_path};
 
 /// The write number given to every write that is replayed from redo files at startup.
-pub(super) const REDONE: WriteNumber = 1;
+pub(super) const REPLAYED_WRITE: WriteNumber = 1;
 /// Size of the batches in which replayed writes are added to the table.
 const BATCH_BYTES: usize = 128 << 10;
 
 /// Upper estimate for the size of a frozen overlay's file, in bytes.
-pub(super) fn bytes(frozen: &Frozen) -> u64 {
-    const REST_BYTES: usize = 4096;
-    (frozen.overlay.row_bytes() + frozen.marker.opaque.len() + REST_BYTES) as u64
+pub(super) fn estimate_bytes(frozen: &FrozenOverlay) -> u64 {
+    const OVERHEAD_BYTES: usize = 4096;
+    (frozen.overlay.row_bytes() + frozen.marker.opaque.len() + OVERHEAD_BYTES) as u64
 }
 
 /// Makes a frozen overlay durable, as changes to the state at `previous`. Returns the bytes of
@@ -37,13 +37,13 @@ pub(super) fn write(
     disk: &dyn Disk,
     dir: &Path,
     previous: Option<u64>,
-    frozen: &Frozen,
+    frozen: &FrozenOverlay,
 ) -> Result<u64, StateError> {
     let path = redo_path(dir, frozen.marker.index);
     let written = write_to(disk, &path, previous, frozen);
     if written.is_err() {
         // On a full disk, free the space that was used.
-        remove_later(disk, &tmp_path(&path));
+        remove_best_effort(disk, &tmp_path(&path));
     }
     written
 }
@@ -52,7 +52,7 @@ fn write_to(
     disk: &dyn Disk,
     path: &Path,
     previous: Option<u64>,
-    frozen: &Frozen,
+    frozen: &FrozenOverlay,
 ) -> Result<u64, StateError> {
     let head = Head { marker: frozen.marker.clone(), previous };
     let mut writer = Writer::create(disk, path, Kind::Redo, &head)?;
@@ -61,7 +61,7 @@ fn write_to(
 }
 
 /// Reads the head of a redo file.
-pub(super) fn head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head, StateError> {
+pub(super) fn read_head(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Head, StateError> {
     let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo)?;
     Ok(reader.head().clone())
 }
@@ -76,9 +76,11 @@ pub(super) fn chain(
     let mut redos = find(disk, dir)?.redos;
     redos.retain(|redo| from < Some(*redo) && *redo <= to);
     let missing =
-        |index| StateError::Damaged { path: redo_path(dir, index), why: "it is missing".into() };
+        |index| StateError::Damaged { path: redo_path(dir, index), reason: "it is missing".into() };
     for &redo in &redos {
-        if let Some(previous) = head(disk, dir, redo)?.previous.filter(|it| Some(*it) > from) {
+        if let Some(previous) =
+            read_head(disk, dir, redo)?.previous.filter(|index| Some(*index) > from)
+        {
             return Err(missing(previous));
         }
         from = Some(redo);
@@ -87,42 +89,47 @@ pub(super) fn chain(
 }
 
 /// A redo file that can't be read.
-pub(super) struct Unreadable {
+pub(super) struct UnreadableRedo {
     pub(super) index: u64,
     pub(super) error: StateError,
 }
 
-impl From<Unreadable> for StateError {
-    fn from(unreadable: Unreadable) -> Self {
+impl From<UnreadableRedo> for StateError {
+    fn from(unreadable: UnreadableRedo) -> Self {
         unreadable.error
     }
 }
 
 /// The changes read from a chain of redo files.
 #[derive(Default)]
-pub(super) struct Redone {
-    pub(super) table: Sorted,
+pub(super) struct ReplayedChanges {
+    pub(super) table: SortedTable,
     pub(super) tally: Tally,
 }
 
 /// Reads the changes of redo files.
-pub(super) fn read(disk: &dyn Disk, dir: &Path, indexes: &[u64]) -> Result<Redone, Unreadable> {
+pub(super) fn read(
+    disk: &dyn Disk,
+    dir: &Path,
+    indexes: &[u64],
+) -> Result<ReplayedChanges, UnreadableRedo> {
     let mut files = RedoFiles::open(disk, dir, indexes)?;
-    let mut redone = Redone::default();
+    let mut replayed = ReplayedChanges::default();
     let mut batch = Vec::new();
     while let Some((key, value)) = files.peek() {
-        redone.tally.add(key, value, None);
+        replayed.tally.add(key, value, None);
         put_row(&mut batch, (key, value));
         files.advance()?;
         if batch.len() >= BATCH_BYTES || files.peek().is_none() {
             let mut rest = &batch[..];
             let rows = std::iter::from_fn(|| take_row(&mut rest));
-            let rows: Vec<_> = rows.map(|(key, value)| Row::new(key, value, REDONE)).collect();
-            redone.table.merge(&rows);
+            let rows: Vec<_> =
+                rows.map(|(key, value)| Row::new(key, value, REPLAYED_WRITE)).collect();
+            replayed.table.merge(&rows);
             batch.clear();
         }
     }
-    Ok(redone)
+    Ok(replayed)
 }
 
 /// A k-way merge of redo files that yields the latest write of each key, in key order.
@@ -130,7 +137,7 @@ pub(super) struct RedoFiles<'d> {
     disk: &'d dyn Disk,
     /// The files that still have unread rows.
     files: BinaryHeap<Box<RedoFile>>,
-    passed: Vec<u8>,
+    skipped_key: Vec<u8>,
 }
 
 impl<'d> RedoFiles<'d> {
@@ -138,18 +145,18 @@ impl<'d> RedoFiles<'d> {
         disk: &'d dyn Disk,
         dir: &Path,
         indexes: &[u64],
-    ) -> Result<Self, Unreadable> {
+    ) -> Result<Self, UnreadableRedo> {
         let mut files = BinaryHeap::new();
         for &index in indexes {
             let reader = Reader::open(disk, &redo_path(dir, index), Kind::Redo);
-            let reader = reader.map_err(|error| Unreadable { index, error })?;
+            let reader = reader.map_err(|error| UnreadableRedo { index, error })?;
             let mut file =
                 RedoFile { index, reader, rest: Bytes::new(), start: KeyStart::default() };
             if file.find_row(disk)? {
                 files.push(Box::new(file));
             }
         }
-        Ok(Self { disk, files, passed: Vec::new() })
+        Ok(Self { disk, files, skipped_key: Vec::new() })
     }
 
     /// The next write. `None` after the last one, and only if all files were intact.
@@ -158,10 +165,12 @@ impl<'d> RedoFiles<'d> {
     }
 
     /// Skips the next write and all older writes of the same key.
-    pub(super) fn advance(&mut self) -> Result<(), Unreadable> {
+    pub(super) fn advance(&mut self) -> Result<(), UnreadableRedo> {
         let Some(first) = self.files.peek() else { return Ok(()) };
-        first.row().0.clone_into(&mut self.passed);
-        while let Some(mut file) = self.files.peek_mut().filter(|it| it.row().0 == self.passed) {
+        first.row().0.clone_into(&mut self.skipped_key);
+        while let Some(mut file) =
+            self.files.peek_mut().filter(|next| next.row().0 == self.skipped_key)
+        {
             let bytes = row_bytes(file.row());
             file.rest.advance(bytes);
             let has_row = file.find_row(self.disk);
@@ -192,12 +201,12 @@ impl RedoFile {
 
     /// Loads the next frame if the current frame is exhausted. Returns `false` at the end of the
     /// file.
-    fn find_row(&mut self, disk: &dyn Disk) -> Result<bool, Unreadable> {
+    fn find_row(&mut self, disk: &dyn Disk) -> Result<bool, UnreadableRedo> {
         while self.rest.is_empty() {
             match self.reader.next_payload(disk) {
                 Ok(Some(payload)) => self.rest = payload,
                 Ok(None) => return Ok(false),
-                Err(error) => return Err(Unreadable { index: self.index, error }),
+                Err(error) => return Err(UnreadableRedo { index: self.index, error }),
             }
         }
         self.start = key_start(self.row().0);
@@ -228,6 +237,6 @@ impl Eq for RedoFile {}
 
 /// Whether a redo file continues from the state at `index`. It may contain changes that the state
 /// already has. That is harmless, because it contains the last change of each key.
-pub(super) fn leads_on(head: &Head, index: Option<u64>) -> bool {
+pub(super) fn continues_from(head: &Head, index: Option<u64>) -> bool {
     head.previous <= index && index < Some(head.marker.index)
 }

@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::Xxh3;
 use zstd::bulk::{Compressor, Decompressor};
 
 use super::error::{RowsError, StateError};
-use super::files::remove_later;
+use super::files::remove_best_effort;
 use super::marker::Marker;
 use super::packed::KEY_BYTES_MAX;
 use crate::disk::{self, Disk, DiskFile, tmp_path};
@@ -47,9 +47,9 @@ pub(super) const BASE_FRAME_BYTES: usize = 16 << 10;
 const FRAME_BYTES_MAX: usize = 4 << 20;
 const END_BYTES: usize = FRAME_HEAD_BYTES + 8 + 16;
 
-const HEAD: u8 = 1;
-const ROWS: u8 = 2;
-const END: u8 = 3;
+const HEAD_FRAME: u8 = 1;
+const ROWS_FRAME: u8 = 2;
+const END_FRAME: u8 = 3;
 
 /// A key with its value, or with `None` for its removal.
 pub(super) type StoredRow<'r> = (&'r [u8], Option<&'r [u8]>);
@@ -110,9 +110,9 @@ impl Head {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (some, rest) = bytes.split_first()?;
+        let (has_previous, rest) = bytes.split_first()?;
         let (previous, marker) = rest.split_first_chunk::<8>()?;
-        let previous = (*some == 1).then_some(u64::from_be_bytes(*previous));
+        let previous = (*has_previous == 1).then_some(u64::from_be_bytes(*previous));
         Some(Self { marker: Marker::decode(marker).ok()?, previous })
     }
 }
@@ -120,20 +120,20 @@ impl Head {
 /// Converts an error of the file system for `path`. An encrypted file returns `InvalidData` if its
 /// bytes have changed.
 pub(super) fn disk_error(
-    what: &'static str,
+    operation: &'static str,
     path: &Path,
 ) -> impl FnOnce(std::io::Error) -> StateError {
     let path = path.to_owned();
     move |source| match source.kind() {
-        ErrorKind::InvalidData => StateError::Damaged { path, why: source.to_string() },
-        _ => StateError::Disk { what, path, source },
+        ErrorKind::InvalidData => StateError::Damaged { path, reason: source.to_string() },
+        _ => StateError::Disk { operation, path, source },
     }
 }
 
 /// The position of a frame of rows in its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FramePlace {
-    pub(super) at: u64,
+pub(super) struct FrameLocation {
+    pub(super) offset: u64,
     /// Bytes in the file.
     pub(super) stored: usize,
     /// Bytes of its rows, uncompressed.
@@ -147,11 +147,11 @@ pub(super) struct Writer<'d> {
     tmp: PathBuf,
     file: Arc<dyn DiskFile>,
     kind: Kind,
-    at: u64,
+    offset: u64,
     /// Buffered bytes that end at `offset`. All earlier bytes are written and fsynced.
     unwritten: Vec<u8>,
     hash: Xxh3,
-    squeezer: Option<Compressor<'static>>,
+    compressor: Option<Compressor<'static>>,
     frame: Vec<u8>,
     frame_rows: u64,
     rows: u64,
@@ -168,18 +168,18 @@ impl<'d> Writer<'d> {
         let tmp = tmp_path(path);
         let file = disk.open_or_create(&tmp).map_err(disk_error("create", &tmp))?;
         file.set_len(0).map_err(disk_error("empty", &tmp))?;
-        let squeezer = kind.zstd_level().map(Compressor::new).transpose();
-        let squeezer = squeezer.map_err(disk_error("compress", &tmp))?;
+        let compressor = kind.zstd_level().map(Compressor::new).transpose();
+        let compressor = compressor.map_err(disk_error("compress", &tmp))?;
         let mut writer = Self {
             disk,
             path: path.to_owned(),
             tmp,
             file,
             kind,
-            at: 0,
+            offset: 0,
             unwritten: Vec::new(),
             hash: Xxh3::new(),
-            squeezer,
+            compressor,
             frame: Vec::with_capacity(kind.frame_bytes() + 4096),
             frame_rows: 0,
             rows: 0,
@@ -187,7 +187,7 @@ impl<'d> Writer<'d> {
         let mut start = [kind.magic().as_slice(), &VERSION.to_be_bytes()].concat();
         start.extend_from_slice(&crc32fast::hash(&start).to_be_bytes());
         writer.append(&start)?;
-        writer.frame(HEAD, &head.encode())?;
+        writer.write_frame(HEAD_FRAME, &head.encode())?;
         Ok(writer)
     }
 
@@ -215,10 +215,10 @@ impl<'d> Writer<'d> {
     /// ones.
     pub(super) fn push_frame(&mut self, frame: &[u8], rows: u64) -> Result<u64, StateError> {
         debug_assert!(self.frame.is_empty(), "the rows before it are in a frame of their own");
-        let at = self.at;
+        let offset = self.offset;
         self.rows += rows;
         self.append(frame)?;
-        Ok(at)
+        Ok(offset)
     }
 
     /// The file that is being written.
@@ -229,15 +229,15 @@ impl<'d> Writer<'d> {
     /// Writes the end, makes the file durable and renames it to its final name. Returns its length.
     /// If that fails, the file is removed: its space may be needed.
     pub(super) fn finish(mut self) -> Result<u64, StateError> {
-        self.end().inspect_err(|_| remove_later(self.disk, &self.tmp))?;
-        Ok(self.at)
+        self.end().inspect_err(|_| remove_best_effort(self.disk, &self.tmp))?;
+        Ok(self.offset)
     }
 
     fn end(&mut self) -> Result<(), StateError> {
         self.close_frame()?;
         let mut end = self.rows.to_be_bytes().to_vec();
         end.extend_from_slice(&self.hash.digest128().to_be_bytes());
-        self.frame(END, &end)?;
+        self.write_frame(END_FRAME, &end)?;
         self.sync()?;
         publish(self.disk, &self.tmp, &self.path)
     }
@@ -248,31 +248,31 @@ impl<'d> Writer<'d> {
     }
 
     /// Writes the rows added since the last frame; returns `None` if there are none.
-    pub(super) fn close_frame(&mut self) -> Result<Option<FramePlace>, StateError> {
+    pub(super) fn close_frame(&mut self) -> Result<Option<FrameLocation>, StateError> {
         if self.frame.is_empty() {
             return Ok(None);
         }
         let mut rows = std::mem::take(&mut self.frame);
-        let at = self.at;
+        let offset = self.offset;
         let raw = rows.len();
-        self.frame(ROWS, &rows)?;
+        self.write_frame(ROWS_FRAME, &rows)?;
         self.rows += std::mem::take(&mut self.frame_rows);
         rows.clear();
         self.frame = rows;
-        let stored = usize::try_from(self.at - at).expect("a frame is in memory");
-        Ok(Some(FramePlace { at, stored, raw }))
+        let stored = usize::try_from(self.offset - offset).expect("a frame is in memory");
+        Ok(Some(FrameLocation { offset, stored, raw }))
     }
 
-    fn frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), StateError> {
-        let squeezed = match &mut self.squeezer {
+    fn write_frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), StateError> {
+        let compressed = match &mut self.compressor {
             // With valid parameters and a growing vector, this fails only if memory runs out.
-            Some(squeezer) if kind == ROWS => {
-                Some(squeezer.compress(payload).map_err(disk_error("compress", &self.tmp))?)
+            Some(compressor) if kind == ROWS_FRAME => {
+                Some(compressor.compress(payload).map_err(disk_error("compress", &self.tmp))?)
             }
             _ => None,
         };
-        let raw = if squeezed.is_some() { payload.len() } else { 0 };
-        let stored = squeezed.as_deref().unwrap_or(payload);
+        let raw = if compressed.is_some() { payload.len() } else { 0 };
+        let stored = compressed.as_deref().unwrap_or(payload);
         let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + stored.len());
         frame.push(kind);
         frame.extend_from_slice(&len_u32(stored.len()).to_be_bytes());
@@ -286,12 +286,12 @@ impl<'d> Writer<'d> {
     fn append(&mut self, bytes: &[u8]) -> Result<(), StateError> {
         self.unwritten.extend_from_slice(bytes);
         self.hash.update(bytes);
-        self.at += bytes.len() as u64;
+        self.offset += bytes.len() as u64;
         if self.unwritten.len() as u64 >= disk::UNSYNCED_BYTES_MAX { self.sync() } else { Ok(()) }
     }
 
     fn sync(&mut self) -> Result<(), StateError> {
-        let from = self.at - self.unwritten.len() as u64;
+        let from = self.offset - self.unwritten.len() as u64;
         self.file.write_at(&self.unwritten, from).map_err(disk_error("write", &self.tmp))?;
         self.unwritten.clear();
         self.file.sync().map_err(disk_error("sync", &self.tmp))
@@ -311,13 +311,13 @@ pub(super) struct Reader {
     /// `None` after [`Reader::next_payload`].
     file: Option<Arc<dyn DiskFile>>,
     len: u64,
-    at: u64,
+    offset: u64,
     hash: Xxh3,
     head: Head,
     /// Position of the last frame read.
-    place: FramePlace,
+    location: FrameLocation,
     rows: u64,
-    last: Option<Bytes>,
+    last_key: Option<Bytes>,
     kind: Kind,
     ended: bool,
 }
@@ -326,11 +326,11 @@ impl Reader {
     /// Opens a file and checks its head.
     pub(super) fn open(disk: &dyn Disk, path: &Path, kind: Kind) -> Result<Self, StateError> {
         let file = disk.open(path).map_err(disk_error("open", path))?;
-        Self::over(file, path, kind)
+        Self::from_file(file, path, kind)
     }
 
     /// Checks the head of a file that is already open.
-    pub(super) fn over(
+    pub(super) fn from_file(
         file: Arc<dyn DiskFile>,
         path: &Path,
         kind: Kind,
@@ -342,18 +342,18 @@ impl Reader {
             path: path.to_owned(),
             file: Some(file),
             len,
-            at: 0,
+            offset: 0,
             hash: Xxh3::new(),
             head,
-            place: FramePlace { at: 0, stored: 0, raw: 0 },
+            location: FrameLocation { offset: 0, stored: 0, raw: 0 },
             rows: 0,
-            last: None,
+            last_key: None,
             kind,
             ended: false,
         };
         reader.check_start()?;
-        let (frame, payload) = reader.frame()?;
-        let head = Head::decode(&payload).filter(|_| frame == HEAD);
+        let (frame, payload) = reader.next_frame()?;
+        let head = Head::decode(&payload).filter(|_| frame == HEAD_FRAME);
         reader.head = head.ok_or_else(|| reader.damaged("it has no head"))?;
         Ok(reader)
     }
@@ -372,8 +372,8 @@ impl Reader {
     }
 
     /// Position of the rows that were read last.
-    pub(super) fn place(&self) -> FramePlace {
-        self.place
+    pub(super) fn location(&self) -> FrameLocation {
+        self.location
     }
 
     /// Length of the file in bytes.
@@ -383,8 +383,11 @@ impl Reader {
 
     /// Returns the unverified bytes of the end frame, followed by the file's length.
     pub(super) fn last_frame(&self) -> Result<Bytes, StateError> {
-        let place = FramePlace { at: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };
-        Ok([&read_frame(self.file().as_ref(), place)?[..], &self.len.to_be_bytes()].concat().into())
+        let location =
+            FrameLocation { offset: self.len - END_BYTES as u64, stored: END_BYTES, raw: 0 };
+        Ok([&read_frame(self.file().as_ref(), location)?[..], &self.len.to_be_bytes()]
+            .concat()
+            .into())
     }
 
     /// Returns the next frame of rows and closes the file, because the caller may merge more files
@@ -402,21 +405,21 @@ impl Reader {
     /// the payload. Returns `None` after the last frame, and only if the whole file was intact.
     pub(super) fn visit_rows(
         &mut self,
-        each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
+        visitor: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
     ) -> Result<Option<Bytes>, StateError> {
         if self.ended {
             return Ok(None);
         }
         let before = self.hash.digest128();
-        let (frame, payload) = self.frame()?;
+        let (frame, payload) = self.next_frame()?;
         match frame {
-            ROWS => self.rows_of(&payload, each).map(|()| Some(payload)),
-            END => {
+            ROWS_FRAME => self.decode_rows(&payload, visitor).map(|()| Some(payload)),
+            END_FRAME => {
                 let expected = [self.rows.to_be_bytes().as_slice(), &before.to_be_bytes()].concat();
                 if payload != expected {
                     return Err(self.damaged("its rows aren't those that were written"));
                 }
-                if self.at != self.len {
+                if self.offset != self.len {
                     return Err(self.damaged("bytes follow its end"));
                 }
                 self.ended = true;
@@ -435,12 +438,12 @@ impl Reader {
         Ok(read.map(|_| rows))
     }
 
-    fn rows_of(
+    fn decode_rows(
         &mut self,
         payload: &Bytes,
-        mut each: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
+        mut visitor: impl FnMut(&Bytes, &[u8], Option<&[u8]>),
     ) -> Result<(), StateError> {
-        let mut last = self.last.as_deref();
+        let mut last = self.last_key.as_deref();
         let mut rest = &payload[..];
         while !rest.is_empty() {
             let Some((key, value)) = take_row(&mut rest) else {
@@ -457,9 +460,9 @@ impl Reader {
             }
             last = Some(key);
             self.rows += 1;
-            each(payload, key, value);
+            visitor(payload, key, value);
         }
-        self.last = last.map(Bytes::copy_from_slice);
+        self.last_key = last.map(Bytes::copy_from_slice);
         Ok(())
     }
 
@@ -477,31 +480,34 @@ impl Reader {
         Ok(())
     }
 
-    fn frame(&mut self) -> Result<(u8, Bytes), StateError> {
-        let at = self.at;
+    fn next_frame(&mut self) -> Result<(u8, Bytes), StateError> {
+        let offset = self.offset;
         let head = self.take(FRAME_HEAD_BYTES)?;
-        let head = FrameHead::decode(&head).map_err(|why| self.damaged(why))?;
+        let head = FrameHead::decode(&head).map_err(|reason| self.damaged(reason))?;
         let stored = self.take(head.stored)?;
-        let payload = head.payload(stored).map_err(|why| self.damaged(why))?;
-        self.place = FramePlace { at, stored: FRAME_HEAD_BYTES + head.stored, raw: payload.len() };
+        let payload = head.payload(stored).map_err(|reason| self.damaged(reason))?;
+        self.location =
+            FrameLocation { offset, stored: FRAME_HEAD_BYTES + head.stored, raw: payload.len() };
         Ok((head.kind, payload))
     }
 
     fn take(&mut self, bytes: usize) -> Result<Bytes, StateError> {
-        if self.len - self.at < bytes as u64 {
+        if self.len - self.offset < bytes as u64 {
             return Err(self.damaged("it ends too early"));
         }
         let mut buffer = vec![0; bytes];
-        self.file().read_exact_at(&mut buffer, self.at).map_err(disk_error("read", &self.path))?;
+        self.file()
+            .read_exact_at(&mut buffer, self.offset)
+            .map_err(disk_error("read", &self.path))?;
         self.hash.update(&buffer);
-        self.at += bytes as u64;
+        self.offset += bytes as u64;
         Ok(buffer.into())
     }
 
-    fn damaged(&self, why: &str) -> StateError {
+    fn damaged(&self, reason: &str) -> StateError {
         StateError::Damaged {
             path: self.path.clone(),
-            why: format!("{why} (before byte {} of {})", self.at, self.len),
+            reason: format!("{reason} (before byte {} of {})", self.offset, self.len),
         }
     }
 }
@@ -512,31 +518,33 @@ struct FrameHead {
     stored: usize,
     raw: usize,
     crc: u32,
-    under_crc: [u8; FRAME_HEAD_BYTES - 4],
+    checksummed: [u8; FRAME_HEAD_BYTES - 4],
 }
 
 impl FrameHead {
     fn decode(bytes: &[u8]) -> Result<Self, &'static str> {
-        let (under_crc, mut crc) = bytes.split_first_chunk().ok_or("a frame has no head")?;
-        let mut head = under_crc.as_slice();
+        let (checksummed, mut crc) = bytes.split_first_chunk().ok_or("a frame has no head")?;
+        let mut head = checksummed.as_slice();
         let kind = head.get_u8();
         let stored = head.get_u32() as usize;
         let raw = head.get_u32() as usize;
         if raw > FRAME_BYTES_MAX || stored > FRAME_BYTES_MAX {
             return Err("a frame is too long");
         }
-        Ok(Self { kind, stored, raw, crc: crc.get_u32(), under_crc: *under_crc })
+        Ok(Self { kind, stored, raw, crc: crc.get_u32(), checksummed: *checksummed })
     }
 
     /// Checks and decompresses the payload `stored`, which follows this head.
     fn payload(&self, stored: Bytes) -> Result<Bytes, &'static str> {
-        if frame_crc(&self.under_crc, &stored) != self.crc {
+        if frame_crc(&self.checksummed, &stored) != self.crc {
             return Err("a frame's checksum does not match");
         }
         if self.raw == 0 {
             return Ok(stored);
         }
-        match UNSQUEEZER.with_borrow_mut(|it| it.decompress(&stored, self.raw)) {
+        match DECOMPRESSOR
+            .with_borrow_mut(|decompressor| decompressor.decompress(&stored, self.raw))
+        {
             Ok(payload) if payload.len() == self.raw => Ok(payload.into()),
             _ => Err("a frame can't be decompressed"),
         }
@@ -545,13 +553,13 @@ impl FrameHead {
 
 thread_local! {
     /// Reused, because creating a decompressor costs more than decompressing a small frame.
-    static UNSQUEEZER: RefCell<Decompressor<'static>> = RefCell::default();
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
 /// Reads the bytes of one frame of an open file, unchecked.
-pub(super) fn read_frame(file: &dyn DiskFile, place: FramePlace) -> Result<Bytes, RowsError> {
-    let mut stored = vec![0; place.stored];
-    file.read_exact_at(&mut stored, place.at).map_err(|error| match error.kind() {
+pub(super) fn read_frame(file: &dyn DiskFile, location: FrameLocation) -> Result<Bytes, RowsError> {
+    let mut stored = vec![0; location.stored];
+    file.read_exact_at(&mut stored, location.offset).map_err(|error| match error.kind() {
         ErrorKind::InvalidData => RowsError::Damaged("its encrypted bytes have changed"),
         _ => RowsError::Disk(error),
     })?;
@@ -561,7 +569,7 @@ pub(super) fn read_frame(file: &dyn DiskFile, place: FramePlace) -> Result<Bytes
 /// Verifies the checksum of a frame.
 pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
     let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
-    if frame_crc(&head.under_crc, &frame[FRAME_HEAD_BYTES..]) == head.crc {
+    if frame_crc(&head.checksummed, &frame[FRAME_HEAD_BYTES..]) == head.crc {
         return Ok(());
     }
     Err(RowsError::Damaged("a frame's checksum does not match"))
@@ -571,7 +579,11 @@ pub(super) fn check_frame(frame: &Bytes) -> Result<(), RowsError> {
 pub(super) fn rows_in_frame(frame: &Bytes) -> Result<Bytes, RowsError> {
     let head = FrameHead::decode(frame).map_err(RowsError::Damaged)?;
     let payload = head.payload(frame.slice(FRAME_HEAD_BYTES..)).map_err(RowsError::Damaged)?;
-    if head.kind == ROWS { Ok(payload) } else { Err(RowsError::Damaged("a frame has no rows")) }
+    if head.kind == ROWS_FRAME {
+        Ok(payload)
+    } else {
+        Err(RowsError::Damaged("a frame has no rows"))
+    }
 }
 
 /// A key of a base, and its value.

@@ -16,20 +16,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::directory::Place;
+use super::directory::Slot;
 use super::error::RowsError;
 use super::filter::hash;
 use super::frame::{Presence, is_cold};
 use super::frames::Frames;
 use super::packed::{Row, WriteNumber};
 use super::row_file::{BaseRow, base_rows};
-use super::sorted::{Dropped, Sorted};
+use super::sorted::{SortedTable, TrimFilter};
 
 /// Eviction skips at most this many recently used frames, and then evicts the next frame anyway.
-const SPARED_FRAMES_MAX: usize = 64;
+const EVICTION_SKIPS_MAX: usize = 64;
 /// Loaded frames may always use the memory limit divided by this number. Otherwise every read would
 /// go to disk.
-const FRAMES_LEAST: usize = 16;
+const MIN_CACHE_DIVISOR: usize = 16;
 /// For a base up to this size, even the cold rows stay in memory.
 const SMALL_BASE_BYTES: usize = if cfg!(test) { 32 << 10 } else { 32 << 20 };
 /// Cache limit for cold frames. Above it, reading a cold row no longer loads its frame. A sweep
@@ -38,7 +38,7 @@ const COLD_BYTES_MAX: usize = 4 * SMALL_BASE_BYTES;
 
 /// Whether a read may wait for the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum ReadMode {
     Disk,
     /// [`RowsError::Waits`] if the rows are not in memory.
     Memory,
@@ -49,12 +49,12 @@ pub(super) struct Rows(RwLock<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    table: Sorted,
+    table: SortedTable,
     base: Arc<Frames>,
     /// The number of the last write that the base contains.
-    based: WriteNumber,
+    last_base_write: WriteNumber,
     /// The loaded frames, in eviction order. A recently used frame gets a second chance.
-    loaded: VecDeque<Place>,
+    loaded: VecDeque<Slot>,
     loaded_bytes: usize,
     /// The part of `loaded_bytes` that belongs to frames of cold rows.
     cold_bytes: usize,
@@ -65,51 +65,59 @@ struct Inner {
 
 impl Inner {
     /// Returns the frame that covers `key`, if that frame is not loaded.
-    fn missing_frame(&self, key: &[u8]) -> Option<Place> {
-        self.base.frames().find(key).filter(|at| !self.base.frames()[*at].is_loaded())
+    fn missing_frame(&self, key: &[u8]) -> Option<Slot> {
+        self.base
+            .frames()
+            .find(key)
+            .filter(|frame_index| !self.base.frames()[*frame_index].is_loaded())
     }
 
-    fn mark_loaded(&mut self, at: Place) {
-        let frame = &self.base.frames()[at];
+    fn mark_loaded(&mut self, frame_index: Slot) {
+        let frame = &self.base.frames()[frame_index];
         frame.set_presence(Presence::Loaded);
-        self.loaded_bytes += frame.summary.place.raw;
-        self.cold_bytes += cold_bytes(&self.base, at);
-        self.loaded.push_back(at);
+        self.loaded_bytes += frame.summary.location.raw;
+        self.cold_bytes += cold_bytes(&self.base, frame_index);
+        self.loaded.push_back(frame_index);
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.table.bytes() + self.reserved_bytes <= self.memory_bytes
-            || self.loaded_bytes <= self.memory_bytes / FRAMES_LEAST
+            || self.loaded_bytes <= self.memory_bytes / MIN_CACHE_DIVISOR
     }
 
     /// Marks a frame as unloaded, preferring frames that were not used recently. The caller must
     /// still trim its rows from the table.
-    fn unload_next(&mut self) -> Option<Place> {
-        let is_used = |at: &&Place| self.table.take_use(self.base.span(**at));
-        let spared = self.loaded.iter().take(SPARED_FRAMES_MAX).take_while(is_used).count();
-        self.loaded.rotate_left(spared);
-        let at = self.loaded.pop_front()?;
-        let frame = &self.base.frames()[at];
+    fn unload_next(&mut self) -> Option<Slot> {
+        let is_used =
+            |frame_index: &&Slot| self.table.take_used_flag(self.base.span(**frame_index));
+        let skipped = self.loaded.iter().take(EVICTION_SKIPS_MAX).take_while(is_used).count();
+        self.loaded.rotate_left(skipped);
+        let frame_index = self.loaded.pop_front()?;
+        let frame = &self.base.frames()[frame_index];
         frame.set_presence(Presence::Unloaded);
-        self.loaded_bytes -= frame.summary.place.raw;
-        self.cold_bytes -= cold_bytes(&self.base, at);
-        Some(at)
+        self.loaded_bytes -= frame.summary.location.raw;
+        self.cold_bytes -= cold_bytes(&self.base, frame_index);
+        Some(frame_index)
     }
 }
 
 /// Returns whether a frame should be cached even before its rows are read.
-fn is_worth_memory(base: &Frames, at: Place) -> bool {
-    let (from, end) = base.span(at);
+fn should_cache(base: &Frames, frame_index: Slot) -> bool {
+    let (from, end) = base.span(frame_index);
     let has_several_kinds = end.is_none_or(|end| end.first() != from.first());
     base.raw_bytes() <= SMALL_BASE_BYTES || has_several_kinds || !is_cold(from)
 }
 
-fn cold_bytes(base: &Frames, at: Place) -> usize {
-    if is_worth_memory(base, at) { 0 } else { base.frames()[at].summary.place.raw }
+fn cold_bytes(base: &Frames, frame_index: Slot) -> usize {
+    if should_cache(base, frame_index) {
+        0
+    } else {
+        base.frames()[frame_index].summary.location.raw
+    }
 }
 
 impl Rows {
-    pub(super) fn new(base: Frames, changes: Sorted, memory_bytes: usize) -> Self {
+    pub(super) fn new(base: Frames, changes: SortedTable, memory_bytes: usize) -> Self {
         let table = changes;
         let base = Arc::new(base);
         Self(RwLock::new(Inner { table, base, memory_bytes, ..Inner::default() }))
@@ -120,12 +128,12 @@ impl Rows {
     }
 
     /// Locks the table for writing.
-    pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = Sorted> {
+    pub(super) fn table(&self) -> impl std::ops::DerefMut<Target = SortedTable> {
         RwLockWriteGuard::map(self.0.write(), |inner| &mut inner.table)
     }
 
     /// Locks the table for reading.
-    pub(super) fn read_table(&self) -> impl std::ops::Deref<Target = Sorted> {
+    pub(super) fn read_table(&self) -> impl std::ops::Deref<Target = SortedTable> {
         RwLockReadGuard::map(self.0.read(), |inner| &inner.table)
     }
 
@@ -135,45 +143,52 @@ impl Rows {
     }
 
     /// Takes the write lock. Returns `None` if `base` is no longer the current base.
-    fn lock(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
+    fn lock_if_current(&self, base: &Arc<Frames>) -> Option<RwLockWriteGuard<'_, Inner>> {
         Some(self.0.write()).filter(|inner| Arc::ptr_eq(&inner.base, base))
     }
 
-    pub(super) fn get(&self, key: &[u8], reach: Reach) -> Result<Option<Bytes>, RowsError> {
+    pub(super) fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<Bytes>, RowsError> {
         let inner = self.0.read();
         if let Some(row) = inner.table.get(key) {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
-        let may_have = |at: &Place| inner.base.frames()[*at].summary.keys.may_have(hash(key));
-        let Some(at) = inner.missing_frame(key).filter(may_have) else { return Ok(None) };
-        let has_room_for_cold = inner.cold_bytes < COLD_BYTES_MAX;
-        let (base, payload) = fetch(inner, at, reach)?;
+        let may_have = |frame_index: &Slot| {
+            inner.base.frames()[*frame_index].summary.keys.may_contain(hash(key))
+        };
+        let Some(frame_index) = inner.missing_frame(key).filter(may_have) else { return Ok(None) };
+        let can_cache_cold = inner.cold_bytes < COLD_BYTES_MAX;
+        let (base, payload) = fetch(inner, frame_index, mode)?;
         let rows = base_rows(&payload)?;
         let found = rows.binary_search_by_key(&key, |(key, _)| key).ok();
-        if found.is_some() && has_room_for_cold || is_worth_memory(&base, at) {
-            drop(self.load(&base, at, &rows));
+        if found.is_some() && can_cache_cold || should_cache(&base, frame_index) {
+            drop(self.load(&base, frame_index, &rows));
         }
-        Ok(found.map(|nth| Bytes::copy_from_slice(rows[nth].1)))
+        Ok(found.map(|index| Bytes::copy_from_slice(rows[index].1)))
     }
 
     /// Passes the rows with `from <= key < to` to `visitor`, in order. Removals may be included.
     pub(super) fn visit(
         &self,
         (from, to): (&[u8], &[u8]),
-        reach: Reach,
-        mut each: impl FnMut(Row<'_>) -> ControlFlow<()>,
+        mode: ReadMode,
+        mut visitor: impl FnMut(Row<'_>) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
         let mut from = from.to_vec();
         while *from < *to {
             let mut inner = self.0.read();
-            if let Some(at) = inner.missing_frame(&from) {
-                let (base, payload) = fetch(inner, at, reach)?;
-                let Some(loaded) = self.load(&base, at, &base_rows(&payload)?) else { continue };
+            if let Some(frame_index) = inner.missing_frame(&from) {
+                let (base, payload) = fetch(inner, frame_index, mode)?;
+                let Some(loaded) = self.load(&base, frame_index, &base_rows(&payload)?) else {
+                    continue;
+                };
                 inner = RwLockWriteGuard::downgrade(loaded);
             }
             let frames = inner.base.frames();
-            let end = frames.find(&from).and_then(|at| frames.end(at)).map_or(to, |it| it.min(to));
-            if inner.table.range((&from, Some(end))).try_for_each(&mut each).is_break() {
+            let end = frames
+                .find(&from)
+                .and_then(|frame_index| frames.end(frame_index))
+                .map_or(to, |frame_end| frame_end.min(to));
+            if inner.table.range((&from, Some(end))).try_for_each(&mut visitor).is_break() {
                 break;
             }
             from = end.to_vec();
@@ -185,16 +200,16 @@ impl Rows {
     fn load(
         &self,
         base: &Arc<Frames>,
-        at: Place,
+        frame_index: Slot,
         rows: &[BaseRow<'_>],
     ) -> Option<RwLockWriteGuard<'_, Inner>> {
         // Evict enough to get back below the limit, but bound the work that one read does.
-        self.make_room(2 * base.frames()[at].summary.place.raw);
+        self.evict(2 * base.frames()[frame_index].summary.location.raw);
         let rows: Vec<_> = rows.iter().map(|(key, value)| Row::new(key, Some(value), 0)).collect();
-        let mut inner = self.lock(base)?;
-        if !base.frames()[at].is_loaded() {
+        let mut inner = self.lock_if_current(base)?;
+        if !base.frames()[frame_index].is_loaded() {
             inner.table.merge(&rows);
-            inner.mark_loaded(at);
+            inner.mark_loaded(frame_index);
         }
         Some(inner)
     }
@@ -202,30 +217,33 @@ impl Rows {
     /// Reserves `bytes` of memory for other uses, and evicts frames that no longer fit.
     pub(super) fn reserve(&self, bytes: usize) {
         self.0.write().reserved_bytes = bytes;
-        self.make_room(usize::MAX);
+        self.evict(usize::MAX);
     }
 
     /// Evicts frames until the table fits its memory limit, or about `bytes` have been evicted.
-    fn make_room(&self, mut bytes: usize) {
-        while bytes > 0 && !self.0.read().has_room() {
+    fn evict(&self, mut bytes: usize) {
+        while bytes > 0 && !self.0.read().has_capacity() {
             let mut inner = self.0.write();
-            let Some(at) = inner.unload_next() else { return };
+            let Some(frame_index) = inner.unload_next() else { return };
             let base = Arc::clone(&inner.base);
             RwLockWriteGuard::unlock_fair(inner);
-            self.trim(&base, at);
-            bytes = bytes.saturating_sub(base.frames()[at].summary.place.raw);
+            self.trim(&base, frame_index);
+            bytes = bytes.saturating_sub(base.frames()[frame_index].summary.location.raw);
         }
     }
 
     /// Drops the rows in a frame's span that the module's two rules don't require. Releases the
     /// lock between short steps.
-    fn trim(&self, base: &Arc<Frames>, at: Place) {
-        let (from, end) = base.span(at);
+    fn trim(&self, base: &Arc<Frames>, frame_index: Slot) {
+        let (from, end) = base.span(frame_index);
         let mut next = Some(from.to_vec());
         while let Some(from) = next
-            && let Some(mut inner) = self.lock(base)
+            && let Some(mut inner) = self.lock_if_current(base)
         {
-            let dropped = Dropped { up_to: inner.based, rows: !base.frames()[at].is_loaded() };
+            let dropped = TrimFilter {
+                up_to: inner.last_base_write,
+                rows: !base.frames()[frame_index].is_loaded(),
+            };
             next = inner.table.trim((&from, end), dropped);
             RwLockWriteGuard::unlock_fair(inner);
         }
@@ -237,44 +255,51 @@ impl Rows {
     pub(super) fn rebase(
         &self,
         base: Frames,
-        based: WriteNumber,
-        go_on: impl Fn() -> bool,
+        last_base_write: WriteNumber,
+        should_continue: impl Fn() -> bool,
     ) -> Result<(), RowsError> {
         let base = Arc::new(base);
         let mut inner = self.0.write();
         let older = std::mem::replace(&mut inner.base, Arc::clone(&base));
-        inner.based = based;
+        inner.last_base_write = last_base_write;
         inner.loaded_bytes = 0;
         inner.cold_bytes = 0;
         inner.loaded.clear();
         drop(inner);
-        for at in base.frames().from(b"").filter(|at| older.is_loaded(base.span(*at))) {
+        for frame_index in base
+            .frames()
+            .iter_from(b"")
+            .filter(|frame_index| older.is_loaded(base.span(*frame_index)))
+        {
             let mut inner = self.0.write();
             // A frame that was loaded and unloaded meanwhile has lost its rows.
-            if base.frames()[at].presence() == Presence::New
-                && (is_worth_memory(&base, at) || inner.table.take_use(base.span(at)))
+            if base.frames()[frame_index].presence() == Presence::New
+                && (should_cache(&base, frame_index)
+                    || inner.table.take_used_flag(base.span(frame_index)))
             {
-                inner.mark_loaded(at);
+                inner.mark_loaded(frame_index);
             }
             RwLockWriteGuard::unlock_fair(inner);
         }
         drop(older);
-        for at in base.frames().from(b"").take_while(|_| go_on()) {
-            if !base.frames()[at].is_loaded() && is_worth_memory(&base, at) {
-                self.complete(at)?;
+        for frame_index in base.frames().iter_from(b"").take_while(|_| should_continue()) {
+            if !base.frames()[frame_index].is_loaded() && should_cache(&base, frame_index) {
+                self.load_if_half_cached(frame_index)?;
             }
-            self.trim(&base, at);
+            self.trim(&base, frame_index);
         }
         Ok(())
     }
 
     /// Loads a frame if memory allows and the table already has half of its rows.
-    fn complete(&self, at: Place) -> Result<(), RowsError> {
+    fn load_if_half_cached(&self, frame_index: Slot) -> Result<(), RowsError> {
         let inner = self.0.read();
-        let half = inner.base.frames()[at].summary.rows as usize / 2;
-        if inner.has_room() && inner.table.range(inner.base.span(at)).nth(half).is_some() {
-            let (base, payload) = fetch(inner, at, Reach::Disk)?;
-            drop(self.load(&base, at, &base_rows(&payload)?));
+        let half = inner.base.frames()[frame_index].summary.rows as usize / 2;
+        if inner.has_capacity()
+            && inner.table.range(inner.base.span(frame_index)).nth(half).is_some()
+        {
+            let (base, payload) = fetch(inner, frame_index, ReadMode::Disk)?;
+            drop(self.load(&base, frame_index, &base_rows(&payload)?));
         }
         Ok(())
     }
@@ -283,15 +308,15 @@ impl Rows {
 /// Releases the lock, and reads the rows of a frame from the file.
 fn fetch(
     inner: RwLockReadGuard<'_, Inner>,
-    at: Place,
-    reach: Reach,
+    frame_index: Slot,
+    mode: ReadMode,
 ) -> Result<(Arc<Frames>, Bytes), RowsError> {
-    if reach == Reach::Memory {
-        return Err(RowsError::Waits);
+    if mode == ReadMode::Memory {
+        return Err(RowsError::WouldBlock);
     }
     let base = Arc::clone(&inner.base);
     drop(inner);
-    let payload = base.payload(at)?;
+    let payload = base.payload(frame_index)?;
     Ok((base, payload))
 }
 

@@ -3,8 +3,8 @@
 //!
 //! Durability never depends on sled. The log, the redo files and the base files are the same as
 //! with the native engine, and the table keeps the changes since the base. So the database can be
-//! discarded at any time. Reads then use the base file, until [`State::tend_base`] has filled a new
-//! database. Conversion, repair, erasure and the install of a received base all work this way.
+//! discarded at any time. Reads then use the base file, until [`State::maintain_base`] has filled a
+//! new database. Conversion, repair, erasure and the install of a received base all work this way.
 //!
 //! | during the step | a crash leaves | opening then |
 //! |---|---|---|
@@ -32,17 +32,17 @@ pub(super) use database::Database;
 
 use super::error::StateError;
 use super::files::SLED_DIR;
-use super::layers::Frozen;
+use super::layers::FrozenOverlay;
 use super::recovery::{Finding, OpenReport};
 use super::row_file::disk_error;
-use super::rows::Reach;
+use super::rows::ReadMode;
 use super::{State, StateEngine};
 use crate::disk::{self, Disk as _, RealDisk};
 use database::Batch;
 
 /// sled's cache gets the state's memory limit divided by this number. sled counts the serialized
 /// size of its pages, which take several times as much memory.
-const CACHE_PART: usize = 8;
+const CACHE_DIVISOR: usize = 8;
 /// Batches that one step of filling copies. No base can be built during a step.
 const FILL_STEP_BATCHES: usize = 16;
 /// Rows that are read under one lock while filling.
@@ -111,7 +111,7 @@ impl State {
     /// it, and begins to fill a new one if the options select sled.
     pub(super) fn open_sled(&self, report: &mut OpenReport) -> Result<(), StateError> {
         let dir = self.sled_dir();
-        let disk = &self.inner.place.disk;
+        let disk = &self.inner.location.disk;
         if !self.uses_sled() && !disk.exists(&dir).map_err(disk_error("look for", &dir))? {
             return Ok(());
         }
@@ -123,13 +123,13 @@ impl State {
             }
             Ok(None) => {}
             Err(error) => {
-                report.findings.push(Finding::RowsDamaged { why: format!("sled: {error}") });
+                report.findings.push(Finding::RowsDamaged { reason: format!("sled: {error}") });
                 report.rebuilt = true;
             }
         }
         self.remove_database(&mut engine)?;
         drop(engine);
-        self.tend_sled()
+        self.maintain_sled()
     }
 
     fn reopen_database(&self) -> io::Result<Option<Database>> {
@@ -143,7 +143,7 @@ impl State {
     /// Discards the database if it has failed or disk space is low, and runs one step of filling a
     /// new database. The caller must block snapshot installs. Fails only if the base file can't be
     /// read.
-    pub(super) fn tend_sled(&self) -> Result<(), StateError> {
+    pub(super) fn maintain_sled(&self) -> Result<(), StateError> {
         if !self.uses_sled() {
             return Ok(());
         }
@@ -188,7 +188,8 @@ impl State {
         let mut batch = Batch::default();
         let mut is_last = false;
         while !is_last && !batch.is_full() {
-            let page = self.layers().scan(None, next_key, KEYS_END, FILL_PAGE_ROWS, Reach::Disk)?;
+            let page =
+                self.layers().scan(None, next_key, KEYS_END, FILL_PAGE_ROWS, ReadMode::Disk)?;
             is_last = page.len() < FILL_PAGE_ROWS;
             if let Some((key, _)) = page.last() {
                 *next_key = key_after(key);
@@ -208,14 +209,14 @@ impl State {
         self.inner.layers.write().set_sled(Some(Arc::clone(&database)));
         let exact_from = self.marker().map_or(0, |marker| marker.index);
         engine.database = Some((database, Phase::Serving { exact_from }));
-        self.count_memory();
+        self.update_accounting();
         tracing::info!("sled serves the rows");
     }
 
     /// Writes a checkpoint to the database, and discards the database on failure. Until the frozen
     /// overlay is released, readers find its keys in the table, so they never see a partial
     /// checkpoint.
-    pub(super) fn checkpoint_sled(&self, frozen: &Frozen) {
+    pub(super) fn checkpoint_sled(&self, frozen: &FrozenOverlay) {
         let mut engine = self.inner.sled.lock();
         let outcome = engine.write_checkpoint(frozen);
         self.discard_on_error(&mut engine, outcome);
@@ -239,7 +240,7 @@ impl State {
 
     fn remove_database(&self, engine: &mut SledEngine) -> Result<(), StateError> {
         self.inner.layers.write().set_sled(None);
-        self.count_memory();
+        self.update_accounting();
         engine.database = None;
         engine.age_steps = 0;
         let dir = self.sled_dir();
@@ -247,27 +248,31 @@ impl State {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             outcome => outcome,
         }
-        .and_then(|()| RealDisk.sync_dir(&self.inner.place.dir))
+        .and_then(|()| RealDisk.sync_dir(&self.inner.location.dir))
         .map_err(disk_error("remove", &dir))
     }
 
     fn open_database(&self, digest: u128) -> io::Result<Database> {
-        Database::open(self.sled_dir(), self.inner.options.memory_bytes / CACHE_PART, digest)
+        Database::open(self.sled_dir(), self.inner.options.memory_bytes / CACHE_DIVISOR, digest)
     }
 
     fn check_sled_space(&self, bytes: u64) -> io::Result<()> {
-        let reserve = self.inner.left_free.load(Ordering::Acquire) + LOG_RESERVE_BYTES;
-        disk::check_room(self.inner.place.disk.as_ref(), &self.inner.place.dir, reserve + bytes)
+        let reserve = self.inner.reserved_disk_bytes.load(Ordering::Acquire) + LOG_RESERVE_BYTES;
+        disk::check_free_space(
+            self.inner.location.disk.as_ref(),
+            &self.inner.location.dir,
+            reserve + bytes,
+        )
     }
 
     /// The database's directory. It is always on the real disk, because sled opens its own files.
     fn sled_dir(&self) -> PathBuf {
-        self.inner.place.dir.join(SLED_DIR)
+        self.inner.location.dir.join(SLED_DIR)
     }
 }
 
 impl SledEngine {
-    fn write_checkpoint(&mut self, frozen: &Frozen) -> io::Result<()> {
+    fn write_checkpoint(&mut self, frozen: &FrozenOverlay) -> io::Result<()> {
         let Some((database, phase)) = &self.database else { return Ok(()) };
         let mut batch = Batch::default();
         for (key, value) in frozen.overlay.sorted() {

@@ -14,7 +14,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::error::RowsError;
-use super::import::KeptRows;
+use super::import::LegacyRows;
 
 /// Longest part of a value in one sled item.
 const CHUNK_BYTES_MAX: usize = 8 * 1024;
@@ -42,7 +42,7 @@ struct Trees {
 impl SledRows {
     /// Opens the database in `dir`.
     pub(super) fn open(dir: &Path) -> Result<Self, RowsError> {
-        caught(|| {
+        catch_panic(|| {
             let db = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).open()?;
             let trees = Trees {
                 rows: db.open_tree("rows")?,
@@ -59,18 +59,20 @@ impl SledRows {
     }
 }
 
-impl KeptRows for SledRows {
+impl LegacyRows for SledRows {
     fn marker(&self) -> Result<Option<Bytes>, RowsError> {
-        caught(|| Ok(self.trees().meta.get(MARKER_KEY)?.map(|item| Bytes::copy_from_slice(&item))))
+        catch_panic(|| {
+            Ok(self.trees().meta.get(MARKER_KEY)?.map(|item| Bytes::copy_from_slice(&item)))
+        })
     }
 
     fn page(&self, from: &[u8], rows_max: usize) -> Result<Vec<(Bytes, Bytes)>, RowsError> {
-        caught(|| {
+        catch_panic(|| {
             let trees = self.trees();
             let mut page = Vec::new();
             for item in trees.rows.range(from..).take(rows_max) {
                 let (key, item) = item?;
-                let value = value_of(&trees.chunks, &key, &item)?;
+                let value = assemble_value(&trees.chunks, &key, &item)?;
                 page.push((Bytes::copy_from_slice(&key), value));
             }
             Ok(page)
@@ -82,7 +84,7 @@ impl Drop for SledRows {
     fn drop(&mut self) {
         // Dropping a damaged database may panic.
         let trees = self.trees.take();
-        if let Err(error) = caught(|| {
+        if let Err(error) = catch_panic(|| {
             drop(trees);
             Ok(())
         }) {
@@ -92,7 +94,7 @@ impl Drop for SledRows {
 }
 
 /// Assembles a row's value.
-fn value_of(chunks: &sled::Tree, key: &[u8], item: &[u8]) -> Result<Bytes, RowsError> {
+fn assemble_value(chunks: &sled::Tree, key: &[u8], item: &[u8]) -> Result<Bytes, RowsError> {
     match item.split_first() {
         Some((&INLINE, value)) => Ok(Bytes::copy_from_slice(value)),
         Some((&CHUNKED, bytes)) => {
@@ -127,7 +129,7 @@ fn chunk_key(key: &[u8], number: u32) -> Vec<u8> {
 impl From<sled::Error> for RowsError {
     fn from(error: sled::Error) -> Self {
         match error {
-            sled::Error::Io(error) if is_machines(&error) => Self::Disk(error),
+            sled::Error::Io(error) if is_environment_error(&error) => Self::Disk(error),
             error => Self::Engine(error.to_string()),
         }
     }
@@ -135,7 +137,7 @@ impl From<sled::Error> for RowsError {
 
 /// Returns whether an error comes from the environment, such as a full disk, rather than from
 /// corruption.
-fn is_machines(error: &std::io::Error) -> bool {
+fn is_environment_error(error: &std::io::Error) -> bool {
     use std::io::ErrorKind as Kind;
     let kinds = [
         Kind::StorageFull,
@@ -151,7 +153,7 @@ fn is_machines(error: &std::io::Error) -> bool {
 }
 
 /// Runs `call`, and converts a panic to an error.
-fn caught<T>(call: impl FnOnce() -> Result<T, RowsError>) -> Result<T, RowsError> {
+fn catch_panic<T>(call: impl FnOnce() -> Result<T, RowsError>) -> Result<T, RowsError> {
     catch_unwind(AssertUnwindSafe(call))
         .unwrap_or_else(|panic| Err(RowsError::Engine(panic_text(panic.as_ref()))))
 }

@@ -6,15 +6,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::directory::{Directory, Place};
-use super::packed::{PIECE_BYTES_MAX, Packed, Replaced, Row, WriteNumber, common_prefix};
+use super::directory::{Directory, Slot};
+use super::packed::{PIECE_BYTES_MAX, PackedRows, ReplacedRow, Row, WriteNumber, common_prefix};
 
 /// Fixed memory overhead of a part.
-const PART_COST: usize = 144;
+const PART_OVERHEAD_BYTES: usize = 144;
 /// Number of adjacent parts that are rebalanced when the first of them is full.
-const SHARING_PARTS: usize = 3;
+const REBALANCED_PARTS: usize = 3;
 /// Maximum average size of repacked parts, which leaves space for a few more writes in each.
-const FILLED_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
+const TARGET_FILL_BYTES: usize = PIECE_BYTES_MAX / 12 * 11;
 /// The maximum numbers of parts that one step of [`SortedTable::trim`] scans and repacks.
 const TRIM_PARTS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 
@@ -22,7 +22,7 @@ const TRIM_PARTS: (usize, usize) = if cfg!(test) { (3, 2) } else { (256, 8) };
 pub(super) type Span<'k> = (&'k [u8], Option<&'k [u8]>);
 
 /// Rows and removals in order of key.
-pub(super) struct Sorted {
+pub(super) struct SortedTable {
     /// The first part begins at the empty key. No other part is empty.
     parts: Directory<Part>,
     bytes: usize,
@@ -30,7 +30,7 @@ pub(super) struct Sorted {
 
 #[derive(Default)]
 struct Part {
-    rows: Packed,
+    rows: PackedRows,
     /// A lower bound on the write numbers of the rows.
     oldest: WriteNumber,
     may_have_removals: bool,
@@ -41,15 +41,15 @@ struct Part {
 /// Selects what [`SortedTable::trim`] drops: removals up to write `up_to`, and rows too if `rows`
 /// is set.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Dropped {
+pub(super) struct TrimFilter {
     pub(super) up_to: WriteNumber,
     pub(super) rows: bool,
 }
 
 impl Part {
-    fn of(rows: &[Row<'_>]) -> Self {
+    fn from_rows(rows: &[Row<'_>]) -> Self {
         Self {
-            rows: Packed::of(rows),
+            rows: PackedRows::from_rows(rows),
             oldest: rows.iter().map(|row| row.number).min().unwrap_or(0),
             may_have_removals: rows.iter().any(|row| row.value.is_none()),
             used: false.into(),
@@ -57,10 +57,10 @@ impl Part {
     }
 
     fn bytes(&self) -> usize {
-        PART_COST + self.rows.bytes()
+        PART_OVERHEAD_BYTES + self.rows.bytes()
     }
 
-    fn note_use(&self) {
+    fn mark_used(&self) {
         // An unconditional store would invalidate the cache line on other cores.
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
@@ -69,7 +69,7 @@ impl Part {
 
     /// The index of the first row at or after a key.
     fn seek(&self, key: &[u8]) -> usize {
-        self.rows.find(key).unwrap_or_else(|at| at)
+        self.rows.find(key).unwrap_or_else(|index| index)
     }
 
     fn has_large_row(&self) -> bool {
@@ -77,49 +77,52 @@ impl Part {
     }
 }
 
-impl Default for Sorted {
+impl Default for SortedTable {
     fn default() -> Self {
         let mut parts = Directory::default();
         parts.insert(Box::default(), Part::default());
-        Self { parts, bytes: PART_COST }
+        Self { parts, bytes: PART_OVERHEAD_BYTES }
     }
 }
 
-impl Sorted {
+impl SortedTable {
     /// Returns the memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    fn place(&self, key: &[u8]) -> Place {
+    fn find_part(&self, key: &[u8]) -> Slot {
         self.parts.find(key).expect("the first part is never removed")
     }
 
     /// Returns the parts that may contain keys of the span.
-    fn places<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Place> {
-        self.parts.from(from).take_while(move |at| end.is_none_or(|end| self.parts.edge(*at) < end))
+    fn overlapping_parts<'s>(&'s self, (from, end): Span<'s>) -> impl Iterator<Item = Slot> {
+        self.parts
+            .iter_from(from)
+            .take_while(move |index| end.is_none_or(|end| self.parts.lower_bound(*index) < end))
     }
 
     /// The row or removal with this key.
     pub(super) fn get(&self, key: &[u8]) -> Option<Row<'_>> {
-        let part = &self.parts[self.place(key)];
-        part.rows.get(key).inspect(|_| part.note_use())
+        let part = &self.parts[self.find_part(key)];
+        part.rows.get(key).inspect(|_| part.mark_used())
     }
 
     /// The rows and removals of a span, in order.
     pub(super) fn range<'s>(&'s self, span: Span<'s>) -> impl Iterator<Item = Row<'s>> {
-        let rows = self.places(span).enumerate().flat_map(move |(nth, place)| {
-            let part = &self.parts[place];
-            part.note_use();
-            part.rows.rows_from(if nth == 0 { part.seek(span.0) } else { 0 })
-        });
+        let rows =
+            self.overlapping_parts(span).enumerate().flat_map(move |(ordinal, part_index)| {
+                let part = &self.parts[part_index];
+                part.mark_used();
+                part.rows.rows_from(if ordinal == 0 { part.seek(span.0) } else { 0 })
+            });
         rows.take_while(move |row| row.is_before(span.1))
     }
 
     /// Returns whether the parts that overlap `span` were read recently, and clears their flags.
-    pub(super) fn take_use(&self, span: Span<'_>) -> bool {
-        let is_used = |at: &Place| self.parts[*at].used.swap(false, Ordering::Relaxed);
-        self.places(span).take(TRIM_PARTS.0).filter(is_used).count() > 0
+    pub(super) fn take_used_flag(&self, span: Span<'_>) -> bool {
+        let is_used = |index: &Slot| self.parts[*index].used.swap(false, Ordering::Relaxed);
+        self.overlapping_parts(span).take(TRIM_PARTS.0).filter(is_used).count() > 0
     }
 
     /// Writes a row or its removal, whose number is the highest so far.
@@ -128,10 +131,10 @@ impl Sorted {
         key: &[u8],
         value: Option<&[u8]>,
         number: WriteNumber,
-    ) -> Option<Replaced> {
-        let place = self.place(key);
+    ) -> Option<ReplacedRow> {
+        let part_index = self.find_part(key);
         let row = Row::new(key, value, number);
-        let part = &mut self.parts[place];
+        let part = &mut self.parts[part_index];
         let before = part.bytes();
         if let Ok(replaced) = part.rows.put(key, &row) {
             part.may_have_removals |= value.is_none();
@@ -146,64 +149,69 @@ impl Sorted {
     /// Adds sorted rows, skipping each row for which the table has a later write.
     pub(super) fn merge(&mut self, mut rows: &[Row<'_>]) {
         while let Some(first) = rows.first() {
-            let mut places = self.parts.from(&first.key());
-            let mut run = Vec::from_iter(places.next());
+            let mut part_indexes = self.parts.iter_from(&first.key());
+            let mut run = Vec::from_iter(part_indexes.next());
             run.extend(
-                places.take(SHARING_PARTS - 1).take_while(|at| !self.parts[*at].has_large_row()),
+                part_indexes
+                    .take(REBALANCED_PARTS - 1)
+                    .take_while(|index| !self.parts[*index].has_large_row()),
             );
             let end = self.parts.end(run[run.len() - 1]);
             let (inside, later) = rows.split_at(rows.partition_point(|row| row.is_before(end)));
-            let made = split(&merged(&self.rows_of(&run), inside));
-            self.replace(&run, made);
+            let new_parts = split(&merge_rows(&self.collect_rows(&run), inside));
+            self.replace(&run, new_parts);
             rows = later;
         }
     }
 
     /// Drops rows at the beginning of a span. Returns the key at which the next step must resume.
-    pub(super) fn trim(&mut self, span: Span<'_>, dropped: Dropped) -> Option<Vec<u8>> {
+    pub(super) fn trim(&mut self, span: Span<'_>, filter: TrimFilter) -> Option<Vec<u8>> {
         let mut run = Vec::new();
         let mut next = None;
-        for (nth, place) in self.places(span).enumerate() {
-            let part = &self.parts[place];
+        for (ordinal, part_index) in self.overlapping_parts(span).enumerate() {
+            let part = &self.parts[part_index];
             let is_affected =
-                part.oldest <= dropped.up_to && (dropped.rows || part.may_have_removals);
-            if nth == TRIM_PARTS.0 || run.len() == TRIM_PARTS.1 || !is_affected && !run.is_empty() {
-                next = Some(self.parts.edge(place).to_vec());
+                part.oldest <= filter.up_to && (filter.rows || part.may_have_removals);
+            if ordinal == TRIM_PARTS.0
+                || run.len() == TRIM_PARTS.1
+                || !is_affected && !run.is_empty()
+            {
+                next = Some(self.parts.lower_bound(part_index).to_vec());
                 break;
             }
-            run.extend(is_affected.then_some(place));
+            run.extend(is_affected.then_some(part_index));
         }
-        let mut rows = self.rows_of(&run);
+        let mut rows = self.collect_rows(&run);
         let [from, end] =
             [Some(span.0), span.1].map(|key| rows.partition_point(|row| row.is_before(key)));
-        let goes = |row: &mut Row<'_>| {
-            row.number <= dropped.up_to && (dropped.rows || row.value.is_none())
-        };
-        if rows.extract_if(from.min(end)..end, goes).count() > 0 {
-            let made = split(&rows);
-            self.replace(&run, made);
+        let should_drop =
+            |row: &mut Row<'_>| row.number <= filter.up_to && (filter.rows || row.value.is_none());
+        if rows.extract_if(from.min(end)..end, should_drop).count() > 0 {
+            let new_parts = split(&rows);
+            self.replace(&run, new_parts);
         }
         next
     }
 
-    fn rows_of(&self, run: &[Place]) -> Vec<Row<'_>> {
-        let mut rows = Vec::with_capacity(run.iter().map(|at| self.parts[*at].rows.len()).sum());
-        run.iter().for_each(|at| rows.extend(self.parts[*at].rows.rows_from(0)));
+    fn collect_rows(&self, run: &[Slot]) -> Vec<Row<'_>> {
+        let mut rows =
+            Vec::with_capacity(run.iter().map(|index| self.parts[*index].rows.len()).sum());
+        run.iter().for_each(|index| rows.extend(self.parts[*index].rows.rows_from(0)));
         rows
     }
 
     /// Replaces a run of adjacent parts. The first new part keeps the run's start key.
-    fn replace(&mut self, run: &[Place], mut made: Vec<(Vec<u8>, Part)>) {
-        if made.is_empty() && run[0] == Place::default() {
-            made.push(Default::default());
+    fn replace(&mut self, run: &[Slot], mut new_parts: Vec<(Vec<u8>, Part)>) {
+        if new_parts.is_empty() && run[0] == Slot::default() {
+            new_parts.push(Default::default());
         }
         // Remove in reverse order, so that the remaining indexes stay valid.
-        for place in run[usize::from(!made.is_empty())..].iter().rev() {
-            self.bytes -= self.parts.remove(*place).bytes();
+        for part_index in run[usize::from(!new_parts.is_empty())..].iter().rev() {
+            self.bytes -= self.parts.remove(*part_index).bytes();
         }
-        for (nth, (edge, part)) in made.into_iter().enumerate() {
+        for (ordinal, (edge, part)) in new_parts.into_iter().enumerate() {
             self.bytes += part.bytes();
-            match nth {
+            match ordinal {
                 0 => self.bytes -= std::mem::replace(&mut self.parts[run[0]], part).bytes(),
                 _ => self.parts.insert(edge[..].into(), part),
             }
@@ -212,22 +220,26 @@ impl Sorted {
 }
 
 /// Merges two sorted lists of rows. For equal keys, the later write wins.
-fn merged<'r>(mut own: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
-    let mut merged = Vec::with_capacity(own.len() + others.len());
+fn merge_rows<'r>(mut existing: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
+    let mut merged = Vec::with_capacity(existing.len() + others.len());
     let mut key = Vec::new();
     for other in others {
         let key = other.key_in(&mut key);
-        let found = if own.first().is_some_and(|row| row.cmp_key(key).is_le()) {
-            own.binary_search_by(|row| row.cmp_key(key))
+        let found = if existing.first().is_some_and(|row| row.cmp_key(key).is_le()) {
+            existing.binary_search_by(|row| row.cmp_key(key))
         } else {
             Err(0)
         };
-        let at = found.unwrap_or_else(|at| at);
-        merged.extend_from_slice(&own[..at]);
-        merged.push(if found.is_ok() && own[at].number > other.number { own[at] } else { *other });
-        own = &own[at + usize::from(found.is_ok())..];
+        let index = found.unwrap_or_else(|index| index);
+        merged.extend_from_slice(&existing[..index]);
+        merged.push(if found.is_ok() && existing[index].number > other.number {
+            existing[index]
+        } else {
+            *other
+        });
+        existing = &existing[index + usize::from(found.is_ok())..];
     }
-    merged.extend_from_slice(own);
+    merged.extend_from_slice(existing);
     merged
 }
 
@@ -236,23 +248,23 @@ fn merged<'r>(mut own: &[Row<'r>], others: &[Row<'r>]) -> Vec<Row<'r>> {
 fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
     let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Vec::new() };
     let prefix = common_prefix(&first.key(), &last.key());
-    let mut left: usize = rows.iter().map(|row| row.cost() - prefix).sum();
-    let share_of = |left: usize| left / left.div_ceil(FILLED_BYTES).max(1);
+    let mut remaining: usize = rows.iter().map(|row| row.encoded_len() - prefix).sum();
+    let target_size = |remaining: usize| remaining / remaining.div_ceil(TARGET_FILL_BYTES).max(1);
     let mut parts = Vec::new();
     let mut edge = Vec::new();
     let mut from = 0;
     let mut bytes = 0;
-    let mut share = share_of(left);
-    for (at, row) in rows.iter().enumerate() {
-        bytes += row.cost() - prefix;
-        let next = rows.get(at + 1);
-        if bytes >= share || next.is_none_or(|next| bytes + next.cost() > PIECE_BYTES_MAX) {
-            parts.push((edge, Part::of(&rows[from..=at])));
-            edge = next.map(|next| edge_between(row, next)).unwrap_or_default();
-            from = at + 1;
-            left -= bytes;
+    let mut target = target_size(remaining);
+    for (index, row) in rows.iter().enumerate() {
+        bytes += row.encoded_len() - prefix;
+        let next = rows.get(index + 1);
+        if bytes >= target || next.is_none_or(|next| bytes + next.encoded_len() > PIECE_BYTES_MAX) {
+            parts.push((edge, Part::from_rows(&rows[from..=index])));
+            edge = next.map(|next| separator_key(row, next)).unwrap_or_default();
+            from = index + 1;
+            remaining -= bytes;
             bytes = 0;
-            share = share_of(left);
+            target = target_size(remaining);
         }
     }
     parts
@@ -260,13 +272,13 @@ fn split(rows: &[Row<'_>]) -> Vec<(Vec<u8>, Part)> {
 
 /// Returns a short separator key between two rows. Keys between the rows are kept out of the part
 /// of a very large row, because each insert there would copy that row.
-fn edge_between(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
+fn separator_key(before: &Row<'_>, after: &Row<'_>) -> Vec<u8> {
     let below = before.key();
     let mut edge = after.key();
-    if before.cost() > PIECE_BYTES_MAX {
+    if before.encoded_len() > PIECE_BYTES_MAX {
         return [&below[..], &[0]].concat();
     }
-    if after.cost() <= PIECE_BYTES_MAX {
+    if after.encoded_len() <= PIECE_BYTES_MAX {
         edge.truncate(common_prefix(&below, &edge) + 1);
     }
     edge
@@ -303,7 +315,7 @@ mod tests {
                 1..6,
             ),
         ) {
-            let mut sorted = Sorted::default();
+            let mut sorted = SortedTable::default();
             let mut model = BTreeMap::new();
             for ((written, loaded, from, end, up_to, rows), number) in steps.into_iter().zip(1..) {
                 for (key, value) in written.into_iter().rev() {
@@ -323,7 +335,7 @@ mod tests {
                 let keys = sorted.range((&from, end)).map(|row| row.key());
                 prop_assert!(keys.eq(model.keys().filter(|key| is_inside(key)).cloned()));
                 while let Some(from) = next {
-                    next = sorted.trim((&from, end), Dropped { up_to, rows });
+                    next = sorted.trim((&from, end), TrimFilter { up_to, rows });
                 }
                 model.retain(|key, (value, number)| {
                     !is_inside(key) || *number > up_to || value.is_some() && !rows

@@ -3,28 +3,28 @@
 use std::collections::VecDeque;
 
 use super::frame::is_cold;
-use super::packed::{Replaced, WriteNumber};
+use super::packed::{ReplacedRow, WriteNumber};
 
 /// Memory overhead of a row, in addition to its key and value.
-const ROW_BYTES: usize = 16;
+const ROW_OVERHEAD_BYTES: usize = 16;
 
 /// The size of a set of changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Amount {
+pub(super) struct ChangeSize {
     pub(super) bytes: usize,
     /// The part of `bytes` in cold rows and removals, which the next base evicts from memory.
     pub(super) cold_bytes: usize,
 }
 
-impl Amount {
-    fn of(key: &[u8], value_bytes: Option<usize>) -> Self {
-        let bytes = ROW_BYTES + key.len() + value_bytes.unwrap_or(0);
+impl ChangeSize {
+    fn from_row(key: &[u8], value_bytes: Option<usize>) -> Self {
+        let bytes = ROW_OVERHEAD_BYTES + key.len() + value_bytes.unwrap_or(0);
         Self { bytes, cold_bytes: if value_bytes.is_none() || is_cold(key) { bytes } else { 0 } }
     }
 
-    fn combine(self, other: Self, with: fn(usize, usize) -> usize) -> Self {
-        let cold_bytes = with(self.cold_bytes, other.cold_bytes);
-        Self { bytes: with(self.bytes, other.bytes), cold_bytes }
+    fn combine(self, other: Self, operation: fn(usize, usize) -> usize) -> Self {
+        let cold_bytes = operation(self.cold_bytes, other.cold_bytes);
+        Self { bytes: operation(self.bytes, other.bytes), cold_bytes }
     }
 }
 
@@ -32,50 +32,59 @@ impl Amount {
 #[derive(Default)]
 pub(super) struct Tally {
     /// The number of the last write that the base contains.
-    based: WriteNumber,
+    last_base_write: WriteNumber,
     closed: VecDeque<Checkpoint>,
-    open: Amount,
+    open: ChangeSize,
 }
 
 /// The size of a checkpoint's rows that have not been overwritten: as of now, as of the last
 /// freeze, and as of the last written checkpoint.
 struct Checkpoint {
     last: WriteNumber,
-    now: Amount,
-    frozen: Amount,
-    written: Amount,
+    now: ChangeSize,
+    frozen: ChangeSize,
+    written: ChangeSize,
 }
 
 impl Tally {
-    pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<Replaced>) {
-        self.open = self.open.combine(Amount::of(key, value.map(<[u8]>::len)), |a, b| a + b);
-        if let Some(old) = replaced.filter(|old| old.number > self.based) {
-            let nth = self.closed.partition_point(|it| it.last < old.number);
-            let amount = self.closed.get_mut(nth).map_or(&mut self.open, |it| &mut it.now);
-            *amount = amount.combine(Amount::of(key, old.value_bytes), |a, b| a - b);
+    pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>, replaced: Option<ReplacedRow>) {
+        self.open =
+            self.open.combine(ChangeSize::from_row(key, value.map(<[u8]>::len)), |a, b| a + b);
+        if let Some(old) = replaced.filter(|old| old.number > self.last_base_write) {
+            let index = self.closed.partition_point(|checkpoint| checkpoint.last < old.number);
+            let amount =
+                self.closed.get_mut(index).map_or(&mut self.open, |checkpoint| &mut checkpoint.now);
+            *amount = amount.combine(ChangeSize::from_row(key, old.value_bytes), |a, b| a - b);
         }
     }
 
     /// Records that the next checkpoint ends with write `last`.
-    pub(super) fn note_freeze(&mut self, last: WriteNumber) {
-        self.closed.iter_mut().for_each(|it| it.frozen = it.now);
+    pub(super) fn record_freeze(&mut self, last: WriteNumber) {
+        self.closed.iter_mut().for_each(|checkpoint| checkpoint.frozen = checkpoint.now);
         let now = std::mem::take(&mut self.open);
-        self.closed.push_back(Checkpoint { last, now, frozen: now, written: Amount::default() });
+        self.closed.push_back(Checkpoint {
+            last,
+            now,
+            frozen: now,
+            written: ChangeSize::default(),
+        });
     }
 
-    pub(super) fn note_checkpoint(&mut self) {
-        self.closed.iter_mut().for_each(|it| it.written = it.frozen);
+    pub(super) fn record_checkpoint(&mut self) {
+        self.closed.iter_mut().for_each(|checkpoint| checkpoint.written = checkpoint.frozen);
     }
 
     /// Records that a base contains all writes up to `last_base_write`.
-    pub(super) fn note_base(&mut self, based: WriteNumber) {
-        self.based = based;
-        self.closed.retain(|it| it.last > based);
+    pub(super) fn record_base(&mut self, last_base_write: WriteNumber) {
+        self.last_base_write = last_base_write;
+        self.closed.retain(|checkpoint| checkpoint.last > last_base_write);
     }
 
     /// Returns the size of the changes from the base to the last checkpoint.
-    pub(super) fn checkpointed(&self) -> Amount {
-        self.closed.iter().fold(Amount::default(), |sum, it| sum.combine(it.written, |a, b| a + b))
+    pub(super) fn checkpointed(&self) -> ChangeSize {
+        self.closed.iter().fold(ChangeSize::default(), |sum, checkpoint| {
+            sum.combine(checkpoint.written, |a, b| a + b)
+        })
     }
 
     /// Returns the number of checkpoints since the base. All checkpoints from before startup count

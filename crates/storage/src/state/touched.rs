@@ -4,11 +4,11 @@
 //! too far behind, the keys are dropped, and it must read everything again.
 
 /// Maximum size of the keys buffered for the reader.
-const BYTES_MAX: usize = 32 << 20;
+const BUFFER_BYTES_MAX: usize = 32 << 20;
 
 /// Selects the writes that the reader follows, by key and value. Returns a tag for each selected
 /// write.
-pub type Follows = fn(&[u8], Option<&[u8]>) -> Option<u32>;
+pub type WriteFilter = fn(&[u8], Option<&[u8]>) -> Option<u32>;
 
 /// The keys that were written between two calls of [`super::View::touched`].
 #[derive(Debug, Default)]
@@ -25,10 +25,10 @@ impl TouchedKeys {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let (len, more) = rest.split_first_chunk::<2>()?;
-            let (note, more) = more.split_first_chunk()?;
+            let (tag, more) = more.split_first_chunk()?;
             let (key, more) = more.split_at_checked(usize::from(u16::from_ne_bytes(*len)))?;
             rest = more;
-            Some((key, u32::from_ne_bytes(*note)))
+            Some((key, u32::from_ne_bytes(*tag)))
         })
     }
 
@@ -38,13 +38,13 @@ impl TouchedKeys {
         self.bytes.len()
     }
 
-    fn add(&mut self, key: &[u8], note: u32) {
+    fn add(&mut self, key: &[u8], tag: u32) {
         let Ok(len) = u16::try_from(key.len()) else { return self.drop_all() };
-        if self.bytes.len() + key.len() > BYTES_MAX {
+        if self.bytes.len() + key.len() > BUFFER_BYTES_MAX {
             return self.drop_all();
         }
         self.bytes.extend_from_slice(&len.to_ne_bytes());
-        self.bytes.extend_from_slice(&note.to_ne_bytes());
+        self.bytes.extend_from_slice(&tag.to_ne_bytes());
         self.bytes.extend_from_slice(key);
     }
 
@@ -55,21 +55,21 @@ impl TouchedKeys {
 
 /// Collects the keys for the reader, once there is one.
 #[derive(Debug, Default)]
-pub(super) struct Touched {
-    follows: Option<Follows>,
+pub(super) struct TouchedKeyCollector {
+    filter: Option<WriteFilter>,
     keys: TouchedKeys,
 }
 
-impl Touched {
+impl TouchedKeyCollector {
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let follows = self.follows.filter(|_| self.keys.complete);
-        if let Some(note) = follows.and_then(|follows| follows(key, value)) {
-            self.keys.add(key, note);
+        let filter = self.filter.filter(|_| self.keys.complete);
+        if let Some(tag) = filter.and_then(|filter| filter(key, value)) {
+            self.keys.add(key, tag);
         }
     }
 
-    pub(super) fn take(&mut self, follows: Follows) -> TouchedKeys {
-        self.follows = Some(follows);
+    pub(super) fn take(&mut self, filter: WriteFilter) -> TouchedKeys {
+        self.filter = Some(filter);
         let next = TouchedKeys { bytes: Vec::new(), complete: true };
         std::mem::replace(&mut self.keys, next)
     }
@@ -79,14 +79,16 @@ impl Touched {
 mod tests {
     use super::*;
 
-    fn add(touched: &mut Touched, keys: &[&[u8]]) {
+    fn add(touched: &mut TouchedKeyCollector, keys: &[&[u8]]) {
         keys.iter().for_each(|key| touched.add(key, None));
     }
 
     #[test]
-    fn a_reader_gets_the_keys_that_it_follows_or_learns_that_some_are_missing() {
-        let mut touched = Touched::default();
-        let take = |touched: &mut Touched| touched.take(|key, _| (key[0] == b'a').then_some(7));
+    fn reader_gets_selected_keys_or_an_incomplete_flag() {
+        let mut touched = TouchedKeyCollector::default();
+        let take = |touched: &mut TouchedKeyCollector| {
+            touched.take(|key, _| (key[0] == b'a').then_some(7))
+        };
         add(&mut touched, &[b"a0"]);
         assert!(!take(&mut touched).complete, "nobody followed");
         add(&mut touched, &[b"a1", b"b1"]);
@@ -97,7 +99,7 @@ mod tests {
         assert!(take(&mut touched).iter().next().is_none(), "they were taken");
 
         let long = vec![b'a'; 60_000];
-        (0..=BYTES_MAX / long.len()).for_each(|_| add(&mut touched, &[&long]));
+        (0..=BUFFER_BYTES_MAX / long.len()).for_each(|_| add(&mut touched, &[&long]));
         add(&mut touched, &[b"a2"]);
         let keys = take(&mut touched);
         assert!(!keys.complete && keys.bytes() == 0);

@@ -7,8 +7,8 @@ use parking_lot::RwLockReadGuard;
 use super::error::RowsError;
 use super::layers::Layers;
 use super::marker::Marker;
-use super::rows::Reach;
-use super::touched::{Follows, TouchedKeys};
+use super::rows::ReadMode;
+use super::touched::{TouchedKeys, WriteFilter};
 
 /// The state after the last complete entry. It holds a shared lock, which blocks the apply thread.
 /// So read a page of at most about 64 rows, then drop the view. Never create a second view on the
@@ -33,14 +33,14 @@ impl View<'_> {
     /// Returns the keys written between the previous call and this view. Supports only one reader,
     /// which must always pass the same filter.
     #[must_use]
-    pub fn touched(&self, follows: Follows) -> TouchedKeys {
-        self.layers.touched().lock().take(follows)
+    pub fn touched(&self, filter: WriteFilter) -> TouchedKeys {
+        self.layers.touched().lock().take(filter)
     }
 }
 
 impl ReadTables for View<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, TablesError> {
-        self.layers.get(key, Reach::Disk).map_err(tables_error)
+        self.layers.get(key, ReadMode::Disk).map_err(tables_error)
     }
 
     fn scan(
@@ -49,7 +49,7 @@ impl ReadTables for View<'_> {
         to: &[u8],
         rows_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, TablesError> {
-        self.layers.scan(None, from, to, rows_max, Reach::Disk).map_err(tables_error)
+        self.layers.scan(None, from, to, rows_max, ReadMode::Disk).map_err(tables_error)
     }
 }
 

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use jeton_storage::disk::{Disk, Loss, MemDisk, RealDisk};
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 
-use super::{all, append, entries, entry, open, open_with, segments, small, threaded, wait};
+use super::{
+    append, entries, entry, open, open_with, read_all, segments, small_options, threaded_options,
+    wait,
+};
 
 #[test]
 fn new_log_is_empty() {
@@ -18,19 +21,19 @@ fn new_log_is_empty() {
 }
 
 #[test]
-fn everything_is_there_after_a_restart() {
+fn entries_and_metadata_survive_a_restart() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 100)).unwrap();
     wait(|done| log.save_vote(Bytes::from("term 3"), done)).unwrap();
     log.save_committed(Bytes::from("90"));
     wait(|done| log.purge(49, Bytes::from("id 49"), done)).unwrap();
-    let before = (log.state(), all(&log));
+    let before = (log.state(), read_all(&log));
     assert_eq!((before.0.first, before.0.last), (Some(50), Some(99)));
     drop(log);
     disk.crash(Loss::Unsynced);
     let (log, report) = open(&disk);
-    assert_eq!((log.state(), all(&log)), before);
+    assert_eq!((log.state(), read_all(&log)), before);
     assert_eq!(report.entries, 50);
     assert!(report.marked && report.torn.is_none(), "{report:?}");
     assert_eq!(before.0.vote.as_deref(), Some(&b"term 3"[..]));
@@ -50,12 +53,12 @@ fn first_entry_of_a_new_log_may_have_any_index() {
 fn gaps_and_overlaps_are_refused_without_harm() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 3)).unwrap();
-    for wrong in [2, 4] {
-        let refused = append(&log, wrong, &entries(wrong, 1));
-        assert!(matches!(refused, Err(LogError::Gap { expected: 3, got }) if got == wrong));
+    for bad_index in [2, 4] {
+        let refused = append(&log, bad_index, &entries(bad_index, 1));
+        assert!(matches!(refused, Err(LogError::Gap { expected: 3, got }) if got == bad_index));
     }
     append(&log, 3, &entries(3, 1)).unwrap();
-    assert_eq!(all(&log).len(), 4);
+    assert_eq!(read_all(&log).len(), 4);
 }
 
 #[test]
@@ -66,7 +69,7 @@ fn entry_that_fits_no_segment_is_refused_without_harm() {
     for index in 0..4 {
         append(&log, index, &[Bytes::from(vec![1; 2944])]).unwrap();
     }
-    assert_eq!(all(&log).len(), 4);
+    assert_eq!(read_all(&log).len(), 4);
 }
 
 #[test]
@@ -87,18 +90,22 @@ fn ranges_are_clipped_and_inverted_ones_are_empty() {
 }
 
 #[test]
-fn byte_cap_is_kept_but_one_entry_always_comes() {
+fn read_respects_byte_limit_but_returns_at_least_one_entry() {
     let disk = MemDisk::new();
     drop(append(&open(&disk).0, 0, &entries(0, 60)));
-    for options in [small(), LogOptions { cache_bytes: 1 << 20, ..small() }] {
+    for options in [small_options(), LogOptions { cache_bytes: 1 << 20, ..small_options() }] {
         // The first round reads from the files, the second partly or wholly from the cache.
         let (log, _) = open_with(&disk, options).unwrap();
         let next = log.state().last.unwrap() + 1;
         append(&log, next, &entries(next, 30)).unwrap();
         for from in 0..next + 30 {
-            for (bytes_max, most) in [(0, 1), (99, 1), (100, 1), (250, 2), (1000, 10)] {
+            for (bytes_max, entries_max) in [(0, 1), (99, 1), (100, 1), (250, 2), (1000, 10)] {
                 let found = log.read(from, u64::MAX, bytes_max).unwrap();
-                assert_eq!(found.len(), most.min((next + 30 - from) as usize), "from {from}");
+                assert_eq!(
+                    found.len(),
+                    entries_max.min((next + 30 - from) as usize),
+                    "from {from}"
+                );
                 assert!(found.iter().zip(from..).all(|((index, entry), expected)| {
                     *index == expected && *entry == super::entry(expected, 0, 100)
                 }));
@@ -108,7 +115,7 @@ fn byte_cap_is_kept_but_one_entry_always_comes() {
 }
 
 #[test]
-fn replaced_entries_are_the_new_ones_also_after_a_restart() {
+fn entries_replaced_after_truncation_survive_a_restart() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 80)).unwrap();
@@ -119,14 +126,15 @@ fn replaced_entries_are_the_new_ones_also_after_a_restart() {
     append(&log, 20, &new).unwrap();
     wait(|done| log.truncate_from(69, done)).unwrap();
     let expected: Vec<_> = entries(0, 20).into_iter().chain(new).take(69).collect();
-    let found = |log: &RaftLog| all(log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>();
+    let found =
+        |log: &RaftLog| read_all(log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>();
     assert_eq!(found(&log), expected);
     drop(log);
     assert_eq!(found(&open(&disk).0), expected);
 }
 
 #[test]
-fn purge_removes_whole_segments_and_keeps_what_they_said() {
+fn purge_removes_whole_segments_and_preserves_the_vote() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     wait(|done| log.save_vote(Bytes::from("term 1"), done)).unwrap();
@@ -140,11 +148,11 @@ fn purge_removes_whole_segments_and_keeps_what_they_said() {
     let (log, _) = open(&disk);
     assert_eq!(log.state().vote.as_deref(), Some(&b"term 1"[..]));
     assert_eq!(log.state().purged, Some((150, Bytes::from("id 150"))));
-    assert_eq!(all(&log).len(), 49);
+    assert_eq!(read_all(&log).len(), 49);
 }
 
 #[test]
-fn purge_beyond_the_end_moves_the_log_there() {
+fn purge_beyond_the_end_advances_the_next_index() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 100)).unwrap();
@@ -154,12 +162,12 @@ fn purge_beyond_the_end_moves_the_log_there() {
     append(&log, 1001, &entries(1001, 50)).unwrap();
     // A stale purge has no effect.
     wait(|done| log.purge(500, Bytes::from("old"), done)).unwrap();
-    let before = (log.state(), all(&log));
+    let before = (log.state(), read_all(&log));
     assert_eq!(before.0.first, Some(1001));
     assert_eq!(before.0.purged, Some((1000, Bytes::from("snapshot"))));
     drop(log);
     let (log, _) = open(&disk);
-    assert_eq!((log.state(), all(&log)), before);
+    assert_eq!((log.state(), read_all(&log)), before);
 }
 
 #[test]
@@ -175,14 +183,14 @@ fn bytes_since_shrinks_towards_the_end() {
 fn memory_for_entries_is_bounded() {
     let (log, _) = open(&MemDisk::new());
     append(&log, 0, &entries(0, 500)).unwrap();
-    assert!(log.stats().cache_bytes <= small().cache_bytes);
-    assert_eq!(all(&log).len(), 500);
+    assert!(log.stats().cache_bytes <= small_options().cache_bytes);
+    assert_eq!(read_all(&log).len(), 500);
 }
 
 #[test]
-fn many_writers_share_syncs_and_callbacks_come_in_order() {
+fn group_commit_calls_callbacks_in_order() {
     let disk = MemDisk::new();
-    let (log, _) = open_with(&disk, threaded()).unwrap();
+    let (log, _) = open_with(&disk, threaded_options()).unwrap();
     let called = Arc::new(AtomicU64::new(0));
     for index in 0..2000 {
         let called = Arc::clone(&called);
@@ -202,14 +210,14 @@ fn many_writers_share_syncs_and_callbacks_come_in_order() {
     assert!(matches!(log.wait_synced(2000), Err(LogError::Absent { index: 2000 })));
     disk.crash(Loss::Unsynced);
     let (log, report) = open(&disk);
-    assert_eq!(all(&log).len(), 2000);
+    assert_eq!(read_all(&log).len(), 2000);
     assert!(report.marked);
 }
 
 #[test]
-fn one_batch_is_one_sync() {
+fn one_batch_takes_one_fsync() {
     let disk = MemDisk::new();
-    let options = LogOptions { segment_bytes: 1 << 20, ..small() };
+    let options = LogOptions { segment_bytes: 1 << 20, ..small_options() };
     let (log, _) = open_with(&disk, options).unwrap();
     let before = disk.syncs();
     append(&log, 0, &entries(0, 1000)).unwrap();
@@ -219,7 +227,7 @@ fn one_batch_is_one_sync() {
 #[test]
 fn last_clone_may_be_dropped_by_a_callback() {
     let disk = MemDisk::new();
-    let (log, _) = open_with(&disk, threaded()).unwrap();
+    let (log, _) = open_with(&disk, threaded_options()).unwrap();
     let (sender, receiver) = std::sync::mpsc::channel();
     let clone = log.clone();
     let gate = Arc::new(std::sync::Barrier::new(2));
@@ -239,14 +247,14 @@ fn last_clone_may_be_dropped_by_a_callback() {
 fn works_on_the_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
-    let options = LogOptions { segment_bytes: 16 << 10, ..threaded() };
+    let options = LogOptions { segment_bytes: 16 << 10, ..threaded_options() };
     let (log, _) = RaftLog::open(Arc::new(RealDisk), &path, options.clone()).unwrap();
     append(&log, 0, &entries(0, 1000)).unwrap();
     wait(|done| log.purge(900, Bytes::from("900"), done)).unwrap();
-    let before = (log.state(), all(&log));
+    let before = (log.state(), read_all(&log));
     log.shutdown();
     let (log, report) = RaftLog::open(Arc::new(RealDisk), &path, options).unwrap();
-    assert_eq!((log.state(), all(&log)), before);
+    assert_eq!((log.state(), read_all(&log)), before);
     assert!(report.marked && report.segments < 3, "{report:?}");
     // The purged segments are gone, and the next segment is or is being preallocated.
     log.shutdown();
@@ -256,7 +264,7 @@ fn works_on_the_real_disk() {
 #[test]
 fn impossible_segment_sizes_are_refused() {
     for segment_bytes in [0, 4095, (1 << 30) + 1] {
-        let options = LogOptions { segment_bytes, ..small() };
+        let options = LogOptions { segment_bytes, ..small_options() };
         let error = open_with(&MemDisk::new(), options).unwrap_err();
         assert!(matches!(error, LogError::SegmentBytes { .. }), "{error}");
     }

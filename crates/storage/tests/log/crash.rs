@@ -5,7 +5,7 @@ use jeton_storage::log::{LogError, LogOptions};
 use proptest::prelude::*;
 
 use super::model::{History, Step, step};
-use super::{few, open, open_with, small};
+use super::{open, open_with, scale_iterations, small_options};
 
 /// Runs the steps until the disk stops, then crashes and checks the recovered log. Returns whether
 /// the disk stopped.
@@ -17,7 +17,7 @@ fn run(
     loss: Loss,
 ) -> Result<bool, LogError> {
     disk.stop_after(calls);
-    if let Ok((log, _)) = open_with(disk, small()) {
+    if let Ok((log, _)) = open_with(disk, small_options()) {
         for step in steps {
             if history.step(&log, step).is_err() {
                 break;
@@ -28,7 +28,7 @@ fn run(
     }
     let stopped = disk.stopped();
     disk.crash(loss);
-    let (log, report) = open_with(disk, small())?;
+    let (log, report) = open_with(disk, small_options())?;
     history.check_recovered(&log);
     drop(log);
     if loss == Loss::Nothing && !stopped {
@@ -38,7 +38,7 @@ fn run(
 }
 
 /// Returns steps that cover every log operation and span several segments.
-fn tour() -> Vec<Step> {
+fn all_operations() -> Vec<Step> {
     use Step::{Append, Committed, Purge, Truncate, Vote};
     vec![
         Vote,
@@ -63,18 +63,18 @@ fn tour() -> Vec<Step> {
 #[test]
 pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
     let losses = [Loss::Nothing, Loss::Unsynced];
-    for loss in losses.into_iter().chain((0..few(6)).map(Loss::Some)) {
+    for loss in losses.into_iter().chain((0..scale_iterations(6)).map(Loss::Some)) {
         let mut calls = 0;
         loop {
             let disk = MemDisk::new();
             let mut history = History::default();
-            let stopped = run(&disk, &mut history, &tour(), calls, loss)
+            let stopped = run(&disk, &mut history, &all_operations(), calls, loss)
                 .unwrap_or_else(|error| panic!("{loss:?} at call {calls}: {error}"));
             // The recovered log must be fully usable: first for a batch that needs a new segment,
             // then for all operations.
             let more = [Step::Append(4, 700)];
             run(&disk, &mut history, &more, 1000, Loss::Unsynced).unwrap();
-            run(&disk, &mut history, &tour(), 1000, Loss::Unsynced).unwrap();
+            run(&disk, &mut history, &all_operations(), 1000, Loss::Unsynced).unwrap();
             if !stopped {
                 break;
             }
@@ -86,13 +86,13 @@ pub fn power_cut_at_every_call_keeps_what_was_acknowledged() {
 
 #[test]
 pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
-    let options = LogOptions { segment_bytes: 16 << 10, ..small() };
+    let options = LogOptions { segment_bytes: 16 << 10, ..small_options() };
     let mut torn = 0;
-    for seed in 0..few(200) {
+    for seed in 0..scale_iterations(200) {
         let disk = MemDisk::new();
         let mut history = History::default();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
-        for step in &tour()[..6] {
+        for step in &all_operations()[..6] {
             history.step(&log, step).unwrap();
         }
         // Cut the power between a large batch's write and its fsync, then at each call of the
@@ -109,7 +109,7 @@ pub fn power_cut_while_recovering_from_a_power_cut_loses_nothing_more() {
         }
         history.check_recovered(&open(&disk).0);
     }
-    assert!(u64::from(torn) > few(20), "only {torn} torn tails");
+    assert!(u64::from(torn) > scale_iterations(20), "only {torn} torn tails");
 }
 
 proptest! {

@@ -8,10 +8,12 @@ use jeton_core::text::hex;
 use jeton_storage::disk::{Disk, Loss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions, LogState, RaftLog};
 
-use super::{all, append, dir, entries, entry, open, open_with, segments, small, wait};
+use super::{
+    append, dir, entries, entry, open, open_with, read_all, segments, small_options, wait,
+};
 
 /// A log of a few segments with every kind of record; its last batch has three entries.
-fn varied(disk: &MemDisk) -> RaftLog {
+fn sample_log(disk: &MemDisk) -> RaftLog {
     let (log, _) = open(disk);
     wait(|done| log.save_vote(Bytes::from("term 1"), done)).unwrap();
     append(&log, 0, &entries(0, 12)).unwrap();
@@ -27,19 +29,19 @@ fn varied(disk: &MemDisk) -> RaftLog {
     log
 }
 
-type Observed = (LogState, Vec<(u64, Bytes)>);
+type LogContents = (LogState, Vec<(u64, Bytes)>);
 
-fn observe(log: &RaftLog) -> Observed {
-    (log.state(), all(log))
+fn observe(log: &RaftLog) -> LogContents {
+    (log.state(), read_all(log))
 }
 
-fn used(content: &[u8]) -> usize {
+fn used_len(content: &[u8]) -> usize {
     content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 /// Returns the offset of every used bit, and a sample of the zero padding.
-fn bits(content: &[u8]) -> impl Iterator<Item = u64> {
-    let used = used(content) as u64 * 8;
+fn bits_to_flip(content: &[u8]) -> impl Iterator<Item = u64> {
+    let used = used_len(content) as u64 * 8;
     (0..used).chain((used..content.len() as u64 * 8).step_by(61))
 }
 
@@ -52,7 +54,7 @@ fn files(disk: &MemDisk) -> BTreeMap<PathBuf, Vec<u8>> {
 /// not modify any file.
 fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bool)> {
     let before = files(disk);
-    match open_with(disk, small()) {
+    match open_with(disk, small_options()) {
         Ok((log, report)) => Some((log, report.torn.is_some())),
         Err(LogError::Damaged { file: named, offset, .. }) => {
             assert!(named <= *file, "flip in {}, error in {}", file.display(), named.display());
@@ -65,14 +67,14 @@ fn open_damaged(disk: &MemDisk, file: &PathBuf, bit: u64) -> Option<(RaftLog, bo
 }
 
 #[test]
-fn every_flipped_bit_is_refused_or_costs_nothing() {
+fn every_bit_flip_is_refused_or_loses_no_data() {
     let original = MemDisk::new();
-    let before = observe(&varied(&original));
+    let before = observe(&sample_log(&original));
     original.crash(Loss::Nothing);
     let mut refused = 0;
     let mut cut = 0;
     for file in segments(&original) {
-        for bit in bits(&original.content(&file).unwrap()) {
+        for bit in bits_to_flip(&original.content(&file).unwrap()) {
             let disk = original.fork();
             disk.flip_bit(&file, bit);
             let Some((log, torn)) = open_damaged(&disk, &file, bit) else {
@@ -88,9 +90,9 @@ fn every_flipped_bit_is_refused_or_costs_nothing() {
 }
 
 #[test]
-fn without_the_note_of_the_sync_only_the_last_batch_can_be_cut_and_that_is_reported() {
+fn bit_flip_without_sync_mark_truncates_at_most_the_last_batch() {
     let original = MemDisk::new();
-    let log = varied(&original);
+    let log = sample_log(&original);
     let before = observe(&log);
     // The power goes before the log could be shut down.
     original.crash(Loss::Unsynced);
@@ -102,7 +104,7 @@ fn without_the_note_of_the_sync_only_the_last_batch_can_be_cut_and_that_is_repor
     let mut cut = 0;
     // Skip the first segment: a used segment follows it, so the sync mark is irrelevant there.
     for file in segments(&original).split_off(1) {
-        for bit in bits(&original.content(&file).unwrap()) {
+        for bit in bits_to_flip(&original.content(&file).unwrap()) {
             let disk = original.fork();
             disk.flip_bit(&file, bit);
             let Some((log, torn)) = open_damaged(&disk, &file, bit) else {
@@ -123,10 +125,10 @@ fn without_the_note_of_the_sync_only_the_last_batch_can_be_cut_and_that_is_repor
 #[test]
 pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
     let original = MemDisk::new();
-    drop(varied(&original));
+    drop(sample_log(&original));
     original.crash(Loss::Unsynced);
     let file = segments(&original).pop().unwrap();
-    let start = used(&original.content(&file).unwrap());
+    let start = used_len(&original.content(&file).unwrap());
     let (log, _) = open(&original);
     let synced = observe(&log);
     append(&log, 28, &entries(28, 4)).unwrap();
@@ -134,7 +136,7 @@ pub fn torn_tail_of_every_length_is_cut_and_everything_before_it_kept() {
     drop(log);
     original.crash(Loss::Unsynced);
     let content = original.content(&file).unwrap();
-    let end = used(&content);
+    let end = used_len(&content);
     let mut torn = 0;
     for len in start..=end {
         // Truncate, with and without garbage after the cut.
@@ -175,7 +177,7 @@ pub fn lost_files_are_noticed() {
     for lost in &files {
         let disk = original.fork();
         disk.remove(lost).unwrap();
-        let error = open_with(&disk, small()).unwrap_err();
+        let error = open_with(&disk, small_options()).unwrap_err();
         assert!(
             matches!(&error, LogError::Missing { file, .. } if file == lost),
             "{}: {error}",
@@ -194,7 +196,7 @@ pub fn shortened_swapped_and_emptied_files_are_noticed() {
     let refused = |change: &dyn Fn(&MemDisk)| {
         let disk = original.fork();
         change(&disk);
-        matches!(open_with(&disk, small()), Err(LogError::Damaged { .. }))
+        matches!(open_with(&disk, small_options()), Err(LogError::Damaged { .. }))
     };
     for file in &files {
         for len in [0, 63, 64, 100, 4095] {
@@ -208,7 +210,7 @@ pub fn shortened_swapped_and_emptied_files_are_noticed() {
 }
 
 #[test]
-fn segment_of_another_log_is_noticed_even_if_it_is_whole() {
+fn intact_segment_from_another_log_is_detected() {
     let ours = MemDisk::new();
     let theirs = MemDisk::new();
     for (disk, time) in [(&ours, 1), (&theirs, 2)] {
@@ -219,7 +221,7 @@ fn segment_of_another_log_is_noticed_even_if_it_is_whole() {
     let file = &segments(&ours)[2];
     let foreign = theirs.content(file).unwrap();
     ours.damage(file, |bytes| bytes.clone_from(&foreign));
-    let error = open_with(&ours, small()).unwrap_err();
+    let error = open_with(&ours, small_options()).unwrap_err();
     assert!(matches!(&error, LogError::Damaged { file: named, offset: 64, .. } if named == file));
     assert!(error.to_string().contains("does not follow"), "{error}");
 }
@@ -233,22 +235,22 @@ fn newer_format_is_distinguished_from_damage() {
         let crc = crc32fast::hash(&bytes[..60]).to_le_bytes();
         bytes[60..64].copy_from_slice(&crc);
     });
-    let error = open_with(&disk, small()).unwrap_err();
+    let error = open_with(&disk, small_options()).unwrap_err();
     assert!(matches!(error, LogError::NewerFormat { found: 3, known: 2, .. }), "{error}");
 }
 
 #[test]
-fn damage_under_a_running_log_is_an_error_of_the_read() {
+fn corruption_in_an_open_log_fails_the_read() {
     let disk = MemDisk::new();
-    let (log, _) = open_with(&disk, LogOptions { cache_bytes: 0, ..small() }).unwrap();
+    let (log, _) = open_with(&disk, LogOptions { cache_bytes: 0, ..small_options() }).unwrap();
     append(&log, 0, &entries(0, 10)).unwrap();
     let file = dir().join("log-0000000000000001");
     let content = disk.content(&file).unwrap();
-    let place = content.windows(7).position(|bytes| bytes == b"entry 4").unwrap();
-    disk.flip_bit(&file, place as u64 * 8);
+    let entry_offset = content.windows(7).position(|bytes| bytes == b"entry 4").unwrap();
+    disk.flip_bit(&file, entry_offset as u64 * 8);
     assert_eq!(log.read(0, 4, usize::MAX).unwrap().len(), 4);
     let error = log.read(4, 5, usize::MAX).unwrap_err();
-    let expected = place as u64 - 32;
+    let expected = entry_offset as u64 - 32;
     assert!(
         matches!(&error, LogError::Damaged { file: named, offset, .. }
             if *named == file && *offset == expected),
@@ -271,11 +273,11 @@ fn first_released_format_still_opens() {
     assert_eq!(log.state().vote.as_deref(), Some(&b"term 9"[..]));
     assert_eq!(log.state().committed.as_deref(), Some(&b"6"[..]));
     assert_eq!(log.state().purged, Some((5, Bytes::from("id 5"))));
-    assert_eq!(all(&log), [(6, Bytes::from("six")), (7, Bytes::from("seven"))]);
+    assert_eq!(read_all(&log), [(6, Bytes::from("six")), (7, Bytes::from("seven"))]);
 }
 
 #[test]
-fn first_format_is_what_is_written_today() {
+fn written_bytes_match_the_first_released_format() {
     let golden = include_str!("format-1.hex");
     let today = MemDisk::new();
     let (log, _) = open(&today);
@@ -287,6 +289,6 @@ fn first_format_is_what_is_written_today() {
     wait(|done| log.purge(5, Bytes::from("id 5"), done)).unwrap();
     log.shutdown();
     let written = today.content(&segments(&today)[0]).unwrap();
-    let lines: Vec<_> = written[..used(&written)].chunks(32).map(hex::encode).collect();
+    let lines: Vec<_> = written[..used_len(&written)].chunks(32).map(hex::encode).collect();
     assert_eq!(lines.join("\n"), golden.trim(), "bytes that outlive the process have changed");
 }

@@ -6,10 +6,13 @@ use std::time::Duration;
 use jeton_storage::disk::{Loss, MemDisk};
 use jeton_storage::log::{LogError, LogOptions};
 
-use super::{all, append, entries, entry, open, open_with, segments, small, threaded, wait};
+use super::{
+    append, entries, entry, open, open_with, read_all, segments, small_options, threaded_options,
+    wait,
+};
 
 /// Polls until `condition` holds. Panics after about two minutes.
-fn until(what: &str, condition: impl Fn() -> bool) {
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let (_sender, never) = mpsc::channel::<()>();
     for _ in 0..60_000 {
         if condition() {
@@ -21,13 +24,13 @@ fn until(what: &str, condition: impl Fn() -> bool) {
 }
 
 #[test]
-fn failed_sync_is_final_and_never_tried_again() {
-    for options in [small(), threaded()] {
+fn failed_fsync_is_fatal_and_never_retried() {
+    for options in [small_options(), threaded_options()] {
         let disk = MemDisk::new();
         let (log, _) = open_with(&disk, options.clone()).unwrap();
         // Wait for preallocation, so that its fsyncs aren't counted.
         let prepared = if options.inline { 1 } else { 2 };
-        until("the next segment is ready", || segments(&disk).len() == prepared);
+        wait_until("the next segment is ready", || segments(&disk).len() == prepared);
         append(&log, 0, &entries(0, 5)).unwrap();
         disk.fail_syncs(true);
         assert!(matches!(append(&log, 5, &entries(5, 5)), Err(LogError::Sync { .. })));
@@ -43,13 +46,13 @@ fn failed_sync_is_final_and_never_tried_again() {
         assert_eq!(disk.syncs(), syncs);
         disk.crash(Loss::Unsynced);
         let (log, _) = open(&disk);
-        assert_eq!(all(&log).len(), 5);
+        assert_eq!(read_all(&log).len(), 5);
     }
 }
 
 /// After a failed fsync, the next process may read data from the page cache that is not on disk.
 #[test]
-fn what_a_failed_sync_left_behind_is_durable_once_it_was_read() {
+fn data_recovered_after_a_failed_fsync_is_made_durable() {
     // From a batch that fits to one that needs more segments.
     for (count, len) in [(1, 10), (5, 100), (5, 900), (12, 900)] {
         let disk = MemDisk::new();
@@ -67,18 +70,18 @@ fn what_a_failed_sync_left_behind_is_durable_once_it_was_read() {
         disk.crash(Loss::Nothing);
         let (log, _) = open(&disk);
         let state = log.state();
-        let found = all(&log);
+        let found = read_all(&log);
         assert_eq!(state.vote.as_deref(), Some(b"term".as_slice()));
         drop(log);
         disk.crash(Loss::Unsynced);
         let (log, _) = open(&disk);
-        assert_eq!((log.state(), all(&log)), (state, found), "{count} entries of {len} bytes");
+        assert_eq!((log.state(), read_all(&log)), (state, found), "{count} entries of {len} bytes");
     }
 }
 
 #[test]
-fn torn_batch_that_could_not_be_cut_off_is_cut_off_at_the_next_start() {
-    let options = LogOptions { segment_bytes: 16 << 10, ..small() };
+fn failed_truncation_of_a_torn_batch_is_repeated_at_next_start() {
+    let options = LogOptions { segment_bytes: 16 << 10, ..small_options() };
     let mut torn = 0;
     for seed in 0..100 {
         let disk = MemDisk::new();
@@ -109,7 +112,7 @@ fn torn_batch_that_could_not_be_cut_off_is_cut_off_at_the_next_start() {
 fn everything_queued_behind_a_failed_sync_fails_in_order() {
     let disk = MemDisk::new();
     // Stay within one segment: creating the next would fail with a different error.
-    let options = LogOptions { segment_bytes: 64 << 10, ..threaded() };
+    let options = LogOptions { segment_bytes: 64 << 10, ..threaded_options() };
     let (log, _) = open_with(&disk, options).unwrap();
     disk.fail_syncs(true);
     let (sender, receiver) = mpsc::channel();
@@ -129,11 +132,11 @@ fn everything_queued_behind_a_failed_sync_fails_in_order() {
 }
 
 #[test]
-fn sync_that_fails_at_the_start_refuses_the_log() {
+fn failed_fsync_at_startup_fails_the_open() {
     let disk = MemDisk::new();
     drop(open(&disk));
     disk.fail_syncs(true);
-    assert!(matches!(open_with(&disk, small()), Err(LogError::Sync { .. })));
+    assert!(matches!(open_with(&disk, small_options()), Err(LogError::Sync { .. })));
 }
 
 #[test]
@@ -151,21 +154,21 @@ fn full_disk_is_a_clear_error_and_opens_again_without_loss() {
     assert!(acknowledged > 20, "a segment's worth of room was there: {acknowledged}");
     assert!(error.to_string().contains("free some disk space"), "{error}");
     assert!(matches!(append(&log, acknowledged, &entries(0, 1)), Err(LogError::Full { .. })));
-    assert_eq!(all(&log)[..acknowledged as usize].len(), acknowledged as usize);
+    assert_eq!(read_all(&log)[..acknowledged as usize].len(), acknowledged as usize);
     drop(log);
     // Starting on a full disk works, and reading too.
     let (log, _) = open(&disk);
     assert_eq!(log.state().last, Some(acknowledged - 1));
-    assert_eq!(all(&log).len(), acknowledged as usize);
+    assert_eq!(read_all(&log).len(), acknowledged as usize);
     disk.limit(None);
     append(&log, acknowledged, &entries(acknowledged, 50)).unwrap();
 }
 
 #[test]
-fn full_disk_makes_writes_wait_and_heals_by_itself() {
+fn full_disk_blocks_writes_until_space_is_freed() {
     let disk = MemDisk::new();
-    let (log, _) = open_with(&disk, threaded()).unwrap();
-    until("the next segment is ready", || disk.used() == 2 * 4096);
+    let (log, _) = open_with(&disk, threaded_options()).unwrap();
+    wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
     let (sender, receiver) = mpsc::channel();
     for index in 0..100 {
@@ -173,12 +176,12 @@ fn full_disk_makes_writes_wait_and_heals_by_itself() {
         let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
         log.append(index, entries(index, 1), Box::new(done));
     }
-    until("the log notices", || log.stats().full);
+    wait_until("the log notices", || log.stats().full);
     assert!(receiver.try_iter().count() < 100);
-    assert_eq!(all(&log).len(), 100, "reads go on");
+    assert_eq!(read_all(&log).len(), 100, "reads go on");
     disk.limit(None);
     log.wait_synced(99).unwrap();
-    until("the log notices that, too", || !log.stats().full);
+    wait_until("the log notices that, too", || !log.stats().full);
     append(&log, 100, &entries(100, 1)).unwrap();
     drop(log);
     assert_eq!(open(&disk).0.state().last, Some(100));
@@ -186,77 +189,89 @@ fn full_disk_makes_writes_wait_and_heals_by_itself() {
 
 /// A full copy-on-write file system refuses even writes to a preallocated segment.
 #[test]
-fn full_disk_that_copies_on_write_makes_writes_wait_too() {
+fn full_copy_on_write_disk_blocks_writes() {
     let disk = MemDisk::new();
     disk.copy_on_write();
-    let (log, _) = open_with(&disk, threaded()).unwrap();
+    let (log, _) = open_with(&disk, threaded_options()).unwrap();
     append(&log, 0, &entries(0, 1)).unwrap();
-    until("the next segment is ready", || disk.used() == 2 * 4096);
+    wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
     let (sender, receiver) = mpsc::channel();
     let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
     log.append(1, entries(1, 1), Box::new(done));
-    until("the log notices", || log.stats().full);
+    wait_until("the log notices", || log.stats().full);
     assert!(receiver.try_recv().is_err(), "nothing is acknowledged");
     disk.limit(None);
     receiver.recv().unwrap().unwrap();
-    until("the log notices that, too", || !log.stats().full);
+    wait_until("the log notices that, too", || !log.stats().full);
     append(&log, 2, &entries(2, 1)).unwrap();
     disk.crash(Loss::Unsynced);
     drop(log);
-    assert_eq!(all(&open(&disk).0), (0..3).zip(entries(0, 3)).collect::<Vec<_>>());
+    assert_eq!(read_all(&open(&disk).0), (0..3).zip(entries(0, 3)).collect::<Vec<_>>());
 }
 
 #[test]
-fn shutdown_does_not_wait_for_room() {
+fn shutdown_does_not_wait_for_disk_space() {
     let disk = MemDisk::new();
-    let (log, _) = open_with(&disk, threaded()).unwrap();
-    until("the next segment is ready", || disk.used() == 2 * 4096);
+    let (log, _) = open_with(&disk, threaded_options()).unwrap();
+    wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
     let (sender, receiver) = mpsc::channel();
     let done = move |outcome: Result<(), LogError>| sender.send(outcome).unwrap();
     log.append(0, entries(0, 100), Box::new(done));
-    until("the log notices", || log.stats().full);
+    wait_until("the log notices", || log.stats().full);
     log.shutdown();
     assert!(matches!(receiver.recv().unwrap(), Err(LogError::Full { .. })));
 }
 
 #[test]
-fn write_that_fails_is_final() {
+fn failed_write_is_fatal() {
     let disk = MemDisk::new();
     let (log, _) = open(&disk);
     append(&log, 0, &entries(0, 1)).unwrap();
     disk.stop_after(0);
-    assert!(matches!(append(&log, 1, &entries(1, 1)), Err(LogError::Io { what: "write", .. })));
-    assert!(matches!(append(&log, 2, &entries(2, 1)), Err(LogError::Io { what: "write", .. })));
+    assert!(matches!(
+        append(&log, 1, &entries(1, 1)),
+        Err(LogError::Io { operation: "write", .. })
+    ));
+    assert!(matches!(
+        append(&log, 2, &entries(2, 1)),
+        Err(LogError::Io { operation: "write", .. })
+    ));
 }
 
 #[test]
-fn unwritten_entries_stay_readable_however_small_the_memory() {
+fn unwritten_entries_are_readable_without_a_cache() {
     let disk = MemDisk::new();
-    let options = LogOptions { cache_bytes: 0, batch_bytes_max: 300, ..threaded() };
+    let options = LogOptions { cache_bytes: 0, batch_bytes_max: 300, ..threaded_options() };
     let (log, _) = open_with(&disk, options).unwrap();
-    until("the next segment is ready", || disk.used() == 2 * 4096);
+    wait_until("the next segment is ready", || disk.used() == 2 * 4096);
     disk.limit(Some(disk.used()));
     for index in 0..200 {
         log.append(index, entries(index, 1), Box::new(|_| {}));
     }
-    until("the log waits for room", || log.stats().full && log.stats().room_bytes < 600);
+    wait_until("the log waits for room", || log.stats().full && log.stats().remaining_bytes < 600);
     log.truncate_from(150, Box::new(|_| {}));
     log.append(150, entries(150, 20), Box::new(|_| {}));
-    assert_eq!(all(&log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>(), entries(0, 170));
+    assert_eq!(
+        read_all(&log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>(),
+        entries(0, 170)
+    );
     disk.limit(None);
     log.wait_synced(169).unwrap();
-    until("memory is given back", || log.stats().cache_bytes == 0);
-    assert_eq!(all(&log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>(), entries(0, 170));
+    wait_until("memory is given back", || log.stats().cache_bytes == 0);
+    assert_eq!(
+        read_all(&log).into_iter().map(|(_, entry)| entry).collect::<Vec<_>>(),
+        entries(0, 170)
+    );
 }
 
 #[test]
-fn callback_that_panics_closes_the_log_and_nobody_hangs() {
+fn panicking_callback_closes_the_log_without_hanging() {
     let disk = MemDisk::new();
-    let (log, _) = open_with(&disk, threaded()).unwrap();
+    let (log, _) = open_with(&disk, threaded_options()).unwrap();
     log.append(0, entries(0, 1), Box::new(|_| panic!("on purpose")));
-    until("the log is closed", || {
+    wait_until("the log is closed", || {
         let (sender, receiver) = mpsc::channel();
         let done = move |outcome: Result<(), LogError>| drop(sender.send(outcome));
         log.save_vote("term".into(), Box::new(done));

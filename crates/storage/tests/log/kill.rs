@@ -9,17 +9,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jeton_core::ids::ClusterId;
-use jeton_storage::data_dir::{DataDir, Expect};
+use jeton_storage::data_dir::{DataDir, ExpectedOwner};
 use jeton_storage::disk::RealDisk;
 use jeton_storage::log::{LogError, LogOptions, RaftLog};
 
-use super::{all, entry};
+use super::{entry, read_all};
 
-const DIR: &str = "JETON_TEST_KILL_DIR";
-const ROUND: &str = "JETON_TEST_KILL_ROUND";
+const DIR_ENV_VAR: &str = "JETON_TEST_KILL_DIR";
+const ROUND_ENV_VAR: &str = "JETON_TEST_KILL_ROUND";
 
 fn open(dir: &Path) -> (DataDir, RaftLog) {
-    let data = DataDir::open(Arc::new(RealDisk), dir, Expect::default()).unwrap();
+    let data = DataDir::open(Arc::new(RealDisk), dir, ExpectedOwner::default()).unwrap();
     data.stamp(ClusterId([1; 16]), 1).unwrap();
     let options =
         LogOptions { segment_bytes: 32 << 10, cache_bytes: 4096, ..LogOptions::default() };
@@ -31,21 +31,21 @@ fn open(dir: &Path) -> (DataDir, RaftLog) {
 #[test]
 #[ignore = "not a test: the process that another test starts and kills"]
 fn child_process() {
-    let dir = std::env::var(DIR).unwrap();
-    let round: u64 = std::env::var(ROUND).unwrap().parse().unwrap();
+    let dir = std::env::var(DIR_ENV_VAR).unwrap();
+    let round: u64 = std::env::var(ROUND_ENV_VAR).unwrap().parse().unwrap();
     let (_data, log) = open(&PathBuf::from(dir));
-    let say = |line: String| {
+    let print_line = |line: String| {
         // One write per line, so that a kill can tear only the last line.
         std::io::stdout().write_all(line.as_bytes()).unwrap();
     };
-    let waiting = Arc::new(AtomicU64::new(0));
+    let pending = Arc::new(AtomicU64::new(0));
     let on_durable = |line: String| {
-        let waiting = Arc::clone(&waiting);
-        waiting.fetch_add(1, Ordering::SeqCst);
+        let pending = Arc::clone(&pending);
+        pending.fetch_add(1, Ordering::SeqCst);
         Box::new(move |outcome: Result<(), LogError>| {
             outcome.unwrap();
             std::io::stdout().write_all(line.as_bytes()).unwrap();
-            waiting.fetch_sub(1, Ordering::SeqCst);
+            pending.fetch_sub(1, Ordering::SeqCst);
         })
     };
     let state = log.state();
@@ -53,7 +53,7 @@ fn child_process() {
     for step in 0u64.. {
         // Announce a truncation or purge in advance, once no acknowledgement is pending.
         let drops = matches!(step % 37, 11 | 31);
-        while waiting.load(Ordering::SeqCst) > if drops { 0 } else { 20 } {
+        while pending.load(Ordering::SeqCst) > if drops { 0 } else { 20 } {
             std::thread::yield_now();
         }
         let time = round << 32 | step;
@@ -63,12 +63,12 @@ fn child_process() {
             }
             11 => {
                 let from = next.saturating_sub(3).max(log.state().first.unwrap_or(next));
-                say(format!("\ncut {from}\n"));
+                print_line(format!("\ncut {from}\n"));
                 log.truncate_from(from, on_durable(String::new()));
                 next = from;
             }
             31 if next > 100 => {
-                say(format!("\npurge {}\n", next - 100));
+                print_line(format!("\npurge {}\n", next - 100));
                 log.purge(next - 100, Bytes::from("id"), on_durable(String::new()));
             }
             more => {
@@ -84,13 +84,13 @@ fn child_process() {
 
 /// The writes that the log has reported to the child as durable.
 #[derive(Default)]
-struct Promised {
+struct AcknowledgedWrites {
     entries: BTreeMap<u64, u64>,
     vote: u64,
 }
 
-impl Promised {
-    fn take(&mut self, line: &str) -> bool {
+impl AcknowledgedWrites {
+    fn record_line(&mut self, line: &str) -> bool {
         let words: Vec<_> = line.split(' ').collect();
         let numbers: Option<Vec<u64>> =
             words.iter().skip(1).map(|word| word.parse().ok()).collect();
@@ -112,13 +112,13 @@ impl Promised {
 #[test]
 fn kill_9_loses_nothing_that_was_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
-    let mut promised = Promised::default();
+    let mut acknowledged = AcknowledgedWrites::default();
     let mut total = 0;
     for round in 1..=12u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "log::kill::child_process", "--ignored", "--nocapture"])
-            .env(DIR, dir.path())
-            .env(ROUND, round.to_string())
+            .env(DIR_ENV_VAR, dir.path())
+            .env(ROUND_ENV_VAR, round.to_string())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -128,22 +128,22 @@ fn kill_9_loses_nothing_that_was_acknowledged() {
         // Different every round; the exact moment is up to the scheduler.
         while received < 17 * round * round % 401 + round {
             let line = lines.next().expect("the child writes until it is killed").unwrap();
-            received += u64::from(promised.take(&line));
+            received += u64::from(acknowledged.record_line(&line));
         }
         child.kill().unwrap();
         child.wait().unwrap();
         for line in lines {
-            received += u64::from(promised.take(&line.unwrap()));
+            received += u64::from(acknowledged.record_line(&line.unwrap()));
         }
         total += received;
         let (_data, log) = open(dir.path());
-        let found: BTreeMap<_, _> = all(&log).into_iter().collect();
-        for (index, time) in &promised.entries {
+        let found: BTreeMap<_, _> = read_all(&log).into_iter().collect();
+        for (index, time) in &acknowledged.entries {
             assert_eq!(found.get(index), Some(&entry(*index, *time, 150)), "round {round}");
         }
         let vote = log.state().vote.map(|vote| String::from_utf8(vote.to_vec()).unwrap());
         let vote: u64 = vote.map_or(0, |vote| vote.parse().unwrap());
-        assert!(vote >= promised.vote, "round {round}: vote {vote}, not {}", promised.vote);
+        assert!(vote >= acknowledged.vote, "round {round}: vote {vote}, not {}", acknowledged.vote);
     }
     assert!(total > 1000, "only {total} acknowledgements");
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use jeton_storage::log::{LogError, RaftLog};
 use proptest::prelude::*;
 
-use super::{all, append, entry, wait};
+use super::{append, entry, read_all, wait};
 
 /// One log operation. Counts are relative, so that every step is valid in any state.
 #[derive(Debug, Clone)]
@@ -43,7 +43,7 @@ pub struct Model {
 /// A model and all the states that the log may be found in after a crash.
 #[derive(Debug, Default)]
 pub struct History {
-    now: Model,
+    current: Model,
     /// The state after each record since the last acknowledgement.
     possible: Vec<Model>,
     committed: u64,
@@ -55,56 +55,60 @@ impl History {
     pub fn step(&mut self, log: &RaftLog, step: &Step) -> Result<(), LogError> {
         self.time += 1;
         if self.possible.is_empty() {
-            self.possible.push(self.now.clone());
+            self.possible.push(self.current.clone());
         }
         let outcome = match *step {
             Step::Append(count, len) => {
-                let first = self.now.next;
+                let first = self.current.next;
                 let new: Vec<_> =
                     (first..first + count).map(|index| entry(index, self.time, len)).collect();
                 for (index, entry) in (first..).zip(&new) {
-                    self.now.entries.insert(index, entry.clone());
-                    self.now.next = index + 1;
-                    self.possible.push(self.now.clone());
+                    self.current.entries.insert(index, entry.clone());
+                    self.current.next = index + 1;
+                    self.possible.push(self.current.clone());
                 }
                 append(log, first, &new)
             }
             Step::Vote => {
                 let vote = Bytes::from(format!("vote {}", self.time));
-                self.now.vote = Some(vote.clone());
+                self.current.vote = Some(vote.clone());
                 wait(|done| log.save_vote(vote, done))
             }
             Step::Committed => {
-                self.committed = self.now.next;
+                self.committed = self.current.next;
                 log.save_committed(Bytes::copy_from_slice(&self.committed.to_le_bytes()));
                 return Ok(());
             }
             Step::Truncate(count) => {
-                let from = self.now.next.saturating_sub(count).max(self.committed);
-                self.now.entries.split_off(&from);
-                self.now.next = from;
+                let from = self.current.next.saturating_sub(count).max(self.committed);
+                self.current.entries.split_off(&from);
+                self.current.next = from;
                 wait(|done| log.truncate_from(from, done))
             }
             Step::Purge(count) => {
-                let upto =
-                    self.now.entries.keys().next().map_or(self.now.next, |first| first + count);
+                let upto = self
+                    .current
+                    .entries
+                    .keys()
+                    .next()
+                    .map_or(self.current.next, |first| first + count);
                 let id = Bytes::from(format!("id {upto}"));
-                self.now.entries = self.now.entries.split_off(&(upto + 1));
-                self.now.next = self.now.next.max(upto + 1);
-                self.now.purged = Some((upto, id.clone()));
+                self.current.entries = self.current.entries.split_off(&(upto + 1));
+                self.current.next = self.current.next.max(upto + 1);
+                self.current.purged = Some((upto, id.clone()));
                 self.committed = self.committed.max(upto + 1);
                 wait(|done| log.purge(upto, id, done))
             }
         };
-        self.possible.push(self.now.clone());
+        self.possible.push(self.current.clone());
         outcome.inspect(|()| self.possible.clear())
     }
 
     /// Asserts that the recovered log is in one of the possible states, and adopts that state.
     pub fn check_recovered(&mut self, log: &RaftLog) {
         let found = observe(log);
-        let now = [self.now.clone()];
-        let possible = if self.possible.is_empty() { &now[..] } else { &self.possible };
+        let current = [self.current.clone()];
+        let possible = if self.possible.is_empty() { &current[..] } else { &self.possible };
         assert!(possible.contains(&found), "{found:#?}\nis none of\n{possible:#?}");
         if let Some(committed) = log.state().committed {
             let committed = u64::from_le_bytes(committed[..].try_into().unwrap());
@@ -112,19 +116,19 @@ impl History {
             assert!(committed <= found.next, "committed before {committed}: {found:?}");
         }
         self.committed = self.committed.min(found.next);
-        self.now = found;
+        self.current = found;
         self.possible.clear();
     }
 
     /// Asserts that the running log matches the model.
     pub fn check(&self, log: &RaftLog) {
-        assert_eq!(observe(log), self.now);
+        assert_eq!(observe(log), self.current);
     }
 }
 
 fn observe(log: &RaftLog) -> Model {
     let state = log.state();
-    let entries = all(log);
+    let entries = read_all(log);
     assert_eq!(state.first, entries.first().map(|(index, _)| *index));
     assert_eq!(state.last, entries.last().map(|(index, _)| *index));
     let after_purge = state.purged.as_ref().map_or(0, |(index, _)| index + 1);

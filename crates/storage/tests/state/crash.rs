@@ -4,10 +4,10 @@ use jeton_storage::disk::{Disk, Loss};
 use jeton_storage::state::{State, StateError};
 use rand::{RngCore, SeedableRng};
 
-use super::world::{Entry, Log, World, few, synced};
+use super::world::{Entry, Log, World, scale_iterations, synced};
 
 /// The progress and the result of one run of the workload.
-struct Ended {
+struct WorkloadOutcome {
     /// The index up to which the log is purged.
     purged: u64,
     /// The index of the last acknowledged checkpoint.
@@ -16,26 +16,26 @@ struct Ended {
 }
 
 /// Runs two checkpoints, a base build, a checkpoint, a snapshot install and a final checkpoint.
-fn live(world: &World, state: &State, log: &Log, received: &[u8]) -> Ended {
-    let mut ended = Ended { purged: 0, durable: 0, result: Ok(()) };
-    ended.result = live_on(world, state, log, received, &mut ended);
-    ended
+fn run_workload(world: &World, state: &State, log: &Log, received: &[u8]) -> WorkloadOutcome {
+    let mut outcome = WorkloadOutcome { purged: 0, durable: 0, result: Ok(()) };
+    outcome.result = run_workload_steps(world, state, log, received, &mut outcome);
+    outcome
 }
 
-fn live_on(
+fn run_workload_steps(
     world: &World,
     state: &State,
     log: &Log,
     received: &[u8],
-    ended: &mut Ended,
+    outcome: &mut WorkloadOutcome,
 ) -> Result<(), StateError> {
     for index in 1..=6 {
         log.apply(state, index)?;
         if index % 2 == 0 {
-            ended.durable = state.checkpoint(&synced)?.unwrap().index;
+            outcome.durable = state.checkpoint(&synced)?.unwrap().index;
         }
         if index == 4 {
-            ended.purged = state.build_base()?.unwrap().marker.index;
+            outcome.purged = state.build_base()?.unwrap().marker.index;
         }
     }
     log.apply(state, 7)?;
@@ -45,10 +45,10 @@ fn live_on(
     }
     let installed = state.install(&file)?;
     assert_eq!(installed, log.marker(10));
-    ended.purged = 10;
-    ended.durable = 10;
+    outcome.purged = 10;
+    outcome.durable = 10;
     log.apply(state, 11)?;
-    ended.durable = state.checkpoint(&synced)?.unwrap().index;
+    outcome.durable = state.checkpoint(&synced)?.unwrap().index;
     Ok(())
 }
 
@@ -66,7 +66,7 @@ fn history() -> (Log, Vec<u8>) {
     for number in 1..=10 {
         log.push(entry(number));
     }
-    let received = super::model::base_of(&log);
+    let received = super::model::build_remote_base(&log);
     log.push(entry(11));
     (log, received)
 }
@@ -75,54 +75,55 @@ fn history() -> (Log, Vec<u8>) {
 #[test]
 pub fn a_crash_at_any_call_of_the_disk_loses_nothing() {
     let (log, received) = history();
-    let lives: u32 = (0..few(8)).map(|seed| crash_at_each(seed.into(), &log, &received)).sum();
-    assert!(lives > few(500), "{lives} crashes are too few to mean something");
+    let crashes: u32 =
+        (0..scale_iterations(8)).map(|seed| crash_at_each_call(seed.into(), &log, &received)).sum();
+    assert!(crashes > scale_iterations(500), "{crashes} crashes are too few to mean something");
 }
 
 /// The process is killed first, then the power fails. The log may be purged in between.
 #[test]
-pub fn what_was_found_once_is_found_again() {
+pub fn recovered_state_survives_a_later_power_cut() {
     let (log, received) = history();
     for calls in 0.. {
         let world = World::default();
         let (state, _) = world.open().unwrap();
         world.disk.stop_after(calls);
-        let ended = live(&world, &state, &log, &received);
+        let outcome = run_workload(&world, &state, &log, &received);
         drop(state);
         world.disk.crash(Loss::Nothing);
         let (_, found) = world.open().unwrap();
         world.disk.crash(Loss::Unsynced);
         let (_, again) = world.open().unwrap();
         assert_eq!(found.applied, again.applied, "killed at call {calls}");
-        if ended.result.is_ok() {
+        if outcome.result.is_ok() {
             break;
         }
     }
 }
 
-fn crash_at_each(seed: u64, log: &Log, received: &[u8]) -> u32 {
-    let mut lives = 0;
+fn crash_at_each_call(seed: u64, log: &Log, received: &[u8]) -> u32 {
+    let mut crashes = 0;
     for calls in 0.. {
-        let mut all = false;
+        let mut completed = false;
         for second in 0.. {
             let world = World::default();
             let (state, _) = world.open().unwrap();
             world.disk.stop_after(calls);
-            let ended = live(&world, &state, log, received);
+            let outcome = run_workload(&world, &state, log, received);
             drop(state);
-            all = ended.result.is_ok();
+            completed = outcome.result.is_ok();
             world.crash(seed << 32 | (calls * 1_000 + second));
             // The recovery is interrupted as well, at each of its own steps.
             world.disk.stop_after(second);
             let interrupted = world.open();
-            let recovered_whole = interrupted.is_ok();
+            let recovery_completed = interrupted.is_ok();
             drop(interrupted);
             world.crash(seed << 33 | (calls * 7_777 + second));
 
             let (state, report) = world.open().unwrap();
             let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
             assert!(
-                applied >= ended.purged && applied >= ended.durable,
+                applied >= outcome.purged && applied >= outcome.durable,
                 "crash at {calls} and {second}: {report:?}"
             );
             let base = state.base().map_or(0, |base| base.marker.index);
@@ -139,22 +140,22 @@ fn crash_at_each(seed: u64, log: &Log, received: &[u8]) -> u32 {
             assert_eq!(report.applied, Some(log.marker(11)));
             assert!(!report.rebuilt, "crash at {calls} and {second}: {report:?}");
             log.compare(&state);
-            lives += 1;
-            if recovered_whole {
+            crashes += 1;
+            if recovery_completed {
                 break;
             }
         }
-        if all {
+        if completed {
             break;
         }
     }
-    lives
+    crashes
 }
 
 /// Raft stalls during an install, so all work that depends on the base's size must happen earlier,
 /// when the base is received.
 #[test]
-fn installing_what_was_received_reads_none_of_it() {
+fn install_does_not_reread_the_received_base() {
     let (log, received) = history();
     let world = World::default();
     let (state, _) = world.open().unwrap();
@@ -200,7 +201,7 @@ fn the_state_on_disk_is_never_ahead_of_the_log() {
 }
 
 #[test]
-fn a_full_disk_is_survived_and_heals() {
+fn checkpoint_and_base_build_recover_from_a_full_disk() {
     let (log, _) = history();
     let world = World::default();
     let (state, _) = world.open().unwrap();
@@ -226,7 +227,7 @@ fn a_full_disk_is_survived_and_heals() {
 }
 
 /// Returns an entry of incompressible rows.
-fn noise(rows: u64, seed: u64) -> Entry {
+fn random_rows(rows: u64, seed: u64) -> Entry {
     let mut random = rand::rngs::StdRng::seed_from_u64(seed);
     let row = |number: u64| {
         let mut value = vec![0; 1_000];
@@ -237,12 +238,12 @@ fn noise(rows: u64, seed: u64) -> Entry {
 }
 
 #[test]
-fn a_base_without_room_takes_that_of_the_one_before_the_last() {
+fn base_build_on_a_full_disk_removes_the_older_base() {
     let mut log = Log::default();
     let world = World::default();
     let (state, _) = world.open().unwrap();
     for seed in 1..=3 {
-        let index = log.push(noise(200, seed));
+        let index = log.push(random_rows(200, seed));
         log.apply(&state, index).unwrap();
         state.checkpoint(&synced).unwrap();
         if index < 3 {
@@ -255,7 +256,7 @@ fn a_base_without_room_takes_that_of_the_one_before_the_last() {
     let names = world.files();
     assert!(!names.contains(&"base-00000000000000000001".to_owned()), "{names:?}");
     // If removing the older base wouldn't free enough space, all files are retained.
-    let index = log.push(noise(600, 4));
+    let index = log.push(random_rows(600, 4));
     world.disk.limit(None);
     log.apply(&state, index).unwrap();
     state.checkpoint(&synced).unwrap();

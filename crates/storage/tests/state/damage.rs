@@ -39,17 +39,17 @@ fn file(world: &World, name: &str) -> PathBuf {
     Path::new(DIR).join(name)
 }
 
-fn names(world: &World, prefix: &str) -> Vec<u64> {
+fn file_indexes(world: &World, prefix: &str) -> Vec<u64> {
     let names = world.files();
     names.iter().filter_map(|name| name.strip_prefix(prefix)?.parse().ok()).collect()
 }
 
 #[test]
-fn two_bases_are_kept_and_what_leads_from_one_to_the_other() {
+fn last_two_bases_and_the_redo_files_between_them_are_retained() {
     let log = log();
     let (world, state) = world(&log, &[2, 3, 4]);
-    assert_eq!(names(&world, "base-"), [3, 4]);
-    assert_eq!(names(&world, "redo-"), [4]);
+    assert_eq!(file_indexes(&world, "base-"), [3, 4]);
+    assert_eq!(file_indexes(&world, "redo-"), [4]);
     drop(state);
     let (state, report) = world.open().unwrap();
     assert_eq!((report.applied, report.findings), (Some(log.marker(4)), vec![]));
@@ -57,19 +57,19 @@ fn two_bases_are_kept_and_what_leads_from_one_to_the_other() {
 }
 
 #[test]
-pub fn every_flipped_bit_of_a_base_is_noticed_and_made_good() {
+pub fn every_bit_flip_in_a_base_is_detected_and_repaired() {
     let log = log();
     // The state is rebuilt from redo files alone, or from the previous base.
     for bases in [&[3][..], &[1, 3]] {
-        let (sound, state) = world(&log, bases);
+        let (intact, state) = world(&log, bases);
         drop(state);
-        let path = file(&sound, "base-");
-        let bits = sound.disk.content(&path).unwrap().len() as u64 * 8;
+        let path = file(&intact, "base-");
+        let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
         for bit in (0..bits).step_by(bit_step()) {
             let (world, state) = world(&log, bases);
             drop(state);
             world.disk.flip_bit(&path, bit);
-            assert!(BaseReader::verify(&*world.stored(), &path).is_err(), "bit {bit}");
+            assert!(BaseReader::verify(&*world.state_disk(), &path).is_err(), "bit {bit}");
             let (state, report) = world.open().unwrap();
             assert!(report.rebuilt);
             assert!(matches!(report.findings[..], [Finding::BaseDamaged { index: 3, .. }]));
@@ -87,13 +87,13 @@ pub fn every_flipped_bit_of_a_base_is_noticed_and_made_good() {
 }
 
 #[test]
-fn no_base_is_built_from_a_damaged_or_missing_redo_file_and_a_restart_repairs_that() {
+fn damaged_or_missing_redo_file_fails_base_build_until_restart() {
     let log = log();
     for (index, is_missing) in [(2, true), (4, true), (2, false), (4, false)] {
         let (world, state) = world(&log, &[1]);
         let path = file(&world, &format!("redo-{index:020}"));
         if is_missing {
-            world.stored().remove(&path).unwrap()
+            world.state_disk().remove(&path).unwrap()
         } else {
             world.disk.flip_bit(&path, world.disk.content(&path).unwrap().len() as u64 * 8 - 400)
         }
@@ -111,11 +111,11 @@ fn no_base_is_built_from_a_damaged_or_missing_redo_file_and_a_restart_repairs_th
 }
 
 #[test]
-fn a_node_whose_bases_are_all_damaged_says_what_to_do() {
+fn open_fails_with_advice_if_all_bases_are_damaged() {
     let log = log();
     let (world, state) = world(&log, &[1, 3]);
     drop(state);
-    for index in names(&world, "base-") {
+    for index in file_indexes(&world, "base-") {
         world.disk.flip_bit(&file(&world, &format!("base-{index:020}")), 999);
     }
     let Err(lost) = world.open() else { panic!("it was not noticed") };
@@ -124,7 +124,7 @@ fn a_node_whose_bases_are_all_damaged_says_what_to_do() {
 }
 
 #[test]
-pub fn damage_that_is_met_by_a_read_is_an_error_and_no_missing_row() {
+pub fn reading_a_corrupt_frame_returns_an_error() {
     let log = log();
     let (world, state) = world(&log, &[4]);
     // Reopen to empty the cache, so that the rows are read from the base on demand.
@@ -136,7 +136,7 @@ pub fn damage_that_is_met_by_a_read_is_an_error_and_no_missing_row() {
     world.disk.flip_bit(&path, bits * 3 / 4);
     assert!(state.view().get(&[0x50, 1]).is_err());
     assert!(state.view().scan(b"\x50", b"\x60", 9).is_err());
-    assert!(state.base_needs_tending() && state.tend_base().is_err());
+    assert!(state.base_needs_maintenance() && state.maintain_base().is_err());
     let stopped = state.check().unwrap_err().to_string();
     assert!(stopped.contains(path.to_str().unwrap()), "{stopped}");
     drop(state);
@@ -149,17 +149,17 @@ pub fn damage_that_is_met_by_a_read_is_an_error_and_no_missing_row() {
 #[test]
 pub fn every_flipped_bit_of_a_redo_is_noticed() {
     let log = log();
-    let (sound, state) = world(&log, &[2]);
+    let (intact, state) = world(&log, &[2]);
     drop(state);
-    for (damaged, left) in [(3, 2), (4, 3)] {
-        let path = file(&sound, &format!("redo-{damaged:020}"));
-        let bits = sound.disk.content(&path).unwrap().len() as u64 * 8;
+    for (damaged, recovered) in [(3, 2), (4, 3)] {
+        let path = file(&intact, &format!("redo-{damaged:020}"));
+        let bits = intact.disk.content(&path).unwrap().len() as u64 * 8;
         for bit in (0..bits).step_by(bit_step()) {
             let (world, state) = world(&log, &[2]);
             drop(state);
             world.disk.flip_bit(&path, bit);
             let (state, report) = world.open().unwrap();
-            assert_eq!(report.applied, Some(log.marker(left)), "bit {bit}");
+            assert_eq!(report.applied, Some(log.marker(recovered)), "bit {bit}");
             let found = match report.findings[..] {
                 [Finding::RedoDamaged { index, .. }] => index == damaged,
                 _ => false,
@@ -222,7 +222,7 @@ fn a_base_that_is_not_ahead_is_refused() {
 }
 
 #[test]
-fn a_base_that_is_all_there_is_is_soon_followed_by_another() {
+fn installed_base_without_a_fallback_triggers_a_new_base() {
     let log = log();
     let (other, state) = world(&log, &[4]);
     let base = other.disk.content(&state.base().unwrap().path).unwrap();
@@ -242,12 +242,12 @@ fn a_base_that_is_all_there_is_is_soon_followed_by_another() {
     state.build_base().unwrap().unwrap();
     assert!(!state.wants_base());
     drop(state);
-    world.disk.flip_bit(&file_of(&world, 5), 999);
+    world.disk.flip_bit(&base_file(&world, 5), 999);
     let (state, report) = world.open().unwrap();
     assert_eq!(report.applied, Some(log.marker(5)));
     log.compare(&state);
 }
 
-fn file_of(world: &World, base: u64) -> PathBuf {
+fn base_file(world: &World, base: u64) -> PathBuf {
     file(world, &format!("base-{base:020}"))
 }

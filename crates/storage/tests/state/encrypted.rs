@@ -6,14 +6,14 @@ use super::{crash, damage, indexes};
 #[test]
 fn power_cuts_lose_nothing() {
     encrypted(crash::a_crash_at_any_call_of_the_disk_loses_nothing);
-    encrypted(crash::what_was_found_once_is_found_again);
+    encrypted(crash::recovered_state_survives_a_later_power_cut);
 }
 
 #[test]
-fn damage_is_noticed_and_made_good() {
-    encrypted(damage::every_flipped_bit_of_a_base_is_noticed_and_made_good);
+fn corruption_is_detected_and_repaired() {
+    encrypted(damage::every_bit_flip_in_a_base_is_detected_and_repaired);
     encrypted(damage::every_flipped_bit_of_a_redo_is_noticed);
-    encrypted(damage::damage_that_is_met_by_a_read_is_an_error_and_no_missing_row);
+    encrypted(damage::reading_a_corrupt_frame_returns_an_error);
 }
 
 #[test]

@@ -27,22 +27,22 @@ fn open(world: &World) -> (State, OpenReport) {
 }
 
 /// Builds indexed bases at entries 2 and 3, followed by a checkpoint.
-fn live(state: &State, log: &Log) -> Result<(), StateError> {
+fn run_workload(state: &State, log: &Log) -> Result<(), StateError> {
     for index in 1..=4 {
         log.apply(state, index)?;
         state.checkpoint(&synced)?;
         if matches!(index, 2 | 3) {
             state.build_base()?;
-            assert!(state.base_needs_tending());
-            state.tend_base()?;
+            assert!(state.base_needs_maintenance());
+            state.maintain_base()?;
         }
     }
     Ok(())
 }
 
-fn lived(log: &Log) -> World {
+fn populated_world(log: &Log) -> World {
     let world = World::default();
-    live(&open(&world).0, log).unwrap();
+    run_workload(&open(&world).0, log).unwrap();
     world
 }
 
@@ -50,21 +50,21 @@ fn path(kind: &str) -> PathBuf {
     Path::new(DIR).join(format!("{kind}-{:020}{}", 3, if kind == "index" { ".tmp" } else { "" }))
 }
 
-fn bits(world: &World, kind: &str) -> u64 {
+fn file_bits(world: &World, kind: &str) -> u64 {
     world.disk.content(&path(kind)).unwrap().len() as u64 * 8
 }
 
 #[test]
 pub fn a_start_uses_the_index_and_checks_the_base_later() {
     let log = log(1);
-    let world = lived(&log);
+    let world = populated_world(&log);
     assert_eq!(world.files().iter().filter(|name| name.starts_with("index-")).count(), 1);
     let (state, report) = open(&world);
     assert_eq!(report, OpenReport { applied: Some(log.marker(4)), ..OpenReport::default() });
     log.compare(&state);
-    assert!(state.base_needs_tending());
-    state.tend_base().unwrap();
-    assert!(!state.base_needs_tending());
+    assert!(state.base_needs_maintenance());
+    state.maintain_base().unwrap();
+    assert!(!state.base_needs_maintenance());
     assert_eq!(state.build_base().unwrap().unwrap().marker, log.marker(4));
     log.compare(&state);
 }
@@ -76,54 +76,54 @@ pub fn a_power_cut_at_any_call_loses_at_most_the_index() {
         let world = World::default();
         let (state, _) = open(&world);
         world.disk.stop_after(calls);
-        let ended = live(&state, &log);
+        let result = run_workload(&state, &log);
         let durable = state.checkpointed();
         drop(state);
         world.crash(calls);
         let (state, report) = open(&world);
         assert!(state.checkpointed() >= durable && report.findings.is_empty(), "call {calls}");
         log.compare(&state);
-        if ended.is_ok() {
+        if result.is_ok() {
             break;
         }
     }
 }
 
 #[test]
-fn an_index_that_is_damaged_or_of_other_bytes_is_replaced() {
+fn corrupt_or_mismatched_index_file_is_replaced() {
     let log = log(1);
-    let world = lived(&log);
+    let world = populated_world(&log);
     let check = || {
         let (state, report) = open(&world);
         assert_eq!((report.applied, report.rows), (Some(log.marker(4)), Some(38)));
         log.compare(&state);
-        state.tend_base().unwrap();
+        state.maintain_base().unwrap();
     };
-    for bit in (0..bits(&world, "index")).step_by(7) {
+    for bit in (0..file_bits(&world, "index")).step_by(7) {
         world.disk.flip_bit(&path("index"), bit);
         check();
     }
-    let foreign = lived(&self::log(2)).disk.content(&path("index")).unwrap();
+    let foreign = populated_world(&self::log(2)).disk.content(&path("index")).unwrap();
     world.disk.damage(&path("index"), |content| *content = foreign.clone());
     check();
 }
 
 #[test]
-fn whoever_finds_a_damaged_base_makes_the_next_start_repair_it() {
+fn base_corruption_found_at_run_time_is_repaired_at_next_start() {
     let log = log(1);
-    let finders: [fn(&State) -> bool; 4] = [
-        |state| state.tend_base().is_err() && state.begin().is_err(),
+    let detectors: [fn(&State) -> bool; 4] = [
+        |state| state.maintain_base().is_err() && state.begin().is_err(),
         |state| state.view().scan(&key(0), &key(99), 99).is_err(),
         |state| state.build_base().is_err(),
         |state| state.remove_older_files().is_err(),
     ];
     let mut found_later = 0;
-    for bit in (0..bits(&lived(&log), "base")).step_by(13) {
-        let world = lived(&log);
+    for bit in (0..file_bits(&populated_world(&log), "base")).step_by(13) {
+        let world = populated_world(&log);
         world.disk.flip_bit(&path("base"), bit);
         let (mut state, mut report) = open(&world);
         if !report.rebuilt {
-            assert!(finders[found_later % finders.len()](&state), "bit {bit}");
+            assert!(detectors[found_later % detectors.len()](&state), "bit {bit}");
             found_later += 1;
             (state, report) = open(&world);
         }

@@ -19,10 +19,10 @@ use rand::{Rng, SeedableRng};
 use super::world::{Entry, synced};
 
 /// Environment variable with the child process's state directory.
-const CHILD_DIR: &str = "JETON_STATE_CHILD";
+const DIR_ENV_VAR: &str = "JETON_STATE_CHILD";
 /// Optional environment variable with a base file that the child installs at startup.
-const CHILD_INSTALL: &str = "JETON_STATE_INSTALL";
-const KEYS: u64 = 2_000;
+const INSTALL_ENV_VAR: &str = "JETON_STATE_INSTALL";
+const KEY_COUNT: u64 = 2_000;
 
 /// A deterministic sequence of entries, identical in every process.
 pub struct History {
@@ -36,7 +36,7 @@ impl History {
         Self { rows: BTreeMap::new(), index: 0, digest: 0 }
     }
 
-    pub fn at(index: u64) -> Self {
+    pub fn at_index(index: u64) -> Self {
         let mut history = Self::new();
         while history.index < index {
             history.step();
@@ -49,7 +49,7 @@ impl History {
         let mut random = SmallRng::seed_from_u64(self.index);
         let mut entry = Entry::new();
         for _ in 0..8 {
-            let number = random.random_range(0..KEYS);
+            let number = random.random_range(0..KEY_COUNT);
             let first = if number.is_multiple_of(20) { 0x10_u8 } else { 0x50 };
             let key = [[first].as_slice(), &number.to_be_bytes()].concat();
             let len = if random.random_ratio(1, 50) { 20_000 } else { 300 };
@@ -115,15 +115,15 @@ pub fn open(dir: &Path) -> (State, OpenReport) {
 #[test]
 #[ignore = "not a test: the process that another test starts and kills"]
 fn child_process() {
-    let dir = std::env::var_os(CHILD_DIR).unwrap();
+    let dir = std::env::var_os(DIR_ENV_VAR).unwrap();
     let (state, report) = open(Path::new(&dir));
     let applied = report.applied.map_or(0, |marker| marker.index);
     println!("\nopened {applied}");
-    let mut history = History::at(applied);
-    if let Some(base) = std::env::var_os(CHILD_INSTALL) {
+    let mut history = History::at_index(applied);
+    if let Some(base) = std::env::var_os(INSTALL_ENV_VAR) {
         let installed = state.install(Path::new(&base)).unwrap();
         println!("installed {}", installed.index);
-        history = History::at(installed.index);
+        history = History::at_index(installed.index);
     }
     let _checkpointer = Checkpointer::start(
         &state,
@@ -148,7 +148,7 @@ fn child_process() {
     });
 }
 
-struct Killed {
+struct ChildProgress {
     /// The last base that was acknowledged.
     base: u64,
     /// The last checkpoint that was followed by another.
@@ -159,33 +159,33 @@ fn start(dir: &Path, install: Option<&Path>) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
         .args(["--exact", "state::kill::child_process", "--ignored", "--nocapture"])
-        .env(CHILD_DIR, dir);
+        .env(DIR_ENV_VAR, dir);
     if let Some(base) = install {
-        command.env(CHILD_INSTALL, base);
+        command.env(INSTALL_ENV_VAR, base);
     }
     command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
 }
 
 /// Waits until the child has printed `lines` lines that begin with `word`, then kills it after
 /// `delay`.
-fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Killed {
+fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> ChildProgress {
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
-    let mut killed = Killed { base: 0, checkpoint: 0 };
+    let mut progress = ChildProgress { base: 0, checkpoint: 0 };
     let mut seen = 0;
-    let mut last_begun = 0;
-    let mut note = |line: String| {
-        let (said, number) = line.split_once(' ').unwrap_or((line.as_str(), ""));
+    let mut last_started = 0;
+    let mut record_line = |line: String| {
+        let (event, number) = line.split_once(' ').unwrap_or((line.as_str(), ""));
         let number: u64 = number.parse().unwrap_or(0);
-        match said {
-            "base" | "installed" => killed.base = number,
-            "checkpoint" => killed.checkpoint = std::mem::replace(&mut last_begun, number),
+        match event {
+            "base" | "installed" => progress.base = number,
+            "checkpoint" => progress.checkpoint = std::mem::replace(&mut last_started, number),
             _ => {}
         }
-        said == word
+        event == word
     };
     while seen < lines {
         let line = output.next().expect("the child lives until it is killed").unwrap();
-        seen += u32::from(note(line));
+        seen += u32::from(record_line(line));
     }
     // The sleep only varies the moment of the kill. It is not for synchronization.
     std::thread::sleep(delay);
@@ -193,9 +193,9 @@ fn run_and_kill(mut child: Child, word: &str, lines: u32, delay: Duration) -> Ki
     child.wait().unwrap();
     // Drain the output that the child printed before the kill.
     for line in output.map_while(Result::ok) {
-        note(line);
+        record_line(line);
     }
-    killed
+    progress
 }
 
 fn rounds() -> u64 {
@@ -219,24 +219,24 @@ fn a_killed_process_loses_nothing_that_was_durable() {
         let word = ["opened", "checkpoint", "building", "base"][random.random_range(0..4_usize)];
         let lines = if word == "opened" { 1 } else { random.random_range(1..4) };
         let delay = Duration::from_micros(random.random_range(0..20_000));
-        let killed = run_and_kill(start(dir.path(), None), word, lines, delay);
+        let progress = run_and_kill(start(dir.path(), None), word, lines, delay);
 
-        let left = RealDisk.list(dir.path()).unwrap();
-        interrupted += usize::from(left.iter().any(|name| name.ends_with(".tmp")));
+        let files = RealDisk.list(dir.path()).unwrap();
+        interrupted += usize::from(files.iter().any(|name| name.ends_with(".tmp")));
         let (state, report) = open(dir.path());
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
         assert_eq!(report.findings, [], "round {round}: {report:?}");
-        assert!(applied >= killed.base.max(killed.checkpoint).max(last), "{report:?}");
-        assert!(state.base().is_none_or(|base| base.marker.index >= killed.base));
+        assert!(applied >= progress.base.max(progress.checkpoint).max(last), "{report:?}");
+        assert!(state.base().is_none_or(|base| base.marker.index >= progress.base));
         last = applied;
         longest = applied.max(longest);
-        History::at(applied).compare(&state);
+        History::at_index(applied).compare(&state);
     }
     assert!(longest > 0 && interrupted > 0, "nothing was interrupted in its middle");
 }
 
 #[test]
-fn a_process_killed_while_it_installs_has_the_old_state_or_the_new_one() {
+fn kill_during_install_leaves_the_old_or_the_new_state() {
     let other = tempfile::tempdir().unwrap();
     let (state, _) = open(other.path());
     let mut history = History::new();
@@ -261,19 +261,19 @@ fn a_process_killed_while_it_installs_has_the_old_state_or_the_new_one() {
 
         let mut random = SmallRng::seed_from_u64(round);
         // An install takes a few milliseconds.
-        let latest = if round % 2 == 0 { 1_000 } else { 60_000 };
-        let delay = Duration::from_micros(random.random_range(0..latest));
-        let killed = run_and_kill(start(dir.path(), Some(&incoming)), "opened", 1, delay);
+        let delay_us_max = if round % 2 == 0 { 1_000 } else { 60_000 };
+        let delay = Duration::from_micros(random.random_range(0..delay_us_max));
+        let progress = run_and_kill(start(dir.path(), Some(&incoming)), "opened", 1, delay);
         let (state, report) = open(dir.path());
         let applied = report.applied.as_ref().map_or(0, |marker| marker.index);
-        assert!(applied >= killed.base, "round {round}: {report:?}");
+        assert!(applied >= progress.base, "round {round}: {report:?}");
         assert!(applied == 10 || applied >= base.marker.index, "round {round}: {report:?}");
         if applied == 10 {
             old += 1
         } else {
             new += 1
         }
-        History::at(applied).compare(&state);
+        History::at_index(applied).compare(&state);
     }
     assert!(old > 0 && new > 0, "killed before the switch {old} times, after it {new} times");
 }
@@ -282,7 +282,7 @@ fn a_process_killed_while_it_installs_has_the_old_state_or_the_new_one() {
 #[test]
 #[ignore = "not a test: the process that another test starts and kills"]
 fn child_process_converts() {
-    let dir = PathBuf::from(std::env::var_os(CHILD_DIR).unwrap());
+    let dir = PathBuf::from(std::env::var_os(DIR_ENV_VAR).unwrap());
     for engine in [StateEngine::Sled, StateEngine::Sled, StateEngine::Native].into_iter().cycle() {
         println!("\nstep");
         let state = open_intact(&dir, engine);
@@ -318,7 +318,7 @@ fn conversion_to_and_from_sled_survives_a_kill() {
                     "--ignored",
                     "--nocapture",
                 ])
-                .env(CHILD_DIR, dir.path())
+                .env(DIR_ENV_VAR, dir.path())
                 .stdout(Stdio::piped())
                 .spawn();
             let delay = Duration::from_micros(random.random_range(0..8_000));

@@ -30,9 +30,9 @@ fn small_key() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-fn small_entry(most: usize) -> impl Strategy<Value = Entry> {
+fn small_entry(writes_max: usize) -> impl Strategy<Value = Entry> {
     let value = prop_oneof![Just(None), any::<[u8; 2]>().prop_map(|v| Some(v.to_vec()))];
-    proptest::collection::vec((small_key(), value), 0..most)
+    proptest::collection::vec((small_key(), value), 0..writes_max)
 }
 
 proptest! {
@@ -94,7 +94,7 @@ proptest! {
 }
 
 #[test]
-fn changes_that_are_dropped_never_were() {
+fn dropped_changes_are_rolled_back() {
     let (state, _) = World::default().open().unwrap();
     let mut changes = state.begin().unwrap();
     changes.put(b"\x50a".to_vec(), b"1".to_vec());
@@ -105,7 +105,7 @@ fn changes_that_are_dropped_never_were() {
 }
 
 #[test]
-fn removals_at_the_head_of_a_range_are_passed_once() {
+fn scan_skips_leading_removals_but_finds_new_rows_among_them() {
     let (state, _) = World::default().open().unwrap();
     let mut log = Log::default();
     let key = |number: u32| [b"\x60".as_slice(), &number.to_be_bytes()].concat();
@@ -130,7 +130,7 @@ fn removals_at_the_head_of_a_range_are_passed_once() {
 
 #[test]
 #[should_panic(expected = "one writer")]
-fn two_entries_at_once_are_a_bug() {
+fn second_concurrent_writer_panics() {
     let (state, _) = World::default().open().unwrap();
     let _first = state.begin().unwrap();
     let _second = state.begin();

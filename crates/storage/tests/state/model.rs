@@ -99,7 +99,7 @@ impl Node {
             return Ok(());
         }
         let file = self.state().incoming_path(index);
-        receive(&self.world, &base_of(&self.log), &file).map_err(|_| {
+        receive(&self.world, &build_remote_base(&self.log), &file).map_err(|_| {
             StateError::Stopped("the disk stopped while the base was received".into())
         })?;
         match self.state().install(&file) {
@@ -131,23 +131,23 @@ impl Node {
 }
 
 /// Returns the base file that another node builds after applying the whole log.
-pub fn base_of(log: &Log) -> Vec<u8> {
+pub fn build_remote_base(log: &Log) -> Vec<u8> {
     let other = World::default();
     let (state, _) = other.open().unwrap();
     log.replay(&state).unwrap();
     state.checkpoint(&synced).unwrap();
     let base = state.build_base().unwrap().unwrap();
-    other.stored().open(&base.path).unwrap().read_all().unwrap()
+    other.state_disk().open(&base.path).unwrap().read_all().unwrap()
 }
 
 pub fn receive(world: &World, bytes: &[u8], file: &Path) -> std::io::Result<()> {
-    let received = world.stored().open_or_create(file)?;
+    let received = world.state_disk().open_or_create(file)?;
     received.set_len(0)?;
     received.write_at(bytes, 0)
 }
 
 #[test]
-fn the_newest_of_very_many_redo_files_counts() {
+fn latest_write_wins_across_many_redo_files() {
     let mut node = Node::new(World::default());
     for number in 0..150_u8 {
         let written = (vec![0x50, number % 100], Some(vec![number; 3_000]));
@@ -164,7 +164,7 @@ proptest! {
     /// After any history, the state opens at or after the purged index, and replaying the log
     /// brings it to the last entry.
     #[test]
-    fn the_state_is_the_models_after_any_history(
+    fn state_matches_the_model_after_any_history(
         steps in proptest::collection::vec(step(), 1..40)
     ) {
         check_history(World::default(), &steps);
@@ -183,25 +183,25 @@ proptest! {
 
 fn check_history(world: World, steps: &[Step]) {
     let mut node = Node::new(world);
-    let mut ending = None;
+    let mut pending_crash = None;
     for step in steps {
-        let ran = node.run(step);
-        if let Some(seed) = ending.take() {
+        let result = node.run(step);
+        if let Some(seed) = pending_crash.take() {
             // If the fault didn't trigger during the step, the crash happens between two steps.
             node.restart(seed);
         } else {
-            ran.unwrap();
+            result.unwrap();
         }
         match step {
             Step::Crash(seed) => node.restart(*seed),
             Step::DiskStops(calls, seed) => {
                 node.world.disk.stop_after(*calls);
-                ending = Some(*seed);
+                pending_crash = Some(*seed);
             }
             _ => {}
         }
-        if ending.is_none() {
-            node.state().tend_base().unwrap();
+        if pending_crash.is_none() {
+            node.state().maintain_base().unwrap();
             let is_sled = node.state().serving_engine() == StateEngine::Sled;
             assert_eq!(is_sled, node.world.sled_dir.is_some());
             node.log.compare(node.state());

@@ -8,13 +8,13 @@ use jeton_storage::state::{CHECKPOINT_WRITES, Checkpointer, StateError, StateOpt
 
 use super::world::{Log, World};
 
-const BOUND: usize = 64 << 10;
-const VALUE: usize = 1_000;
+const OVERLAY_LIMIT: usize = 64 << 10;
+const VALUE_BYTES: usize = 1_000;
 
 fn options() -> StateOptions {
     StateOptions {
-        overlay_bytes_max: BOUND,
-        checkpoint_bytes: BOUND / 4,
+        overlay_bytes_max: OVERLAY_LIMIT,
+        checkpoint_bytes: OVERLAY_LIMIT / 4,
         ..StateOptions::default()
     }
 }
@@ -23,23 +23,23 @@ fn log(entries: u64) -> Log {
     let mut log = Log::default();
     for number in 0..entries {
         let key = [b"\x50".as_slice(), &number.to_be_bytes()].concat();
-        log.push(vec![(key, Some(vec![0; VALUE]))]);
+        log.push(vec![(key, Some(vec![0; VALUE_BYTES]))]);
     }
     log
 }
 
 #[test]
-fn writers_wait_until_the_checkpoint_made_room() {
+fn writers_block_until_a_checkpoint_frees_memory() {
     const ENTRIES: u64 = 400;
     let (state, _) = World::default().open_with(options()).unwrap();
     let log = log(ENTRIES);
-    let (asked, asks) = mpsc::channel();
+    let (request_sync, sync_requests) = mpsc::channel();
     let (grant, grants) = mpsc::channel::<()>();
     let grants = parking_lot::Mutex::new(grants);
     let checkpointer = Checkpointer::start(
         &state,
         Arc::new(move |index| {
-            asked.send(index)?;
+            request_sync.send(index)?;
             grants.lock().recv()?;
             Ok(())
         }),
@@ -54,33 +54,33 @@ fn writers_wait_until_the_checkpoint_made_room() {
             }
         });
         // Nothing was granted yet, so the writer can't be past the bound.
-        let first: u64 = asks.recv().unwrap();
+        let first: u64 = sync_requests.recv().unwrap();
         assert!(first < ENTRIES / 2);
-        while state.overlay_bytes() < BOUND {
+        while state.overlay_bytes() < OVERLAY_LIMIT {
             std::thread::yield_now();
         }
         assert!(!writer.is_finished());
-        let at = state.marker().unwrap().index;
-        assert!(at < ENTRIES / 2, "the writer is at {at} and should wait");
+        let applied = state.marker().unwrap().index;
+        assert!(applied < ENTRIES / 2, "the writer is at {applied} and should wait");
         grant.send(()).unwrap();
         while !writer.is_finished() {
-            if asks.try_recv().is_ok() {
+            if sync_requests.try_recv().is_ok() {
                 grant.send(()).unwrap();
             }
             std::thread::yield_now();
         }
     });
     let largest = largest.into_inner();
-    assert!(largest <= BOUND + 2 * VALUE, "the overlay grew to {largest}");
+    assert!(largest <= OVERLAY_LIMIT + 2 * VALUE_BYTES, "the overlay grew to {largest}");
     log.compare(&state);
     drop(grant);
-    drop(asks);
+    drop(sync_requests);
     drop(checkpointer);
 }
 
 /// A few hot rows never reach the size threshold, but a restart would have to replay every write.
 #[test]
-fn rows_that_are_written_again_and_again_are_checkpointed() {
+fn repeated_writes_to_few_rows_trigger_a_checkpoint() {
     const ROWS: usize = 1_000;
     let world = World::default();
     let (state, _) = world.open().unwrap();
@@ -109,7 +109,7 @@ fn rows_that_are_written_again_and_again_are_checkpointed() {
 }
 
 #[test]
-fn what_was_committed_becomes_visible_on_a_full_disk_too() {
+fn committed_entries_become_visible_on_a_full_disk() {
     let world = World::default();
     let (state, _) = world.open_with(options()).unwrap();
     let log = log(400);
@@ -117,7 +117,7 @@ fn what_was_committed_becomes_visible_on_a_full_disk_too() {
     let _checkpointer = Checkpointer::start(&state, Arc::new(|_| Ok(()))).unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| log.replay(&state).unwrap());
-        while state.overlay_bytes() < 2 * BOUND {
+        while state.overlay_bytes() < 2 * OVERLAY_LIMIT {
             std::thread::yield_now();
         }
         assert!(state.disk_full());
@@ -132,8 +132,8 @@ fn a_failed_checkpoint_releases_the_writer_with_an_error() {
     let log = log(400);
     let failing = Checkpointer::start(&state, Arc::new(|_| Err("no log".into()))).unwrap();
     let stopped = (1..=400).find_map(|index| log.apply(&state, index).err());
-    let Some(StateError::Stopped(why)) = stopped else { panic!("{stopped:?}") };
-    assert!(why.contains("no log"), "{why}");
+    let Some(StateError::Stopped(reason)) = stopped else { panic!("{stopped:?}") };
+    assert!(reason.contains("no log"), "{reason}");
     drop(failing);
 }
 
@@ -148,24 +148,24 @@ fn a_panicking_checkpoint_releases_the_writer_with_an_error() {
 }
 
 #[test]
-fn without_threads_the_writer_makes_room_itself() {
+fn inline_checkpointer_runs_on_the_writer_thread() {
     let world = World::default();
     let (state, _) = world.open_with(options()).unwrap();
     let log = log(400);
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&asked);
+    let sync_count = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&sync_count);
     let inline = Checkpointer::inline(
         &state,
         Arc::new(move |_| {
-            counted.fetch_add(1, Ordering::Relaxed);
+            counter.fetch_add(1, Ordering::Relaxed);
             Ok(())
         }),
     );
     for index in 1..=400 {
         log.apply(&state, index).unwrap();
-        assert!(state.overlay_bytes() < BOUND);
+        assert!(state.overlay_bytes() < OVERLAY_LIMIT);
     }
-    assert!(asked.load(Ordering::Relaxed) > 10);
+    assert!(sync_count.load(Ordering::Relaxed) > 10);
     log.compare(&state);
     drop(inline);
 
@@ -178,7 +178,7 @@ fn without_threads_the_writer_makes_room_itself() {
     let _inline = Checkpointer::inline(&state, Arc::new(|_| Ok(())));
     let refused = (1..=400).find_map(|index| log.apply(&state, index).err()).unwrap();
     assert!(refused.is_disk_full());
-    assert!(state.overlay_bytes() >= BOUND);
+    assert!(state.overlay_bytes() >= OVERLAY_LIMIT);
     full.disk.limit(None);
     log.replay(&state).unwrap();
     log.compare(&state);

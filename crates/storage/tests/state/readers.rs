@@ -52,11 +52,11 @@ fn readers_see_whole_entries_only() {
     let done = AtomicBool::new(false);
     let seen = AtomicU64::new(0);
     let checkpoints = Arc::new(AtomicU64::new(0));
-    let counted = Arc::clone(&checkpoints);
+    let counter = Arc::clone(&checkpoints);
     let checkpointer = Checkpointer::start(
         &state,
         Arc::new(move |_| {
-            counted.fetch_add(1, Ordering::Relaxed);
+            counter.fetch_add(1, Ordering::Relaxed);
             Ok(())
         }),
     )
@@ -102,7 +102,7 @@ fn readers_see_whole_entries_only() {
 }
 
 #[test]
-fn an_entry_reads_its_own_writes_and_nobody_else_does() {
+fn uncommitted_writes_are_visible_only_to_their_entry() {
     let dir = tempfile::tempdir().unwrap();
     let (state, _) = State::open(Arc::new(RealDisk), dir.path(), StateOptions::default()).unwrap();
     let mut log = Log::default();

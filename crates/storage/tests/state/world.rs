@@ -46,7 +46,7 @@ impl Log {
     pub fn rows(&self, index: u64) -> BTreeMap<Vec<u8>, Vec<u8>> {
         match index.checked_sub(1) {
             None => BTreeMap::new(),
-            Some(at) => self.states[usize::try_from(at).unwrap()].clone(),
+            Some(offset) => self.states[usize::try_from(offset).unwrap()].clone(),
         }
     }
 
@@ -113,8 +113,8 @@ pub fn encrypted(test: fn()) {
 
 /// Returns `count`, or an eighth of it for an encrypted state, since the plaintext run covers the
 /// rest.
-pub fn few(many: u32) -> u32 {
-    if KEYRING.with_borrow(Option::is_some) { many.div_ceil(8) } else { many }
+pub fn scale_iterations(count: u32) -> u32 {
+    if KEYRING.with_borrow(Option::is_some) { count.div_ceil(8) } else { count }
 }
 
 /// Returns the stride of bit flip tests. For encrypted files, only a sample of the bits is flipped.
@@ -137,7 +137,7 @@ impl World {
 
     pub fn open_with(&self, options: StateOptions) -> Result<(State, OpenReport), StateError> {
         let engine = if self.sled_dir.is_some() { StateEngine::Sled } else { StateEngine::Native };
-        State::open(self.stored(), self.dir(), StateOptions { engine, ..options })
+        State::open(self.state_disk(), self.dir(), StateOptions { engine, ..options })
     }
 
     fn dir(&self) -> &Path {
@@ -145,11 +145,11 @@ impl World {
     }
 
     /// Returns the disk as the state sees it, including the encryption layer if enabled.
-    pub fn stored(&self) -> Arc<dyn Disk> {
-        let below: Arc<dyn Disk> = Arc::new(self.disk.clone());
+    pub fn state_disk(&self) -> Arc<dyn Disk> {
+        let raw_disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         match KEYRING.with_borrow(Clone::clone) {
-            Some(keyring) => Arc::new(EncryptedDisk::new(below, keyring)),
-            None => below,
+            Some(keyring) => Arc::new(EncryptedDisk::new(raw_disk, keyring)),
+            None => raw_disk,
         }
     }
 

@@ -25,22 +25,22 @@ pub(crate) fn id(issuer: &X509Name<'_>, serial: &[u8]) -> Vec<u8> {
 impl RevokedCertificates {
     /// Reads the revocation lists in a file of authorities.
     pub(crate) fn read(path: &Path, text: &[u8]) -> Result<Self, TlsError> {
-        let wrong = |why: String| TlsError::Content {
+        let content_error = |why: String| TlsError::Content {
             path: path.to_owned(),
             problem: format!("contains a list of revoked certificates that can't be read: {why}"),
         };
         let mut revoked = BTreeSet::new();
         for list in CertificateRevocationListDer::pem_slice_iter(text) {
-            let list = list.map_err(|error| wrong(error.to_string()))?;
+            let list = list.map_err(|error| content_error(error.to_string()))?;
             let (_, list) = CertificateRevocationList::from_der(&list)
-                .map_err(|error| wrong(error.to_string()))?;
-            let all = list.iter_revoked_certificates();
-            revoked.extend(all.map(|one| id(list.issuer(), one.raw_serial())));
+                .map_err(|error| content_error(error.to_string()))?;
+            let entries = list.iter_revoked_certificates();
+            revoked.extend(entries.map(|entry| id(list.issuer(), entry.raw_serial())));
         }
         Ok(Self(revoked))
     }
 
-    pub(crate) fn has(&self, certificate: &Certificate) -> bool {
+    pub(crate) fn contains(&self, certificate: &Certificate) -> bool {
         !self.0.is_empty() && certificate.ids.iter().any(|id| self.0.contains(id))
     }
 }

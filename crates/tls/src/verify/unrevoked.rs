@@ -8,17 +8,17 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use crate::material::parse_peer_chain;
 use crate::material::revoked::RevokedCertificates;
-use crate::material::shown;
 
 /// Wraps a client certificate verifier, and also rejects revoked certificates.
 #[derive(Debug)]
-pub(crate) struct Unrevoked {
+pub(crate) struct RevocationVerifier {
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) revoked: RevokedCertificates,
 }
 
-impl ClientCertVerifier for Unrevoked {
+impl ClientCertVerifier for RevocationVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -27,7 +27,7 @@ impl ClientCertVerifier for Unrevoked {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.verifier.verify_client_cert(end_entity, intermediates, now)?;
         let chain = [std::slice::from_ref(end_entity), intermediates].concat();
-        if shown(&chain).is_some_and(|certificate| self.revoked.has(&certificate)) {
+        if parse_peer_chain(&chain).is_some_and(|certificate| self.revoked.contains(&certificate)) {
             return Err(CertificateError::Revoked.into());
         }
         Ok(verified)

@@ -40,8 +40,9 @@ impl Violation {
     pub fn is_too_large(&self) -> bool {
         let units = ["bytes", "entries", "keys"];
         self.description.split_once(": ").is_some_and(|(has, rest)| {
-            let names_limit =
-                ["the limit is ", "give 1 to ", "send 1 to "].iter().any(|it| rest.starts_with(it));
+            let names_limit = ["the limit is ", "give 1 to ", "send 1 to "]
+                .iter()
+                .any(|prefix| rest.starts_with(prefix));
             names_limit
                 && !has.starts_with("has 0 ")
                 && has.split(' ').any(|word| units.contains(&word))
@@ -49,41 +50,41 @@ impl Violation {
     }
 }
 
-type Checked = Result<(), Violation>;
+type CheckResult = Result<(), Violation>;
 
 impl Operation {
     /// Checks the operation without reading any row.
     ///
     /// # Errors
     /// [`Violation`] names the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         match self {
-            Self::CreateTenant(it) => it.settings.check(),
-            Self::SetTenant(it) => it.changes.check(),
-            Self::CreateFamily(it) => it.check(),
-            Self::Rotate(it) => it.check(),
-            Self::UpdateFamily(it) => it.check(),
-            Self::RevokeFamily(it) => it.check(),
-            Self::RevokeWhere(it) => it.check(),
-            Self::RevokeGrant(it) => it.check(),
-            Self::RequireReauthentication(it) => it.check(),
-            Self::Acquire(it) => it.check(),
-            Self::Renew(it) => it.check(),
-            Self::Publish(it) => it.check(),
-            Self::CreateSession(it) => it.check(),
-            Self::TouchSession(it) => it.check(),
-            Self::EndSession(it) => it.check(),
-            Self::Suspend(it) => it.check(),
-            Self::SetRecordKind(it) => it.check(),
-            Self::PutRecord(it) => it.check(),
-            Self::UpdateRecord(it) => it.check(),
-            Self::Consume(it) => it.check("record.preconditions"),
-            Self::Transact(it) => it.check(),
-            Self::SetIdentity(it) => it.check(),
-            Self::SetOauthClient(it) => it.check(),
-            Self::SetIssuer(it) => it.check(),
-            Self::SetStream(it) => it.check(),
-            Self::SendSignal(it) => it.check(),
+            Self::CreateTenant(command) => command.settings.check(),
+            Self::SetTenant(command) => command.changes.check(),
+            Self::CreateFamily(command) => command.check(),
+            Self::Rotate(command) => command.check(),
+            Self::UpdateFamily(command) => command.check(),
+            Self::RevokeFamily(command) => command.check(),
+            Self::RevokeWhere(command) => command.check(),
+            Self::RevokeGrant(command) => command.check(),
+            Self::RequireReauthentication(command) => command.check(),
+            Self::Acquire(command) => command.check(),
+            Self::Renew(command) => command.check(),
+            Self::Publish(command) => command.check(),
+            Self::CreateSession(command) => command.check(),
+            Self::TouchSession(command) => command.check(),
+            Self::EndSession(command) => command.check(),
+            Self::Suspend(command) => command.check(),
+            Self::SetRecordKind(command) => command.check(),
+            Self::PutRecord(command) => command.check(),
+            Self::UpdateRecord(command) => command.check(),
+            Self::Consume(command) => command.check("record.preconditions"),
+            Self::Transact(command) => command.check(),
+            Self::SetIdentity(command) => command.check(),
+            Self::SetOauthClient(command) => command.check(),
+            Self::SetIssuer(command) => command.check(),
+            Self::SetStream(command) => command.check(),
+            Self::SendSignal(command) => command.check(),
             // These operations can only be validated against the state.
             Self::RotateTenantKey(_)
             | Self::MarkKeyCompromised(_)
@@ -121,15 +122,15 @@ impl TenantSettings {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
-        at_most("settings.grace_default_ms", Some(self.grace_default), limits::GRACE_MAX)?;
+    pub fn check(&self) -> CheckResult {
+        check_at_most("settings.grace_default_ms", Some(self.grace_default), limits::GRACE_MAX)?;
         let lifetime_max = limits::FAMILY_LIFETIME_MAX;
-        for (field, span, max) in [
+        for (field, duration, max) in [
             ("settings.family_lifetime_max_ms", self.family_lifetime_max, lifetime_max),
             ("settings.idle_default_ms", self.idle_default, lifetime_max),
             ("settings.access_ttl_max_ms", self.access_ttl_max, limits::ACCESS_TTL_MAX),
         ] {
-            above_zero(field, Some(span), max)?;
+            check_positive(field, Some(duration), max)?;
         }
         if self.rotation_burst == 0 {
             let problem = "is 0: allow at least one rotation";
@@ -157,7 +158,7 @@ impl SettingsChange {
     ///
     /// # Errors
     /// [`Violation`] names the setting.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         // The other settings have defaults, which are valid.
         self.over(&TenantSettings::default()).check()
     }
@@ -168,10 +169,10 @@ impl Binding {
     ///
     /// # Errors
     /// [`Violation`] of `binding.jkt` or `binding.x5t_s256`.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         let max = limits::THUMBPRINT_BYTES_MAX;
-        text("binding.jkt", self.jkt.as_ref(), max)?;
-        text("binding.x5t_s256", self.x5t_s256.as_ref(), max)
+        check_text("binding.jkt", self.jkt.as_ref(), max)?;
+        check_text("binding.x5t_s256", self.x5t_s256.as_ref(), max)
     }
 }
 
@@ -180,14 +181,14 @@ impl CreateFamily {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         self.binding.check()?;
-        text("ip", self.ip.as_ref(), limits::IP_BYTES_MAX)?;
+        check_text("ip", self.ip.as_ref(), limits::IP_BYTES_MAX)?;
         attributes("attributes", &self.attributes)?;
-        bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
-        above_zero("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
-        above_zero("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
-        at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)?;
+        check_bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
+        check_positive("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
+        check_positive("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
+        check_at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)?;
         if let Some(cap) = &self.cap
             && !(1..=limits::CAP_FAMILIES_MAX).contains(&cap.max)
         {
@@ -203,15 +204,15 @@ impl Rotate {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
-        bytes("successor.seal", &self.seal, limits::SEAL_BYTES_MAX)?;
+    pub fn check(&self) -> CheckResult {
+        check_bytes("successor.seal", &self.seal, limits::SEAL_BYTES_MAX)?;
         if self.losers == Losers::Adopt && matches!(self.token, Presented::Native(_)) {
             let problem = "is ADOPT, and the token is native: its losers are answered with the \
                            winner's successor";
             return Err(Violation::new("losers", problem));
         }
         self.binding.check()?;
-        text("origin.ip", self.origin.ip.as_ref(), limits::IP_BYTES_MAX)
+        check_text("origin.ip", self.origin.ip.as_ref(), limits::IP_BYTES_MAX)
     }
 }
 
@@ -220,10 +221,14 @@ impl UpdateFamily {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         attributes("attributes.values", self.attributes.as_deref().unwrap_or_default())?;
-        bytes("payload", self.payload.as_deref().unwrap_or_default(), limits::PAYLOAD_BYTES_MAX)?;
-        at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)
+        check_bytes(
+            "payload",
+            self.payload.as_deref().unwrap_or_default(),
+            limits::PAYLOAD_BYTES_MAX,
+        )?;
+        check_at_most("grace_ms", self.grace.map(Grace::time), limits::GRACE_MAX)
     }
 }
 
@@ -232,7 +237,7 @@ impl RevokeWhere {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         if self.all_users && self.matching.names_any() {
             return Err(Violation::new("all_users", "can't be combined with criteria"));
         }
@@ -247,9 +252,9 @@ impl Criteria {
     ///
     /// # Errors
     /// [`Violation`] of `attributes` or `region`.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         attributes("attributes", &self.attributes)?;
-        text("region", self.region.as_ref(), limits::ATTRIBUTE_VALUE_BYTES_MAX)
+        check_text("region", self.region.as_ref(), limits::ATTRIBUTE_VALUE_BYTES_MAX)
     }
 }
 
@@ -258,7 +263,7 @@ impl Except {
     ///
     /// # Errors
     /// [`Violation`] of `except_family_ids`.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         let count = self.families.len() + self.sessions.len();
         let max = limits::EXCEPTIONS_MAX;
         if count > max {
@@ -274,9 +279,9 @@ impl Acquire {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
-        between("ttl_ms", self.ttl, limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX)?;
-        between("wait_ms", self.wait, DurationMs(0), limits::LOCK_WAIT_MAX)
+    pub fn check(&self) -> CheckResult {
+        check_range("ttl_ms", self.ttl, limits::LEASE_TTL_MIN, limits::LEASE_TTL_MAX)?;
+        check_range("wait_ms", self.wait, DurationMs(0), limits::LOCK_WAIT_MAX)
     }
 }
 
@@ -285,7 +290,7 @@ impl Renew {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         let len = self.leases.len();
         let max = limits::RENEW_LEASES_MAX;
         if len == 0 || len > max {
@@ -300,9 +305,9 @@ impl Publish {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
-        bytes("sealed_result", &self.sealed, limits::RESULT_BYTES_MAX)?;
-        between("ttl_ms", self.ttl, DurationMs(1), limits::RESULT_TTL_MAX)
+    pub fn check(&self) -> CheckResult {
+        check_bytes("sealed_result", &self.sealed, limits::RESULT_BYTES_MAX)?;
+        check_range("ttl_ms", self.ttl, DurationMs(1), limits::RESULT_TTL_MAX)
     }
 }
 
@@ -311,26 +316,26 @@ impl CreateSession {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         attributes("attributes", &self.attributes)?;
-        bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
-        above_zero("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
-        above_zero("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
+        check_bytes("payload", &self.payload, limits::PAYLOAD_BYTES_MAX)?;
+        check_positive("lifetime_ms", self.lifetime, limits::FAMILY_LIFETIME_MAX)?;
+        check_positive("idle_ms", self.idle, limits::FAMILY_LIFETIME_MAX)?;
         self.proof.as_ref().map_or(Ok(()), Proof::check)
     }
 }
 
 impl Proof {
-    fn check(&self) -> Checked {
-        count("proof.methods", self.methods.len(), limits::PROOF_METHODS_MAX)?;
-        for (at, method) in self.methods.iter().enumerate() {
-            let field = format!("proof.methods[{at}]");
+    fn check(&self) -> CheckResult {
+        check_count("proof.methods", self.methods.len(), limits::PROOF_METHODS_MAX)?;
+        for (index, method) in self.methods.iter().enumerate() {
+            let field = format!("proof.methods[{index}]");
             if method.is_empty() {
                 return Err(Violation::new(&field, "is empty: name the method, or leave it out"));
             }
-            text(&field, Some(method), limits::ATTRIBUTE_NAME_BYTES_MAX)?;
+            check_text(&field, Some(method), limits::ATTRIBUTE_NAME_BYTES_MAX)?;
         }
-        text("proof.context", self.context.as_ref(), limits::ATTRIBUTE_VALUE_BYTES_MAX)
+        check_text("proof.context", self.context.as_ref(), limits::ATTRIBUTE_VALUE_BYTES_MAX)
     }
 }
 
@@ -339,9 +344,13 @@ impl TouchSession {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         attributes("attributes.values", self.attributes.as_deref().unwrap_or_default())?;
-        bytes("payload", self.payload.as_deref().unwrap_or_default(), limits::PAYLOAD_BYTES_MAX)?;
+        check_bytes(
+            "payload",
+            self.payload.as_deref().unwrap_or_default(),
+            limits::PAYLOAD_BYTES_MAX,
+        )?;
         if self.version.is_none() && (self.attributes.is_some() || self.payload.is_some()) {
             let problem = "is missing: send the version at which attributes and payload were read";
             return Err(Violation::new("version", problem));
@@ -355,17 +364,17 @@ impl SetRecordKind {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         self.settings.attempts.as_ref().map_or(Ok(()), AttemptLimits::check)
     }
 }
 
 impl AttemptLimits {
-    fn check(&self) -> Checked {
-        let most = limits::ATTEMPTS_MISSES_MAX;
+    fn check(&self) -> CheckResult {
+        let misses_max = limits::ATTEMPTS_MISSES_MAX;
         let window_max = limits::ATTEMPTS_WINDOW_MAX;
-        if self.misses_per_guesser == 0 || self.misses_per_tenant > most {
-            return Err(Violation::new("misses_per_guesser", format!("give 1 to {most}")));
+        if self.misses_per_guesser == 0 || self.misses_per_tenant > misses_max {
+            return Err(Violation::new("misses_per_guesser", format!("give 1 to {misses_max}")));
         }
         if self.misses_per_tenant < self.misses_per_guesser {
             return Err(Violation::new("misses_per_tenant", "give at least misses_per_guesser"));
@@ -382,29 +391,29 @@ impl PutRecord {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
-        bytes("value", &self.value, limits::RECORD_VALUE_BYTES_MAX)?;
-        end(self.lifetime, self.ends_at)?;
+    pub fn check(&self) -> CheckResult {
+        check_bytes("value", &self.value, limits::RECORD_VALUE_BYTES_MAX)?;
+        check_expiry(self.lifetime, self.ends_at)?;
         if self.when == PutWhen::Absent && self.created.is_some() {
             let problem = "names a record, and absent asks for none: send one of them";
             return Err(Violation::new("created_position", problem));
         }
         if let Some(idle) = self.idle {
-            between("idle_ms", idle, DurationMs::from_secs(1), limits::RECORD_LIFETIME_MAX)?;
+            check_range("idle_ms", idle, DurationMs::from_secs(1), limits::RECORD_LIFETIME_MAX)?;
         }
         let endless = self.lifetime.is_none() && self.ends_at.is_none();
         if endless && !self.roots.is_empty() {
             let problem = "is missing: a record with roots must end, within 400 days";
             return Err(Violation::new("lifetime_ms", problem));
         }
-        index_keys(&self.index)?;
-        preconditions("preconditions", &self.preconditions)
+        check_index_keys(&self.index)?;
+        check_preconditions("preconditions", &self.preconditions)
     }
 }
 
 /// Checks a record's lifetime: at most one of the two fields may be set.
-fn end(lifetime: Option<DurationMs>, ends_at: Option<UnixMs>) -> Checked {
-    above_zero("lifetime_ms", lifetime, limits::RECORD_LIFETIME_MAX)?;
+fn check_expiry(lifetime: Option<DurationMs>, ends_at: Option<UnixMs>) -> CheckResult {
+    check_positive("lifetime_ms", lifetime, limits::RECORD_LIFETIME_MAX)?;
     if lifetime.is_some() && ends_at.is_some() {
         let problem = "is set beside lifetime_ms: send one of them";
         return Err(Violation::new("expires_at_unix_ms", problem));
@@ -417,22 +426,22 @@ impl UpdateRecord {
     ///
     /// # Errors
     /// The [`Violation`] of the first invalid field.
-    pub fn check(&self) -> Checked {
+    pub fn check(&self) -> CheckResult {
         let value = self.value.as_deref().unwrap_or_default();
-        bytes("value", value, limits::RECORD_VALUE_BYTES_MAX)?;
-        end(self.lifetime, self.ends_at)?;
-        index_keys(self.index.as_deref().unwrap_or_default())
+        check_bytes("value", value, limits::RECORD_VALUE_BYTES_MAX)?;
+        check_expiry(self.lifetime, self.ends_at)?;
+        check_index_keys(self.index.as_deref().unwrap_or_default())
     }
 }
 
 impl Consume {
     /// Validates the preconditions. `field` is their path in the request.
-    pub fn check(&self, field: &str) -> Checked {
-        preconditions(field, &self.preconditions)
+    pub fn check(&self, field: &str) -> CheckResult {
+        check_preconditions(field, &self.preconditions)
     }
 }
 
-fn index_keys(keys: &[KeyDigest]) -> Checked {
+fn check_index_keys(keys: &[KeyDigest]) -> CheckResult {
     let len = keys.len();
     let max = limits::INDEX_KEYS_MAX;
     if len > max {
@@ -444,20 +453,20 @@ fn index_keys(keys: &[KeyDigest]) -> Checked {
     Ok(())
 }
 
-fn preconditions(field: &str, all: &[Precondition]) -> Checked {
-    count(field, all.len(), limits::PRECONDITIONS_MAX)?;
-    for (at, Precondition { name, .. }) in all.iter().enumerate() {
+fn check_preconditions(field: &str, entries: &[Precondition]) -> CheckResult {
+    check_count(field, entries.len(), limits::PRECONDITIONS_MAX)?;
+    for (index, Precondition { name, .. }) in entries.iter().enumerate() {
         if name.is_empty() {
-            return Err(Violation::new(&format!("{field}[{at}]"), "has no name: give it one"));
+            return Err(Violation::new(&format!("{field}[{index}]"), "has no name: give it one"));
         }
         let len = name.len();
         let max = limits::PRECONDITION_NAME_BYTES_MAX;
         if len > max {
             let problem = format!("has {len} bytes: the limit is {max}");
-            return Err(Violation::new(&format!("{field}[{at}].name"), problem));
+            return Err(Violation::new(&format!("{field}[{index}].name"), problem));
         }
     }
-    if !all.is_sorted_by(|a, b| a.name < b.name) {
+    if !entries.is_sorted_by(|a, b| a.name < b.name) {
         return Err(Violation::new(field, "names one twice: name each once"));
     }
     Ok(())
@@ -467,31 +476,31 @@ fn preconditions(field: &str, all: &[Precondition]) -> Checked {
 ///
 /// # Errors
 /// [`Violation`] of `field`: too many, or a name or value that is too long.
-pub fn attributes(field: &str, all: &[(Arc<str>, Arc<str>)]) -> Checked {
-    count(field, all.len(), limits::ATTRIBUTES_MAX)?;
-    for (at, (name, value)) in all.iter().enumerate() {
-        let wrong = |problem: String| Err(Violation::new(&format!("{field}[{at}]"), problem));
+pub fn attributes(field: &str, entries: &[(Arc<str>, Arc<str>)]) -> CheckResult {
+    check_count(field, entries.len(), limits::ATTRIBUTES_MAX)?;
+    for (index, (name, value)) in entries.iter().enumerate() {
+        let invalid = |problem: String| Err(Violation::new(&format!("{field}[{index}]"), problem));
         if name.is_empty() {
-            return wrong("has an empty name: name the attribute".to_owned());
+            return invalid("has an empty name: name the attribute".to_owned());
         }
         let len = name.len();
         let max = limits::ATTRIBUTE_NAME_BYTES_MAX;
         if len > max {
-            return wrong(format!("its name has {len} bytes: the limit is {max}"));
+            return invalid(format!("its name has {len} bytes: the limit is {max}"));
         }
         let len = value.len();
         let max = limits::ATTRIBUTE_VALUE_BYTES_MAX;
         if len > max {
-            return wrong(format!("its value has {len} bytes: the limit is {max}"));
+            return invalid(format!("its value has {len} bytes: the limit is {max}"));
         }
     }
-    if !all.is_sorted_by(|a, b| a.0 < b.0) {
+    if !entries.is_sorted_by(|a, b| a.0 < b.0) {
         return Err(Violation::new(field, "sort them by name, and give each name once"));
     }
     Ok(())
 }
 
-macro_rules! with_a_reason {
+macro_rules! impl_reason_check {
     ($($command:ident),*) => {$(
         impl $command {
             /// Validates the fields.
@@ -505,17 +514,17 @@ macro_rules! with_a_reason {
     )*};
 }
 
-with_a_reason!(EndSession, RequireReauthentication, RevokeFamily, RevokeGrant, Suspend);
+impl_reason_check!(EndSession, RequireReauthentication, RevokeFamily, RevokeGrant, Suspend);
 
-fn check_reason(reason: Option<&Arc<str>>) -> Checked {
-    text("reason", reason, limits::REASON_BYTES_MAX)
+fn check_reason(reason: Option<&Arc<str>>) -> CheckResult {
+    check_text("reason", reason, limits::REASON_BYTES_MAX)
 }
 
-fn text(field: &str, value: Option<&Arc<str>>, max: usize) -> Checked {
-    bytes(field, value.map_or("", |value| value).as_bytes(), max)
+fn check_text(field: &str, value: Option<&Arc<str>>, max: usize) -> CheckResult {
+    check_bytes(field, value.map_or("", |value| value).as_bytes(), max)
 }
 
-pub(super) fn bytes(field: &str, value: &[u8], max: usize) -> Checked {
+pub(super) fn check_bytes(field: &str, value: &[u8], max: usize) -> CheckResult {
     let len = value.len();
     if len > max {
         return Err(Violation::new(field, format!("has {len} bytes: the limit is {max}")));
@@ -523,15 +532,15 @@ pub(super) fn bytes(field: &str, value: &[u8], max: usize) -> Checked {
     Ok(())
 }
 
-pub(super) fn count(field: &str, len: usize, max: usize) -> Checked {
+pub(super) fn check_count(field: &str, len: usize, max: usize) -> CheckResult {
     if len > max {
         return Err(Violation::new(field, format!("has {len} entries: the limit is {max}")));
     }
     Ok(())
 }
 
-fn at_most(field: &str, span: Option<DurationMs>, max: DurationMs) -> Checked {
-    match span {
+fn check_at_most(field: &str, duration: Option<DurationMs>, max: DurationMs) -> CheckResult {
+    match duration {
         Some(DurationMs(ms)) if ms > max.0 => {
             Err(Violation::new(field, format!("is {ms} ms: the limit is {} ms", max.0)))
         }
@@ -539,17 +548,17 @@ fn at_most(field: &str, span: Option<DurationMs>, max: DurationMs) -> Checked {
     }
 }
 
-fn above_zero(field: &str, span: Option<DurationMs>, max: DurationMs) -> Checked {
-    if span == Some(DurationMs(0)) {
+fn check_positive(field: &str, duration: Option<DurationMs>, max: DurationMs) -> CheckResult {
+    if duration == Some(DurationMs(0)) {
         let problem = "is 0: leave it unset for the default, or send milliseconds above 0";
         return Err(Violation::new(field, problem));
     }
-    at_most(field, span, max)
+    check_at_most(field, duration, max)
 }
 
-fn between(field: &str, span: DurationMs, min: DurationMs, max: DurationMs) -> Checked {
-    if span < min || span > max {
-        let problem = format!("is {} ms: give {} to {} ms", span.0, min.0, max.0);
+fn check_range(field: &str, duration: DurationMs, min: DurationMs, max: DurationMs) -> CheckResult {
+    if duration < min || duration > max {
+        let problem = format!("is {} ms: give {} to {} ms", duration.0, min.0, max.0);
         return Err(Violation::new(field, problem));
     }
     Ok(())

@@ -89,7 +89,9 @@ impl Operation {
                 _ => (Overwrite, Always),
             },
             Self::PutRecord(put) => (Overwrite, Records(&put.kind)),
-            Self::UpdateRecord(update) if update.changes() => (Overwrite, Records(&update.kind)),
+            Self::UpdateRecord(update) if update.has_changes() => {
+                (Overwrite, Records(&update.kind))
+            }
             Self::UpdateFamily(_) | Self::RunKeys(_) => (Overwrite, Never),
 
             Self::Rotate(_) | Self::CreateFamily(_) | Self::Consume(_) => (Use, ByReply),
@@ -105,8 +107,8 @@ impl Operation {
                 let strongest = transact.parts().map(Part::ending).max().unwrap_or(Nothing);
                 let refreshes = transact.parts().any(|part| matches!(part, Part::Rotate(_)));
                 // A refresh deletes only the access token that it replaces.
-                let most = if refreshes && strongest < Revocation { Overwrite } else { Removal };
-                (strongest.min(most), ByReply)
+                let ceiling = if refreshes && strongest < Revocation { Overwrite } else { Removal };
+                (strongest.min(ceiling), ByReply)
             }
 
             Self::CreateTenant(_)
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn one_revocation_among_other_parts_makes_a_transaction_an_end() {
+    fn transaction_with_a_revocation_is_classified_as_removal() {
         let ending = |otherwise| {
             let transact = Transact { compare: Vec::new(), then: vec![touch(None)], otherwise };
             Operation::Transact(Box::new(transact)).ending()

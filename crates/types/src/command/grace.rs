@@ -6,10 +6,10 @@ use super::TenantSettings;
 use crate::ids::DurationMs;
 
 /// The grace time if a caller sets only `until_used`. Concurrent refreshes still need some time.
-const TIME_BESIDE: DurationMs = DurationMs::from_secs(30);
+const UNTIL_USED_DEFAULT_TIME: DurationMs = DurationMs::from_secs(30);
 
 /// Grace times are clamped to this value, which is far above any valid time.
-const TIME_MAX: u64 = u64::MAX >> 1;
+const GRACE_MS_MAX: u64 = u64::MAX >> 1;
 
 /// A grace window: a duration from the rotation, optionally extended until the successor is first
 /// used.
@@ -23,9 +23,9 @@ pub struct Grace {
 impl Grace {
     /// Creates a grace window from a request's fields. Returns `None` if neither field is set.
     #[must_use]
-    pub fn of(time: Option<DurationMs>, until_used: bool) -> Option<Self> {
+    pub fn from_fields(time: Option<DurationMs>, until_used: bool) -> Option<Self> {
         if until_used {
-            Some(Self::until_used(time.unwrap_or(TIME_BESIDE)))
+            Some(Self::until_used(time.unwrap_or(UNTIL_USED_DEFAULT_TIME)))
         } else {
             time.map(Self::from)
         }
@@ -33,7 +33,7 @@ impl Grace {
 
     /// Returns the tenant's default grace window.
     #[inline]
-    pub fn default_of(settings: &TenantSettings) -> Self {
+    pub fn tenant_default(settings: &TenantSettings) -> Self {
         Self { until_used: settings.grace_until_used, ..settings.grace_default.into() }
     }
 
@@ -62,25 +62,25 @@ impl Grace {
 impl From<DurationMs> for Grace {
     #[inline]
     fn from(time: DurationMs) -> Self {
-        Self { time: DurationMs(time.0.min(TIME_MAX)), until_used: false }
+        Self { time: DurationMs(time.0.min(GRACE_MS_MAX)), until_used: false }
     }
 }
 
 /// The highest bit of a grace window's time. If it is set, the window lasts until the successor is
 /// used.
-const UNTIL_USED: u64 = 1 << 63;
+const UNTIL_USED_BIT: u64 = 1 << 63;
 
 impl From<Grace> for u64 {
     #[inline]
     fn from(grace: Grace) -> Self {
-        grace.time().0 | if grace.is_until_used() { UNTIL_USED } else { 0 }
+        grace.time().0 | if grace.is_until_used() { UNTIL_USED_BIT } else { 0 }
     }
 }
 
 impl From<u64> for Grace {
     #[inline]
     fn from(number: u64) -> Self {
-        let time = DurationMs(number & !UNTIL_USED);
-        if number & UNTIL_USED == 0 { time.into() } else { Self::until_used(time) }
+        let time = DurationMs(number & !UNTIL_USED_BIT);
+        if number & UNTIL_USED_BIT == 0 { time.into() } else { Self::until_used(time) }
     }
 }

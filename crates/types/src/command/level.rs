@@ -150,8 +150,8 @@ impl Level {
     /// # Errors
     /// [`UnsupportedLevel`] if it can't.
     #[inline]
-    pub fn admit(self, known: Self) -> Result<(), BeyondLevel> {
-        if self > known { Err(BeyondLevel { in_force: self, known }) } else { Ok(()) }
+    pub fn check_supported(self, known: Self) -> Result<(), UnsupportedLevel> {
+        if self > known { Err(UnsupportedLevel { in_force: self, known }) } else { Ok(()) }
     }
 }
 
@@ -175,9 +175,9 @@ impl Operation {
             Self::DeleteTenant(_) => Level::OF_TENANT_DELETION,
             Self::SetLocalChecks(_) => Level::OF_LOCAL_CHECKS,
             Self::RunKeys(run) => run.level(),
-            Self::CreateFamily(create) => of_grace(create.grace),
-            Self::UpdateFamily(update) => of_grace(update.grace),
-            Self::PutRecord(put) => of_value(&put.value),
+            Self::CreateFamily(create) => level_for_grace(create.grace),
+            Self::UpdateFamily(update) => level_for_grace(update.grace),
+            Self::PutRecord(put) => level_for_value(&put.value),
             Self::Transact(transaction) => {
                 transaction.parts().map(Part::level).max().unwrap_or_default()
             }
@@ -223,9 +223,9 @@ impl Part {
     fn level(&self) -> Level {
         match self {
             Self::UpdateRecord(_) => Level::OF_GRANTS,
-            Self::CreateFamily(create) => of_grace(create.grace),
-            Self::UpdateFamily(update) => of_grace(update.grace),
-            Self::PutRecord(put) => of_value(&put.value),
+            Self::CreateFamily(create) => level_for_grace(create.grace),
+            Self::UpdateFamily(update) => level_for_grace(update.grace),
+            Self::PutRecord(put) => level_for_value(&put.value),
             Self::DeleteRecord(_)
             | Self::DeleteRecords(_)
             | Self::Consume(_)
@@ -240,12 +240,12 @@ impl Part {
     }
 }
 
-fn of_grace(grace: Option<Grace>) -> Level {
+fn level_for_grace(grace: Option<Grace>) -> Level {
     if grace.is_some_and(Grace::is_until_used) { Level::OF_AWAITED_USE } else { Level::FIRST }
 }
 
 /// Returns the level that a record value needs. Earlier releases refuse values above 64 KiB.
-fn of_value(value: &[u8]) -> Level {
+fn level_for_value(value: &[u8]) -> Level {
     if value.len() > 64 * 1024 { Level::OF_GRANTS } else { Level::FIRST }
 }
 
@@ -261,7 +261,7 @@ impl fmt::Display for Level {
     "level {in_force} is in force in this cluster, and this release knows levels up to {known}: \
      start the release that the other members run, or a later one. The data is whole"
 )]
-pub struct BeyondLevel {
+pub struct UnsupportedLevel {
     /// The level in force.
     pub in_force: Level,
     /// The highest level that this release supports.

@@ -32,7 +32,7 @@ pub struct EraseSubject {
 
 impl SubjectCursor {
     /// Returns a cursor at the beginning of `source`.
-    pub fn at(source: u8) -> Self {
+    pub fn from_source(source: u8) -> Self {
         Self { source, ..Self::default() }
     }
 }

@@ -145,7 +145,7 @@ impl UpdateRecord {
     /// Returns whether the update does more than restart the idle lifetime.
     #[inline]
     #[must_use]
-    pub fn changes(&self) -> bool {
+    pub fn has_changes(&self) -> bool {
         let Self { value, lifetime, ends_at, index, .. } = self;
         value.is_some() || lifetime.is_some() || ends_at.is_some() || index.is_some()
     }

@@ -73,9 +73,9 @@ impl RunKeys {
 
     /// Returns the lowest level that supports the database and all steps.
     pub fn level(&self) -> Level {
-        let of_db =
+        let db_level =
             if self.db == Self::SCRIPTS_DB { Level::OF_STORED_SCRIPTS } else { Level::OF_KEYS };
-        self.steps.iter().map(RedisCommand::level).fold(of_db, Level::max)
+        self.steps.iter().map(RedisCommand::level).fold(db_level, Level::max)
     }
 
     /// Returns whether every step deletes keys, as in a logout.
@@ -216,7 +216,7 @@ macro_rules! commands {
 }
 use commands;
 
-static BY_NAME: LazyLock<BTreeMap<&str, &RedisCommandSpec>> = LazyLock::new(|| {
+static COMMANDS_BY_NAME: LazyLock<BTreeMap<&str, &RedisCommandSpec>> = LazyLock::new(|| {
     let tables = [
         any::COMMANDS,
         string::COMMANDS,
@@ -233,30 +233,30 @@ impl RedisCommandSpec {
     /// Finds a command by its name in lower case.
     #[must_use]
     pub fn find(name: &str) -> Option<&'static Self> {
-        BY_NAME.get(name).copied()
+        COMMANDS_BY_NAME.get(name).copied()
     }
 
     /// All commands, in the order of their names.
     pub fn all() -> impl ExactSizeIterator<Item = &'static Self> {
-        BY_NAME.values().copied()
+        COMMANDS_BY_NAME.values().copied()
     }
 
     /// Returns whether `argc` arguments, including the name, satisfy the command's arity.
     #[must_use]
-    pub fn takes(&self, words: usize) -> bool {
-        let words = words as u64;
-        let least = self.arity.unsigned_abs();
-        if self.arity < 0 { words >= least } else { words == least }
+    pub fn accepts_arity(&self, argc: usize) -> bool {
+        let argc = argc as u64;
+        let required = self.arity.unsigned_abs();
+        if self.arity < 0 { argc >= required } else { argc == required }
     }
 
     /// Returns the keys among a command's arguments. `argv` includes the command's name.
-    pub fn names<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+    pub fn names<'a>(&self, argv: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let [first, last, step] = self.keys;
-        let last = if last < 0 { last + words.len() as i64 } else { last };
-        let at = |index: i64| usize::try_from(index).unwrap_or(usize::MAX);
-        let words = words.iter().take(at(last).saturating_add(1)).skip(at(first));
+        let last = if last < 0 { last + argv.len() as i64 } else { last };
+        let to_index = |index: i64| usize::try_from(index).unwrap_or(usize::MAX);
+        let argv = argv.iter().take(to_index(last).saturating_add(1)).skip(to_index(first));
         let count = if first == 0 { 0 } else { usize::MAX };
-        words.step_by(at(step).max(1)).take(count)
+        argv.step_by(to_index(step).max(1)).take(count)
     }
 
     /// Parses the arguments after the command's name. `seed` must be random, because commands such
@@ -269,12 +269,12 @@ impl RedisCommandSpec {
         arguments: &[Bytes],
         seed: u64,
     ) -> Result<RedisCommand, RedisError> {
-        if !self.takes(arguments.len() + 1) {
+        if !self.accepts_arity(arguments.len() + 1) {
             return Err(RedisError::arity(self.name));
         }
         let mut args = Args::new(self.name, arguments, seed);
         let command = (self.parse)(&mut args)?;
-        args.is_over().then_some(command).ok_or(RedisError::Syntax)
+        args.is_empty().then_some(command).ok_or(RedisError::Syntax)
     }
 }
 
@@ -283,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_name_stands_twice_and_all_are_in_lower_case() {
+    fn command_names_are_unique_and_lower_case() {
         let tables = [
             crate::command::redis::any::COMMANDS,
             crate::command::redis::string::COMMANDS,
@@ -301,12 +301,12 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_found_among_the_words() {
+    fn keys_are_extracted_from_arguments() {
         let names = |line: &str| {
-            let words: Vec<Bytes> =
+            let argv: Vec<Bytes> =
                 line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
             let name = line.split(' ').next().unwrap().to_lowercase();
-            let found = RedisCommandSpec::find(&name).unwrap().names(&words);
+            let found = RedisCommandSpec::find(&name).unwrap().names(&argv);
             found.map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
         };
         assert_eq!(names("GET a"), ["a"]);

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::ip::IpRange;
 use crate::ids::{
-    ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, TenantId, UnixMs, names,
+    ClientId, DeviceId, FamilyId, GrantId, Position, SessionId, SubjectId, TenantId, UnixMs,
+    cutoff_keys,
 };
 
 /// See [`super::Operation::RevokeWhere`].
@@ -73,7 +74,7 @@ impl Criteria {
     #[doc(hidden)] // Not part of the client's API.
     pub fn keys(&self) -> [Option<&str>; 4] {
         let Self { subject, client, device, session, .. } = self;
-        names(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref())
+        cutoff_keys(subject.as_ref(), client.as_ref(), device.as_ref(), session.as_ref())
     }
 }
 

@@ -13,16 +13,18 @@ impl Operation {
     /// Returns the target of a revocation as JSON, including personal data. Returns `None` for
     /// other operations, and for targets that a secret identifies.
     #[must_use]
-    pub fn revoked_in_json(&self) -> Option<String> {
+    pub fn revocation_target_json(&self) -> Option<String> {
         let json = match self {
-            Self::RevokeWhere(it) => serde_json::to_string(it),
-            Self::RevokeFamily(it) => serde_json::to_string(it),
-            Self::RevokeGrant(it) => serde_json::to_string(it),
-            Self::RevokeAccessToken(it) => serde_json::to_string(it),
-            Self::RequireReauthentication(it) => serde_json::to_string(it),
-            Self::EndSession(it) => serde_json::to_string(it),
-            Self::Suspend(it) => serde_json::to_string(it),
-            Self::EraseSubject(it) => Ok(serde_json::json!({ "subject": it.subject }).to_string()),
+            Self::RevokeWhere(command) => serde_json::to_string(command),
+            Self::RevokeFamily(command) => serde_json::to_string(command),
+            Self::RevokeGrant(command) => serde_json::to_string(command),
+            Self::RevokeAccessToken(command) => serde_json::to_string(command),
+            Self::RequireReauthentication(command) => serde_json::to_string(command),
+            Self::EndSession(command) => serde_json::to_string(command),
+            Self::Suspend(command) => serde_json::to_string(command),
+            Self::EraseSubject(command) => {
+                Ok(serde_json::json!({ "subject": command.subject }).to_string())
+            }
             _ => return None,
         };
         json.ok()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::check::count;
+use super::check::check_count;
 use super::{
     Consume, CreateFamily, CreateSession, DeleteRecord, DeleteRecords, EndSession, Operation,
     Presented, PutRecord, RevokeFamily, Rotate, SeenOnce, Touch, TouchSession, UpdateFamily,
@@ -109,8 +109,8 @@ impl Transact {
     /// Returns the operations to run: `then` if all comparisons held, else `otherwise`.
     #[inline]
     #[must_use]
-    pub fn branch(&self, held: bool) -> &[Part] {
-        if held { &self.then } else { &self.otherwise }
+    pub fn branch(&self, comparisons_hold: bool) -> &[Part] {
+        if comparisons_hold { &self.then } else { &self.otherwise }
     }
 
     /// Returns the operations of `then`, followed by the operations of `otherwise`.
@@ -126,13 +126,13 @@ impl Transact {
     /// [`Violation`]: no operations, too many of them, a family that is rotated twice, or a record
     /// that is put before the deletion of its index key.
     pub fn check(&self) -> Result<(), Violation> {
-        count("compare", self.compare.len(), limits::TRANSACTION_COMPARISONS_MAX)?;
+        check_count("compare", self.compare.len(), limits::TRANSACTION_COMPARISONS_MAX)?;
         if self.then.is_empty() && self.otherwise.is_empty() {
             return Err(Violation::new("then", "is empty, like otherwise: name an operation"));
         }
         for (name, parts) in [(THEN, &self.then), (OTHERWISE, &self.otherwise)] {
-            count(name, parts.len(), limits::TRANSACTION_OPERATIONS_MAX)?;
-            check(name, parts)?;
+            check_count(name, parts.len(), limits::TRANSACTION_OPERATIONS_MAX)?;
+            check_branch(name, parts)?;
         }
         Ok(())
     }
@@ -143,33 +143,34 @@ const THEN: &str = "then";
 /// Name of the branch that runs if a comparison fails.
 const OTHERWISE: &str = "otherwise";
 
-fn check(branch: &str, parts: &[Part]) -> Result<(), Violation> {
+fn check_branch(branch: &str, parts: &[Part]) -> Result<(), Violation> {
     let mut rotated = BTreeSet::new();
     // Index keys that earlier operations used: `true` for a put, `false` for a deletion.
-    let mut named: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
-    for (at, part) in parts.iter().enumerate() {
+    let mut used_index_keys: BTreeMap<(&RecordKind, KeyDigest), bool> = BTreeMap::new();
+    for (part_index, part) in parts.iter().enumerate() {
         match part {
             Part::Rotate(command) => {
                 if let Presented::Native(token) = &command.token
                     && !rotated.insert(token.family)
                 {
-                    return Err(part.invalid(branch, at, "token", ROTATED_TWICE));
+                    return Err(part.branch_violation(branch, part_index, "token", ROTATED_TWICE));
                 }
             }
             Part::PutRecord(command) => {
-                named.extend(command.index.iter().map(|key| ((&command.kind, *key), true)));
+                used_index_keys
+                    .extend(command.index.iter().map(|key| ((&command.kind, *key), true)));
             }
             Part::UpdateRecord(command) => {
                 let index = command.index.iter().flatten();
-                named.extend(index.map(|key| ((&command.kind, *key), true)));
+                used_index_keys.extend(index.map(|key| ((&command.kind, *key), true)));
             }
             Part::DeleteRecords(command) => {
-                let problem = match named.insert((&command.kind, command.index), false) {
+                let problem = match used_index_keys.insert((&command.kind, command.index), false) {
                     None => continue,
                     Some(true) => "is a key of a record that is put before: delete first, then put",
                     Some(false) => "was named before: name it once",
                 };
-                return Err(part.invalid(branch, at, "index_key", problem));
+                return Err(part.branch_violation(branch, part_index, "index_key", problem));
             }
             _ => {}
         }
@@ -198,17 +199,34 @@ impl Comparison {
 
 impl Part {
     /// Creates a violation for a field of the operation at `part_index` in `branch`.
-    fn invalid(&self, branch: &str, at: usize, field: &str, problem: &str) -> Violation {
-        Violation::new(&format!("{branch}[{at}].{}.{field}", self.name()), problem)
+    fn branch_violation(
+        &self,
+        branch: &str,
+        part_index: usize,
+        field: &str,
+        problem: &str,
+    ) -> Violation {
+        Violation::new(&format!("{branch}[{part_index}].{}.{field}", self.name()), problem)
     }
 
     /// Creates a violation for this operation, with the field's full path in the transaction.
-    pub fn violation(&self, held: bool, at: usize, field: &str, problem: &str) -> Violation {
-        self.invalid(if held { THEN } else { OTHERWISE }, at, field, problem)
+    pub fn violation(
+        &self,
+        comparisons_hold: bool,
+        part_index: usize,
+        field: &str,
+        problem: &str,
+    ) -> Violation {
+        self.branch_violation(
+            if comparisons_hold { THEN } else { OTHERWISE },
+            part_index,
+            field,
+            problem,
+        )
     }
 }
 
-macro_rules! boxed {
+macro_rules! impl_from_boxed {
     ($($command:ident),*) => {$(
         impl From<$command> for Part {
             #[inline]
@@ -219,12 +237,12 @@ macro_rules! boxed {
     )*};
 }
 
-boxed!(Consume, CreateFamily, CreateSession, PutRecord, TouchSession);
+impl_from_boxed!(Consume, CreateFamily, CreateSession, PutRecord, TouchSession);
 
 /// The error for an operation that can't be part of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("can't be part of a transaction: send it as a command of its own")]
-pub struct NoPart;
+pub struct NotTransactional;
 
 macro_rules! parts {
     ($($part:ident $name:literal)*) => {

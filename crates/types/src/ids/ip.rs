@@ -51,7 +51,7 @@ impl IpRange {
 }
 
 /// Returns the width of an address in bits, and its left-aligned bits.
-fn bits(address: IpAddr) -> (u8, u128) {
+fn left_aligned_bits(address: IpAddr) -> (u8, u128) {
     match address {
         IpAddr::V4(address) => (32, u128::from(address.to_bits()) << 96),
         IpAddr::V6(address) => (128, address.to_bits()),
@@ -60,7 +60,8 @@ fn bits(address: IpAddr) -> (u8, u128) {
 
 /// Returns the network address of `address` for this prefix length.
 fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
-    let bits = bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
+    let bits =
+        left_aligned_bits(address).1 & u128::MAX.checked_shl(128 - u32::from(prefix)).unwrap_or(0);
     match address {
         IpAddr::V4(_) => std::net::Ipv4Addr::from_bits((bits >> 96) as u32).into(),
         IpAddr::V6(_) => Ipv6Addr::from_bits(bits).into(),
@@ -76,7 +77,7 @@ impl FromStr for IpRange {
             None => (text, None),
         };
         let parsed: IpAddr = network.parse().map_err(|_| IpRangeError::Address)?;
-        let max = bits(parsed).0;
+        let max = left_aligned_bits(parsed).0;
         let prefix = match prefix {
             Some(digits) if !digits.bytes().all(|digit| digit.is_ascii_digit()) => {
                 return Err(IpRangeError::Prefix { max });
@@ -126,8 +127,8 @@ pub fn without_port(address: &str) -> &str {
 #[must_use]
 pub fn with_brackets(address: &str) -> Option<String> {
     let (host, port) = address.rsplit_once(':')?;
-    let forgotten = host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
-    forgotten.then(|| format!("[{host}]:{port}"))
+    let lacks_brackets = host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
+    lacks_brackets.then(|| format!("[{host}]:{port}"))
 }
 
 #[cfg(test)]
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_holds_its_addresses_and_no_others() {
+    fn range_contains_only_its_addresses() {
         let office = range("10.0.0.0/8");
         for inside in ["10.0.0.0", "10.255.255.255", "::ffff:10.1.2.3", "10.1.2.3%eth0"] {
             assert!(office.contains(inside), "{inside}");
@@ -160,22 +161,25 @@ mod tests {
 
     #[test]
     fn an_invalid_range_is_refused_with_the_reason() {
-        let why = |text: &str| text.parse::<IpRange>().unwrap_err();
+        let parse_error = |text: &str| text.parse::<IpRange>().unwrap_err();
         for text in ["", "office", "10.0.0/8", "/8", "10.0.0.0/8/8", "fe80::1%eth0/64"] {
             assert!(
-                matches!(why(text), IpRangeError::Address | IpRangeError::Prefix { .. }),
+                matches!(parse_error(text), IpRangeError::Address | IpRangeError::Prefix { .. }),
                 "{text}"
             );
         }
         for text in ["10.0.0.0/33", "10.0.0.0/", "10.0.0.0/+8", "10.0.0.0/-1", "10.0.0.0/256"] {
-            assert_eq!(why(text), IpRangeError::Prefix { max: 32 }, "{text}");
+            assert_eq!(parse_error(text), IpRangeError::Prefix { max: 32 }, "{text}");
         }
-        assert_eq!(why("::/129"), IpRangeError::Prefix { max: 128 });
-        assert_eq!(why("10.1.0.0/8"), IpRangeError::Ambiguous { meant: range("10.0.0.0/8") });
+        assert_eq!(parse_error("::/129"), IpRangeError::Prefix { max: 128 });
+        assert_eq!(
+            parse_error("10.1.0.0/8"),
+            IpRangeError::Ambiguous { meant: range("10.0.0.0/8") }
+        );
     }
 
     #[test]
-    fn a_port_is_removed_but_no_part_of_an_address() {
+    fn without_port_strips_only_the_port() {
         assert_eq!(without_port("10.0.0.1:443"), "10.0.0.1");
         assert_eq!(without_port("[fe80::1%eth0]:443"), "fe80::1%eth0");
         assert_eq!(without_port("::ffff:10.0.0.1:443"), "::ffff:10.0.0.1");
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_written_as_it_is_read() {
+    fn range_round_trips_through_text() {
         for text in ["10.0.0.0/8", "10.1.2.3/32", "2001:db8::/32", "::/0"] {
             assert_eq!(range(text).to_string(), text);
         }

@@ -85,17 +85,17 @@ impl RedisAnswer {
 
     /// Returns a conservative estimate of the reply's encoded size in a row.
     #[must_use]
-    pub fn bytes(&self) -> usize {
-        let all = |answers: &[Self]| answers.iter().map(Self::bytes).sum::<usize>();
+    pub fn estimated_size(&self) -> usize {
+        let total_size = |replies: &[Self]| replies.iter().map(Self::estimated_size).sum::<usize>();
         8 + match self {
             Self::Text(text) => text.len(),
             Self::Word(words)
             | Self::Error(RedisError::Said(words) | RedisError::OverLimit { words, .. }) => {
                 words.len()
             }
-            Self::List(answers) | Self::Set(answers) => all(answers),
+            Self::List(replies) | Self::Set(replies) => total_size(replies),
             Self::Map(pairs) | Self::Pairs(pairs) => {
-                pairs.iter().map(|(key, value)| key.bytes() + value.bytes()).sum()
+                pairs.iter().map(|(key, value)| key.estimated_size() + value.estimated_size()).sum()
             }
             _ => 0,
         }
@@ -104,9 +104,9 @@ impl RedisAnswer {
 
 /// Formats a float with the fewest digits that round-trip.
 #[must_use]
-pub fn float_text(number: f64) -> String {
-    let size = number.abs();
-    if number.is_finite() && size != 0.0 && !(1e-7..1e21).contains(&size) {
+pub fn format_float(number: f64) -> String {
+    let magnitude = number.abs();
+    if number.is_finite() && magnitude != 0.0 && !(1e-7..1e21).contains(&magnitude) {
         return format!("{number:e}");
     }
     number.to_string()
@@ -115,8 +115,8 @@ pub fn float_text(number: f64) -> String {
 impl From<bool> for RedisAnswer {
     /// Converts `true` to 1 and `false` to 0.
     #[inline]
-    fn from(yes: bool) -> Self {
-        Self::Int(yes.into())
+    fn from(value: bool) -> Self {
+        Self::Int(value.into())
     }
 }
 

@@ -68,7 +68,7 @@ pub struct OriginMatch {
 impl OriginMatch {
     /// Returns whether the request is known to come from another device or address.
     #[must_use]
-    pub fn is_elsewhere(self) -> bool {
+    pub fn is_mismatch(self) -> bool {
         self.same_device == Some(false) || self.same_ip == Some(false)
     }
 }

@@ -5,15 +5,15 @@ use std::error::Error;
 /// Returns the error and its causes in one line. A cause is omitted if the text before it already
 /// ends with it.
 pub fn error_chain(error: &dyn Error) -> String {
-    let mut words = error.to_string();
+    let mut message = error.to_string();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
-        let cause_words = cause.to_string();
-        if !words.ends_with(&cause_words) {
-            words.push_str(": ");
-            words.push_str(&cause_words);
+        let cause_message = cause.to_string();
+        if !message.ends_with(&cause_message) {
+            message.push_str(": ");
+            message.push_str(&cause_message);
         }
     }
-    words
+    message
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_bytes_come_back() {
+    fn all_byte_values_round_trip() {
         let all: Vec<u8> = (0..=255).collect();
         let text = encode(&all);
         assert!(text.starts_with("000102") && text.ends_with("fdfeff"), "{text}");
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pair_of_digits_is_nothing() {
+    fn invalid_hex_is_rejected() {
         for text in ["0", "0g", "+1", " 1", "é", "000"] {
             assert_eq!(decode(text), None, "{text}");
         }

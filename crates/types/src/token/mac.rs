@@ -23,7 +23,7 @@ pub fn compute(
     generation: Generation,
     digest: SecretDigest,
 ) -> Mac {
-    token_mac(keyed(key), tenant, family, generation, digest)
+    token_mac(new_hmac(key), tenant, family, generation, digest)
 }
 
 fn token_mac(
@@ -42,11 +42,11 @@ fn token_mac(
 
 /// Computes the HMAC-SHA256 of the concatenated parts.
 pub fn hmac(key: &KeyMaterial, parts: &[&[u8]]) -> [u8; 32] {
-    finish(keyed(key), parts)
+    finish(new_hmac(key), parts)
 }
 
 /// Returns an HMAC state that is initialized with `key`.
-fn keyed(key: &KeyMaterial) -> Hmac<Sha256> {
+fn new_hmac(key: &KeyMaterial) -> Hmac<Sha256> {
     Hmac::new_from_slice(&key.0).expect("HMAC takes keys of any length")
 }
 
@@ -67,7 +67,7 @@ pub struct TenantKeys {
 impl TenantKeys {
     /// Prepares a tenant's keys, which must be ordered from the oldest to the newest.
     pub fn new(tenant: TenantId, current: Kid, keys: Vec<(Kid, KeyMaterial)>) -> Self {
-        let keys = keys.iter().map(|(kid, key)| (*kid, keyed(key))).collect();
+        let keys = keys.iter().map(|(kid, key)| (*kid, new_hmac(key))).collect();
         Self { tenant, current, keys }
     }
 
@@ -90,7 +90,7 @@ impl TenantKeys {
     #[must_use]
     pub fn verify(&self, token: &PresentedToken, mac: &Mac) -> bool {
         self.mac(token.kid, token.family, token.generation, token.digest)
-            .is_some_and(|own| own == *mac)
+            .is_some_and(|expected| expected == *mac)
     }
 
     /// Computes the mac of a token with the key `kid`; `None` if the tenant has no such key.
@@ -102,7 +102,7 @@ impl TenantKeys {
         generation: Generation,
         digest: SecretDigest,
     ) -> Option<Mac> {
-        let (_, key) = self.keys.iter().find(|(have, _)| *have == kid)?;
+        let (_, key) = self.keys.iter().find(|(id, _)| *id == kid)?;
         Some(token_mac(key.clone(), &self.tenant, family, generation, digest))
     }
 }

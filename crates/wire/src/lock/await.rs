@@ -12,39 +12,39 @@ use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::await_response::Outcome;
 use crate::query::{FlightQuery, Query};
-use crate::response::answer;
+use crate::response::response_decoder;
 
 /// Builds the request.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
-    asked: &FlightQuery,
+    query: &FlightQuery,
     consistency: Consistency,
 ) -> v1::AwaitRequest {
     v1::AwaitRequest {
         tenant: tenant.to_wire(),
-        lock: asked.lock.to_wire(),
-        after_fence: asked.after.0,
-        wait_ms: asked.wait.0,
+        lock: query.lock.to_wire(),
+        after_fence: query.after.0,
+        wait_ms: query.wait.0,
         consistency: encode::consistency(consistency),
     }
 }
 
-pub(crate) fn decode(r: v1::AwaitRequest) -> Result<Query, Violation> {
-    let wait = DurationMs(r.wait_ms);
+pub(crate) fn decode_request(request: v1::AwaitRequest) -> Result<Query, Violation> {
+    let wait = DurationMs(request.wait_ms);
     let max = limits::LOCK_WAIT_MAX;
     if wait > max {
         let problem = format!("is {} ms: give 0 to {} ms", wait.0, max.0);
         return Err(Violation::new("wait_ms", problem));
     }
-    let lock = read("lock", r.lock)?;
-    let after = Fence(r.after_fence);
+    let lock = read("lock", request.lock)?;
+    let after = Fence(request.after_fence);
     Ok(Query::Flight(FlightQuery { lock, after, wait }))
 }
 
 /// Builds the response.
 #[must_use]
-pub fn reply(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
+pub fn encode_response(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
     let outcome = match flight {
         Flight::Landed { fence, sealed } => {
             Outcome::Landed(v1::FlightResult { fence: fence.0, sealed_result: sealed })
@@ -55,11 +55,11 @@ pub fn reply(read: v1::ReadMark, flight: Flight) -> v1::AwaitResponse {
     v1::AwaitResponse { read: Some(read), outcome: Some(outcome) }
 }
 
-answer!(
+response_decoder!(
     /// Decodes the result of the flight, or the holder that is still computing it.
     (r: AwaitResponse, read) -> ReadOutcome<Flight> {
-        Outcome::Landed(it) => Flight::Landed { fence: Fence(it.fence), sealed: it.sealed_result },
-        Outcome::Flying(it) => Flight::Flying(read("flying", it)?),
+        Outcome::Landed(pb) => Flight::Landed { fence: Fence(pb.fence), sealed: pb.sealed_result },
+        Outcome::Flying(pb) => Flight::Flying(read("flying", pb)?),
         Outcome::Grounded(_) => Flight::Grounded,
     }
 );

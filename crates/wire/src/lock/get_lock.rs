@@ -6,13 +6,13 @@ use jeton_types::reply::LockView;
 use crate::field::{Wire as _, message};
 use crate::pb::v1::get_lock_response::Outcome;
 use crate::query::Query;
-use crate::request::question;
-use crate::response::shown;
+use crate::request::read_request;
+use crate::response::read_response;
 
-question!(GetLockRequest { lock: &LockName } => Query::Lock);
+read_request!(GetLockRequest { lock: &LockName } => Query::Lock);
 
 message!(LockView = Lock { held: held, waiters: waiters });
-shown!(
+read_response!(
     /// Decodes the state of the lock.
     GetLockResponse::Lock(LockView), in "lock"
 );

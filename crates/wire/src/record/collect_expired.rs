@@ -6,13 +6,13 @@ use jeton_types::limits;
 use jeton_types::reply::Done;
 
 use crate::Failure;
-use crate::answer::{WriteOutcome, unless_refused};
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
 use crate::decode::Write;
 use crate::encode::Header;
 use crate::field::{Wire as _, message};
 use crate::pb::v1;
-use crate::reply::misfit;
+use crate::reply::reply_mismatch;
 
 /// The result of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,27 +34,30 @@ message!(
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, collect: &CollectExpired) -> v1::CollectExpiredRequest {
+pub fn encode_request(header: Header<'_>, collect: &CollectExpired) -> v1::CollectExpiredRequest {
     let tenant = header.tenant();
     let request = header.request();
     v1::CollectExpiredRequest { tenant, request, ..collect.to_wire() }
 }
 
-pub(crate) fn decode(mut r: v1::CollectExpiredRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(mut r: v1::CollectExpiredRequest) -> Result<Write, Violation> {
     let max = limits::COLLECT_ROWS_MAX;
     match r.records_max {
         0 => r.records_max = max,
-        some if some > max => {
-            let problem = format!("is {some}: the limit is {max}; call again for more");
+        requested if requested > max => {
+            let problem = format!("is {requested}: the limit is {max}; call again for more");
             return Err(Violation::new("records_max", problem));
         }
         _ => {}
     }
-    Ok(Write::of(Operation::CollectExpired(CollectExpired::from_wire(r)?), None))
+    Ok(Write::new(Operation::CollectExpired(CollectExpired::from_wire(r)?), None))
 }
 
-pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::CollectExpiredResponse, Failure> {
-    let Done::Collected { count, more } = done else { return Err(misfit()) };
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::CollectExpiredResponse, Failure> {
+    let Done::Collected { count, more } = done else { return Err(reply_mismatch()) };
     Ok(v1::CollectExpiredResponse { count, more, ..Default::default() })
 }
 
@@ -62,6 +65,6 @@ pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::CollectExpiredRes
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn answer(r: v1::CollectExpiredResponse) -> Result<Answer, Violation> {
-    unless_refused(r.position, r.refusal, Collected { count: r.count, more: r.more })
+pub fn decode_response(r: v1::CollectExpiredResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(r.position, r.refusal, Collected { count: r.count, more: r.more })
 }

@@ -22,7 +22,7 @@ message!(Consume = Consumption {
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, consume: &Consume) -> v1::ConsumeRequest {
+pub fn encode_request(header: Header<'_>, consume: &Consume) -> v1::ConsumeRequest {
     v1::ConsumeRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -31,10 +31,10 @@ pub fn encode(header: Header<'_>, consume: &Consume) -> v1::ConsumeRequest {
     }
 }
 
-pub(crate) fn decode(r: v1::ConsumeRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(r: v1::ConsumeRequest) -> Result<Write, Violation> {
     let mut consume: Consume = read("record", check::required("record", r.record)?)?;
     consume.family = read("family_id", r.family_id)?;
-    Ok(Write::of(consume, None))
+    Ok(Write::new(consume, None))
 }
 
 message!(

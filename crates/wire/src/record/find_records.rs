@@ -5,7 +5,7 @@ use jeton_types::reply::{RecordPage, RecordView};
 use jeton_types::text::hex;
 
 use super::view;
-use crate::answer::{Page, ReadOutcome, page};
+use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::encode;
@@ -13,11 +13,11 @@ use crate::field::{Wire, read};
 use crate::pb::v1;
 use crate::pb::v1::find_records_response::Outcome;
 use crate::query::{Query, RecordPageQuery};
-use crate::response::answer;
+use crate::response::response_decoder;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     kind: &RecordKind,
     index: &KeyDigest,
@@ -37,7 +37,7 @@ pub fn encode(
     }
 }
 
-pub(crate) fn decode(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
     let records_max = page_size(r.page_size)?;
     let after = match r.page_token.as_str() {
         "" => None,
@@ -53,23 +53,23 @@ pub(crate) fn decode(r: v1::FindRecordsRequest) -> Result<Query, Violation> {
 
 /// Returns the token of the page after `after`.
 #[must_use]
-pub fn token(after: &KeyDigest) -> String {
+pub fn encode_page_token(after: &KeyDigest) -> String {
     hex::encode(&after.0)
 }
 
 /// Builds the response.
 #[must_use]
-pub fn reply(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
+pub fn encode_response(read: v1::ReadMark, page: RecordPage) -> v1::FindRecordsResponse {
     let page = v1::RecordPage {
         records: page.records.iter().map(Wire::to_wire).collect(),
-        next_page_token: page.next.as_ref().map(token).unwrap_or_default(),
+        next_page_token: page.next.as_ref().map(encode_page_token).unwrap_or_default(),
     };
     v1::FindRecordsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) }
 }
 
-answer!(
+response_decoder!(
     /// Decodes one page of records, ordered by key.
     (r: FindRecordsResponse, read) -> ReadOutcome<Page<RecordView>> {
-        Outcome::Page(it) => page(it.records, it.next_page_token, view::decode)?
+        Outcome::Page(pb) => decode_page(pb.records, pb.next_page_token, view::decode)?
     }
 );

@@ -14,11 +14,11 @@ use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::get_record_response::Outcome;
 use crate::query::Query;
-use crate::response::answer;
+use crate::response::response_decoder;
 
 /// Builds the request.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     kind: &RecordKind,
     by: &RecordName,
@@ -39,7 +39,7 @@ pub fn encode(
     }
 }
 
-pub(crate) fn decode(r: v1::GetRecordRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::GetRecordRequest) -> Result<Query, Violation> {
     let kind = read("kind", r.kind)?;
     let by = match (r.key.is_empty(), r.index_key.is_empty()) {
         (_, true) => RecordName::Key(read("key", r.key)?),
@@ -54,14 +54,14 @@ pub(crate) fn decode(r: v1::GetRecordRequest) -> Result<Query, Violation> {
 
 /// Builds the response.
 #[must_use]
-pub fn reply(read: v1::ReadMark, record: RecordView) -> v1::GetRecordResponse {
+pub fn encode_response(read: v1::ReadMark, record: RecordView) -> v1::GetRecordResponse {
     let outcome = Some(Outcome::Record(Box::new(record.to_wire())));
     v1::GetRecordResponse { read: Some(read), outcome }
 }
 
-answer!(
+response_decoder!(
     /// Decodes the record.
     (r: GetRecordResponse, read) -> ReadOutcome<RecordView> {
-        Outcome::Record(it) => view::decode(*it)?
+        Outcome::Record(record) => view::decode(*record)?
     }
 );

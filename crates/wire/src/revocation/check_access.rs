@@ -7,14 +7,14 @@ use jeton_types::limits;
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Consistency;
-use crate::field::{Wire, choice, message, read, unknown_here};
+use crate::field::{Wire, choice, message, read, unknown_enum_value};
 use crate::pb::v1;
 use crate::query::Query;
 use crate::{encode, refusal};
 
 /// Builds the request.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     tokens: &[AccessClaims],
     consistency: Consistency,
@@ -48,31 +48,31 @@ choice!(
         Position: Position,
         IssuedAt: Iat,
     },
-    unknown_here
+    unknown_enum_value
 );
 
-pub(crate) fn decode(r: v1::CheckAccessRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::CheckAccessRequest) -> Result<Query, Violation> {
     if r.tokens.is_empty() || r.tokens.len() > limits::ACCESS_CHECKS_MAX {
         let len = r.tokens.len();
         let max = limits::ACCESS_CHECKS_MAX;
         return Err(Violation::new("tokens", format!("has {len} entries: send 1 to {max}")));
     }
-    let tokens = r.tokens.into_iter().enumerate().map(|(place, token)| claims_at(place, token));
+    let tokens = r.tokens.into_iter().enumerate().map(|(index, token)| decode_claims(index, token));
     tokens.collect::<Result<_, _>>().map(Query::Access)
 }
 
-fn claims_at(place: usize, r: v1::AccessClaims) -> Result<AccessClaims, Violation> {
-    let claims: AccessClaims = read(&format!("tokens[{place}]"), r)?;
+fn decode_claims(index: usize, r: v1::AccessClaims) -> Result<AccessClaims, Violation> {
+    let claims: AccessClaims = read(&format!("tokens[{index}]"), r)?;
     if claims.jti.is_some() && claims.client.is_none() {
         let problem = "is empty: send the client that the jti was issued to";
-        return Err(Violation::new(&format!("tokens[{place}].client"), problem));
+        return Err(Violation::new(&format!("tokens[{index}].client"), problem));
     }
     Ok(claims)
 }
 
 /// Builds the response: one verdict for each token, in the same order.
 #[must_use]
-pub fn reply(read: v1::ReadMark, answers: Vec<Access>) -> v1::CheckAccessResponse {
+pub fn encode_response(read: v1::ReadMark, answers: Vec<Access>) -> v1::CheckAccessResponse {
     let answers = answers.into_iter().map(encode_access).collect();
     v1::CheckAccessResponse { read: Some(read), answers, refusal: None }
 }
@@ -95,15 +95,15 @@ fn encode_access(access: Access) -> v1::Access {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn answer(r: v1::CheckAccessResponse) -> Result<ReadOutcome<Vec<Access>>, Violation> {
+pub fn decode_response(r: v1::CheckAccessResponse) -> Result<ReadOutcome<Vec<Access>>, Violation> {
     let outcome = match r.refusal {
         Some(pb) => Err(refusal::decode(pb)?),
-        None => Ok(r.answers.into_iter().map(access_from).collect::<Result<_, _>>()?),
+        None => Ok(r.answers.into_iter().map(decode_access).collect::<Result<_, _>>()?),
     };
-    ReadOutcome::of(r.read, outcome)
+    ReadOutcome::new(r.read, outcome)
 }
 
-fn access_from(pb: v1::Access) -> Result<Access, Violation> {
+fn decode_access(pb: v1::Access) -> Result<Access, Violation> {
     use v1::access::Verdict;
     let denied = match check::required("answers.verdict", pb.verdict)? {
         Verdict::Active(true) => return Ok(Access::Active),

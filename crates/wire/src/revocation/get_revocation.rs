@@ -3,17 +3,17 @@
 use jeton_types::ids::{Position, UnixMs};
 use jeton_types::reply::{RevocationView, SweepProgress};
 
-use super::{criteria_of, excepted, kept};
+use super::{decode_spared, encode_criteria, encode_except};
 use crate::answer::ReadOutcome;
 use crate::check::{self, Violation};
 use crate::field::{Wire, message, read};
 use crate::pb::v1;
 use crate::pb::v1::get_revocation_response::Outcome;
 use crate::query::Query;
-use crate::request::question;
-use crate::response::answer;
+use crate::request::read_request;
+use crate::response::response_decoder;
 
-question!(GetRevocationRequest { revocation: Position } => Query::Revocation);
+read_request!(GetRevocationRequest { revocation: Position } => Query::Revocation);
 
 message!(
     SweepProgress = RevocationSweep {
@@ -27,13 +27,13 @@ message!(
 
 /// Builds the response.
 #[must_use]
-pub fn reply(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevocationResponse {
-    let (kept_family_ids, kept_sessions) = excepted(&view.kept);
+pub fn encode_response(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevocationResponse {
+    let (kept_family_ids, kept_sessions) = encode_except(&view.kept);
     let revocation = v1::Revocation {
         revocation: view.revocation.0,
         at_unix_ms: view.at.0,
         reason: view.reason.to_wire(),
-        criteria: Some(criteria_of(&view.matching)),
+        criteria: Some(encode_criteria(&view.matching)),
         kept_family_ids,
         kept_sessions,
         sweep: view.sweep.to_wire(),
@@ -42,20 +42,20 @@ pub fn reply(read: v1::ReadMark, view: &RevocationView) -> v1::GetRevocationResp
     v1::GetRevocationResponse { read: Some(read), outcome }
 }
 
-answer!(
+response_decoder!(
     /// Decodes the state of the revocation.
     (r: GetRevocationResponse, read) -> ReadOutcome<RevocationView> {
-        Outcome::Revocation(it) => view(it)?
+        Outcome::Revocation(pb) => decode_view(pb)?
     }
 );
 
-fn view(it: v1::Revocation) -> Result<RevocationView, Violation> {
+fn decode_view(pb: v1::Revocation) -> Result<RevocationView, Violation> {
     Ok(RevocationView {
-        revocation: Position(it.revocation),
-        at: UnixMs(it.at_unix_ms),
-        matching: Wire::from_wire(check::required("criteria", it.criteria)?)?,
-        kept: kept(&it.kept_family_ids, &it.kept_sessions)?,
-        reason: read("reason", it.reason)?,
-        sweep: Wire::from_wire(it.sweep)?,
+        revocation: Position(pb.revocation),
+        at: UnixMs(pb.at_unix_ms),
+        matching: Wire::from_wire(check::required("criteria", pb.criteria)?)?,
+        kept: decode_spared(&pb.kept_family_ids, &pb.kept_sessions)?,
+        reason: read("reason", pb.reason)?,
+        sweep: Wire::from_wire(pb.sweep)?,
     })
 }

@@ -2,7 +2,7 @@
 
 use jeton_types::command::RevokeAccessToken;
 
-use super::revoked;
+use super::to_revocation;
 use crate::answer::Revocation;
 use crate::pb::v1::revoke_access_token_response::Outcome;
 use crate::request::request;
@@ -14,5 +14,5 @@ request!(
 );
 response!(
     /// Decodes the result of the revocation.
-    done => RevokeAccessTokenResponse::Result(revoked(&done)?) -> Revocation, in "result"
+    done => RevokeAccessTokenResponse::Result(to_revocation(&done)?) -> Revocation, in "result"
 );

@@ -2,7 +2,7 @@
 
 use jeton_types::command::RevokeFamily;
 
-use super::revoked;
+use super::to_revocation;
 use crate::answer::Revocation;
 use crate::pb::v1::revoke_family_response::Outcome;
 use crate::request::request;
@@ -11,5 +11,5 @@ use crate::response::response;
 request!(RevokeFamily = RevokeFamilyRequest { family: family_id, reason: reason });
 response!(
     /// Decodes the result of the revocation.
-    done => RevokeFamilyResponse::Result(revoked(&done)?) -> Revocation, in "result"
+    done => RevokeFamilyResponse::Result(to_revocation(&done)?) -> Revocation, in "result"
 );

@@ -2,7 +2,7 @@
 
 use jeton_types::command::{Operation, RevokeToken};
 
-use super::revoked;
+use super::to_revocation;
 use crate::answer::Revocation;
 use crate::check::Violation;
 use crate::decode::{Write, presented};
@@ -14,7 +14,7 @@ use crate::response::response;
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, revoke: &RevokeToken) -> v1::RevokeTokenRequest {
+pub fn encode_request(header: Header<'_>, revoke: &RevokeToken) -> v1::RevokeTokenRequest {
     v1::RevokeTokenRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -23,13 +23,13 @@ pub fn encode(header: Header<'_>, revoke: &RevokeToken) -> v1::RevokeTokenReques
     }
 }
 
-pub(crate) fn decode(r: v1::RevokeTokenRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(r: v1::RevokeTokenRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(r.token)?;
     let client = read("client", r.client)?;
-    Ok(Write::of(Operation::RevokeToken(RevokeToken { token, client }), mac))
+    Ok(Write::new(Operation::RevokeToken(RevokeToken { token, client }), mac))
 }
 
 response!(
     /// Decodes the result of the revocation.
-    done => RevokeTokenResponse::Result(revoked(&done)?) -> Revocation, in "result"
+    done => RevokeTokenResponse::Result(to_revocation(&done)?) -> Revocation, in "result"
 );

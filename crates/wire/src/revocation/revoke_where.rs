@@ -4,23 +4,23 @@ use jeton_types::command::{Criteria, Operation, RevokeGrant, RevokeWhere};
 use jeton_types::ids::{GrantId, Mac, TenantId};
 use jeton_types::reply::{Done, MatchCount, RevokedWhere};
 
-use super::{criteria_of, except, excepted, kept};
+use super::{decode_except, decode_spared, encode_criteria, encode_except};
 use crate::Failure;
-use crate::answer::{WriteOutcome, unless_refused};
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::{self, Violation};
 use crate::decode::{CheckedRequest, Consistency, Read, Write, name};
 use crate::encode::Header;
 use crate::field::{Wire as _, message, read};
 use crate::pb::v1;
 use crate::query::Query;
-use crate::reply::misfit;
+use crate::reply::reply_mismatch;
 
 /// The decoded response.
-pub type Answer = WriteOutcome<Hit>;
+pub type Answer = WriteOutcome<RevokeWhereResult>;
 
 /// The result of a revocation or a dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hit {
+pub struct RevokeWhereResult {
     /// The revocation and its exceptions. Empty for a dry run.
     pub revoked: RevokedWhere,
     /// The number of matches; `None` if they could not be counted.
@@ -29,7 +29,7 @@ pub struct Hit {
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
+pub fn encode_request(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -41,13 +41,13 @@ pub fn encode(header: Header<'_>, revoke: &RevokeWhere) -> v1::RevokeWhereReques
 /// Encodes what a revocation selects. A logout of all users never sets `whole_tenant`, so that a
 /// node which doesn't know `all_users` refuses it.
 fn encode_selection(revoke: &RevokeWhere) -> v1::RevokeWhereRequest {
-    let (except_family_ids, except_sessions) = excepted(&revoke.except);
+    let (except_family_ids, except_sessions) = encode_except(&revoke.except);
     v1::RevokeWhereRequest {
         all_users: revoke.all_users,
         whole_tenant: !revoke.all_users && !revoke.matching.names_any(),
         except_family_ids,
         except_sessions,
-        ..criteria_of(&revoke.matching)
+        ..encode_criteria(&revoke.matching)
     }
 }
 
@@ -69,16 +69,16 @@ pub fn encode_dry_run(tenant: &TenantId, revoke: &RevokeWhere) -> v1::RevokeWher
     v1::RevokeWhereRequest { tenant: tenant.to_wire(), dry_run: true, ..encode_selection(revoke) }
 }
 
-pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
+pub(crate) fn decode_request(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violation> {
     let tenant = check::tenant(&r.tenant)?;
     let request = if r.dry_run { None } else { Some(name(r.request.clone())?) };
     let reason = read("reason", r.reason.clone())?;
-    let except = except(&r.except_family_ids, &r.except_sessions, "except_family_ids")?;
+    let except = decode_except(&r.except_family_ids, &r.except_sessions, "except_family_ids")?;
     let whole_tenant = r.whole_tenant;
     let all_users = r.all_users;
     let grant: Option<GrantId> = read("grant", r.grant.clone())?;
     if let Some(grant) = grant {
-        let alone = v1::RevokeWhereRequest {
+        let grant_only = v1::RevokeWhereRequest {
             tenant: r.tenant.clone(),
             request: r.request.clone(),
             reason: r.reason.clone(),
@@ -86,9 +86,9 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
             ..v1::RevokeWhereRequest::default()
         };
         return match request {
-            Some(request) if r == alone => {
+            Some(request) if r == grant_only => {
                 let revoke = Operation::RevokeGrant(RevokeGrant { grant, reason });
-                Ok(CheckedRequest::Write(Write::of(revoke, None).named(tenant, request)))
+                Ok(CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request)))
             }
             _ => {
                 let problem = "can't be combined with other criteria, exceptions or a dry run";
@@ -121,7 +121,7 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
     Ok(match request {
         Some(request) => {
             let revoke = Operation::RevokeWhere(revoke);
-            CheckedRequest::Write(Write::of(revoke, None).named(tenant, request))
+            CheckedRequest::Write(Write::new(revoke, None).with_header(tenant, request))
         }
         None => {
             revoke.matching.check()?;
@@ -132,19 +132,22 @@ pub(crate) fn decode(r: v1::RevokeWhereRequest) -> Result<CheckedRequest, Violat
     })
 }
 
-pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::RevokeWhereResponse, Failure> {
-    let Done::RevokedWhere(revoked) = done else { return Err(misfit()) };
-    Ok(reply_counted(0, &revoked, None))
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::RevokeWhereResponse, Failure> {
+    let Done::RevokedWhere(revoked) = done else { return Err(reply_mismatch()) };
+    Ok(encode_counted_response(0, &revoked, None))
 }
 
 /// Builds the response to a revocation at `position`, with its match counts.
 #[must_use]
-pub fn reply_counted(
+pub fn encode_counted_response(
     position: u64,
     revoked: &RevokedWhere,
     matched: Option<MatchCount>,
 ) -> v1::RevokeWhereResponse {
-    let (kept_family_ids, kept_sessions) = excepted(&revoked.kept);
+    let (kept_family_ids, kept_sessions) = encode_except(&revoked.kept);
     v1::RevokeWhereResponse {
         position,
         refusal: None,
@@ -157,7 +160,7 @@ pub fn reply_counted(
 
 /// Builds the response to a dry run.
 #[must_use]
-pub fn reply_dry_run(read: v1::ReadMark, matched: MatchCount) -> v1::RevokeWhereResponse {
+pub fn encode_dry_run_response(read: v1::ReadMark, matched: MatchCount) -> v1::RevokeWhereResponse {
     let position = read.position;
     let matched = Some(matched.to_wire());
     v1::RevokeWhereResponse { position, matched, ..v1::RevokeWhereResponse::default() }
@@ -178,8 +181,12 @@ message!(
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn answer(r: v1::RevokeWhereResponse) -> Result<Answer, Violation> {
-    let kept = kept(&r.kept_family_ids, &r.kept_sessions)?;
+pub fn decode_response(r: v1::RevokeWhereResponse) -> Result<Answer, Violation> {
+    let kept = decode_spared(&r.kept_family_ids, &r.kept_sessions)?;
     let revoked = RevokedWhere { predicate: r.predicate, kept };
-    unless_refused(r.position, r.refusal, Hit { revoked, matched: read("matched", r.matched)? })
+    decode_write_outcome(
+        r.position,
+        r.refusal,
+        RevokeWhereResult { revoked, matched: read("matched", r.matched)? },
+    )
 }

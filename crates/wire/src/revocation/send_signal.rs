@@ -14,25 +14,25 @@ use crate::response::response;
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, sent: &Signal) -> v1::SendSignalRequest {
+pub fn encode_request(header: Header<'_>, command: &Signal) -> v1::SendSignalRequest {
     v1::SendSignalRequest {
         tenant: header.tenant(),
         request: header.request(),
-        subject: sent.subject.to_wire(),
-        event: signal::word_of(&sent.event).to_owned(),
-        details: sent.details.to_string(),
+        subject: command.subject.to_wire(),
+        event: signal::short_name(&command.event).to_owned(),
+        details: command.details.to_string(),
     }
 }
 
-pub(crate) fn decode(r: v1::SendSignalRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(r: v1::SendSignalRequest) -> Result<Write, Violation> {
     let subject: SubjectId = read("subject", r.subject)?;
     let event = signal::event_type(&r.event).ok_or_else(|| {
-        let problem = format!("can't be sent: write one of {}", signal::words());
+        let problem = format!("can't be sent: write one of {}", signal::short_names());
         Violation::new("event", problem)
     })?;
     let details = if r.details.trim().is_empty() { "{}" } else { &r.details }.into();
     let signal = Signal { subject: Some(subject), stream: None, event, details };
-    Ok(Write::of(Operation::SendSignal(Box::new(signal)), None))
+    Ok(Write::new(Operation::SendSignal(Box::new(signal)), None))
 }
 
 response!(

@@ -15,7 +15,7 @@ use crate::response::response;
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, track: &TrackAccessToken) -> v1::TrackAccessTokenRequest {
+pub fn encode_request(header: Header<'_>, track: &TrackAccessToken) -> v1::TrackAccessTokenRequest {
     v1::TrackAccessTokenRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -24,22 +24,22 @@ pub fn encode(header: Header<'_>, track: &TrackAccessToken) -> v1::TrackAccessTo
     }
 }
 
-pub(crate) fn decode(r: v1::TrackAccessTokenRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(r: v1::TrackAccessTokenRequest) -> Result<Write, Violation> {
     let claims: AccessClaims = read("claims", check::required("claims", r.claims)?)?;
     if claims.jti.is_some() && claims.client.is_none() && claims.family.is_none() {
         let problem = "is empty: send the client that the jti was issued to, or the token's family";
         return Err(Violation::new("claims.client", problem));
     }
     let names = claims.as_claims();
-    let named = [names.jti, names.subject, names.client, names.device, names.session];
-    if named.iter().all(Option::is_none) && names.family.is_none() {
+    let ids = [names.jti, names.subject, names.client, names.device, names.session];
+    if ids.iter().all(Option::is_none) && names.family.is_none() {
         let problem = "name nothing that could be revoked: send the token's subject and client, or \
                        its family";
         return Err(Violation::new("claims", problem));
     }
     let expires_at = read("expires_at_unix_ms", r.expires_at_unix_ms)?;
     let track = Operation::TrackAccessToken(Box::new(TrackAccessToken { claims, expires_at }));
-    Ok(Write::of(track, None))
+    Ok(Write::new(track, None))
 }
 
 message!(StatusPlace = StatusPlace { uri: uri, index: idx });

@@ -10,8 +10,8 @@ use tonic::codegen::http::uri::PathAndQuery;
 pub use tonic::{IntoRequest, IntoStreamingRequest, Streaming};
 use tonic::{Request, Response, Status};
 
-pub use super::Answering;
 use super::BytesCodec;
+pub use super::ResponseFuture;
 use crate::codec::{WireCodec, decode_message};
 
 /// The connection for calls: a channel, or the services of this process.
@@ -51,9 +51,9 @@ pub trait UnaryRequest: Message {
 
 /// A gRPC client on one connection.
 #[derive(Debug, Clone)]
-pub struct Calls<T>(Grpc<T>);
+pub struct RpcClient<T>(Grpc<T>);
 
-impl<T: Connection> Calls<T> {
+impl<T: Connection> RpcClient<T> {
     /// Creates a client that uses `connection`.
     pub fn new(connection: T) -> Self {
         Self(Grpc::new(connection))
@@ -66,24 +66,24 @@ impl<T: Connection> Calls<T> {
     }
 
     /// Makes a unary call with already encoded messages.
-    pub fn send(&self, path: PathAndQuery, request: Request<Bytes>) -> Answering<Bytes> {
+    pub fn send(&self, path: PathAndQuery, request: Request<Bytes>) -> ResponseFuture<Bytes> {
         let mut grpc = self.0.clone();
         Box::pin(async move {
-            ready(&mut grpc).await?;
+            wait_until_ready(&mut grpc).await?;
             grpc.unary(request, path, BytesCodec).await
         })
     }
 
     /// Makes a unary call.
-    pub fn unary<Q, R>(&self, path: &'static str, request: Request<Q>) -> Answering<R>
+    pub fn unary<Q, R>(&self, path: &'static str, request: Request<Q>) -> ResponseFuture<R>
     where
         Q: Message,
         R: Message + Name + Default + 'static,
     {
         let request = request.map(|message| message.encode_to_vec().into());
-        let answering = self.send(PathAndQuery::from_static(path), request);
+        let response = self.send(PathAndQuery::from_static(path), request);
         Box::pin(async move {
-            let (metadata, bytes, extensions) = answering.await?.into_parts();
+            let (metadata, bytes, extensions) = response.await?.into_parts();
             Ok(Response::from_parts(metadata, decode_message(bytes)?, extensions))
         })
     }
@@ -93,7 +93,7 @@ impl<T: Connection> Calls<T> {
         &self,
         path: &'static str,
         request: Request<Q>,
-    ) -> Answering<Streaming<R>>
+    ) -> ResponseFuture<Streaming<R>>
     where
         Q: Message + 'static,
         R: Message + Name + Default + 'static,
@@ -106,20 +106,20 @@ impl<T: Connection> Calls<T> {
         &self,
         path: &'static str,
         request: Request<S>,
-    ) -> Answering<Streaming<R>>
+    ) -> ResponseFuture<Streaming<R>>
     where
         S: tonic::codegen::tokio_stream::Stream<Item: Message + 'static> + Send + 'static,
         R: Message + Name + Default + 'static,
     {
         let mut grpc = self.0.clone();
         Box::pin(async move {
-            ready(&mut grpc).await?;
+            wait_until_ready(&mut grpc).await?;
             let codec = WireCodec::<S::Item, R>::default();
             grpc.streaming(request, PathAndQuery::from_static(path), codec).await
         })
     }
 }
 
-async fn ready<T: Connection>(grpc: &mut Grpc<T>) -> Result<(), Status> {
+async fn wait_until_ready<T: Connection>(grpc: &mut Grpc<T>) -> Result<(), Status> {
     grpc.ready().await.map_err(|error| Status::unavailable(error.into().to_string()))
 }

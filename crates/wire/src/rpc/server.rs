@@ -14,14 +14,14 @@ use tonic::server::Grpc;
 pub use tonic::server::NamedService;
 pub use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answering, BytesCodec};
+use super::{BytesCodec, ResponseFuture};
 use crate::codec::{WireCodec, decode_message};
 
 /// The future that resolves to a call's HTTP response.
-type Sending = BoxFuture<http::Response<Body>, Infallible>;
+type HttpResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 /// Handles an encoded message of one method.
-pub type Method = Box<dyn FnOnce(Request<Bytes>) -> Answering<Bytes> + Send>;
+pub type Method = Box<dyn FnOnce(Request<Bytes>) -> ResponseFuture<Bytes> + Send>;
 
 /// The limits of a service.
 #[derive(Debug, Clone, Copy, Default)]
@@ -32,7 +32,7 @@ pub struct Limits {
 
 impl Limits {
     /// Serves a unary call without decoding its messages.
-    pub fn bytes(self, request: http::Request<Body>, method: Method) -> Sending {
+    pub fn unary_bytes(self, request: http::Request<Body>, method: Method) -> HttpResponseFuture {
         Box::pin(async move {
             let mut grpc =
                 Grpc::new(BytesCodec).apply_max_message_size_config(self.message_bytes_max, None);
@@ -45,21 +45,21 @@ impl Limits {
         self,
         request: http::Request<Body>,
         method: impl FnOnce(Request<Q>) -> A + Send + 'static,
-    ) -> Sending
+    ) -> HttpResponseFuture
     where
         Q: Message + Name + Default + 'static,
         R: Message,
         A: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        let method = |request: Request<Bytes>| -> Answering<Bytes> {
+        let method = |request: Request<Bytes>| -> ResponseFuture<Bytes> {
             Box::pin(async move {
                 let (metadata, extensions, bytes) = request.into_parts();
                 let message = decode_message(bytes)?;
-                let answer = method(Request::from_parts(metadata, extensions, message)).await?;
-                Ok(answer.map(|message| message.encode_to_vec().into()))
+                let response = method(Request::from_parts(metadata, extensions, message)).await?;
+                Ok(response.map(|message| message.encode_to_vec().into()))
             })
         };
-        self.bytes(request, Box::new(method))
+        self.unary_bytes(request, Box::new(method))
     }
 
     /// Serves a server-streaming call.
@@ -67,7 +67,7 @@ impl Limits {
         self,
         request: http::Request<Body>,
         method: impl FnOnce(Request<Q>) -> A + Send + 'static,
-    ) -> Sending
+    ) -> HttpResponseFuture
     where
         Q: Message + Name + Default + 'static,
         R: Message + 'static,
@@ -87,7 +87,7 @@ impl Limits {
         self,
         request: http::Request<Body>,
         method: impl FnOnce(Request<Streaming<Q>>) -> A + Send + 'static,
-    ) -> Sending
+    ) -> HttpResponseFuture
     where
         Q: Message + Name + Default + 'static,
         R: Message + 'static,
@@ -104,9 +104,9 @@ impl Limits {
 }
 
 /// Responds with `UNIMPLEMENTED`.
-pub fn unknown_method() -> Sending {
-    let words = "there is no such method here; see the .proto files of this version";
-    Box::pin(async move { Ok(Status::unimplemented(words).into_http()) })
+pub fn unknown_method() -> HttpResponseFuture {
+    let message = "there is no such method here; see the .proto files of this version";
+    Box::pin(async move { Ok(Status::unimplemented(message).into_http()) })
 }
 
 /// Adapts an `FnOnce` handler to a `Service`, which tonic calls only once.

@@ -4,15 +4,15 @@ use jeton_types::command::EndSession;
 use jeton_types::ids::{ClientId, Mac};
 use jeton_types::reply::Done;
 
-use super::{clients, token};
+use super::{decode_clients, encode_page_token};
 use crate::Failure;
-use crate::answer::{Revocation, WriteOutcome, next};
+use crate::answer::{Revocation, WriteOutcome, decode_page_token};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::end_session_response::Outcome;
-use crate::reply::misfit;
+use crate::reply::reply_mismatch;
 use crate::request::request;
-use crate::response::answer;
+use crate::response::response_decoder;
 
 /// The result of ending a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,30 +27,34 @@ pub struct SessionEnded {
 
 request!(EndSession = EndSessionRequest { session: session, reason: reason });
 
-pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::EndSessionResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    _: Option<&Mac>,
+) -> Result<v1::EndSessionResponse, Failure> {
     let ended = match done {
-        Done::SessionEnded(it) => {
-            let result = if it.already { Revocation::Already } else { Revocation::Revoked };
-            let last = it.clients.last().filter(|_| it.more);
-            let next_page_token = last.map(|client| token(client.as_str())).unwrap_or_default();
-            let clients = it.clients.iter().map(|client| client.to_wire()).collect();
+        Done::SessionEnded(session) => {
+            let result = if session.already { Revocation::Already } else { Revocation::Revoked };
+            let last = session.clients.last().filter(|_| session.more);
+            let next_page_token =
+                last.map(|client| encode_page_token(client.as_str())).unwrap_or_default();
+            let clients = session.clients.iter().map(|client| client.to_wire()).collect();
             v1::EndedSession { result: result.to_wire(), clients, next_page_token }
         }
         Done::NothingToRevoke => {
             v1::EndedSession { result: Revocation::Unknown.to_wire(), ..Default::default() }
         }
-        _ => return Err(misfit()),
+        _ => return Err(reply_mismatch()),
     };
     Ok(v1::EndSessionResponse { outcome: Some(Outcome::Ended(ended)), ..Default::default() })
 }
 
-answer!(
+response_decoder!(
     /// Decodes the result, and the clients to notify.
     (r: EndSessionResponse, position) -> WriteOutcome<SessionEnded> {
-        Outcome::Ended(it) => SessionEnded {
-            revocation: read("result", it.result)?,
-            clients: clients(it.clients)?,
-            next: next(it.next_page_token),
+        Outcome::Ended(session) => SessionEnded {
+            revocation: read("result", session.result)?,
+            clients: decode_clients(session.clients)?,
+            next: decode_page_token(session.next_page_token),
         }
     }
 );

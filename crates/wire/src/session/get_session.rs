@@ -10,23 +10,26 @@ use crate::field::Wire as _;
 use crate::pb::v1;
 use crate::pb::v1::get_session_response::Outcome;
 use crate::query::Query;
-use crate::request::question;
-use crate::response::answer;
+use crate::request::read_request;
+use crate::response::response_decoder;
 
-question!(GetSessionRequest { session: &SessionId } => Query::Session);
+read_request!(GetSessionRequest { session: &SessionId } => Query::Session);
 
 /// Builds the response.
 ///
 /// # Errors
 /// [`Failure`] if the session ended for a reason that can't be encoded as data.
-pub fn reply(read: v1::ReadMark, session: SessionView) -> Result<v1::GetSessionResponse, Failure> {
+pub fn encode_response(
+    read: v1::ReadMark,
+    session: SessionView,
+) -> Result<v1::GetSessionResponse, Failure> {
     let outcome = Some(Outcome::Session(view::encode(session)?.into()));
     Ok(v1::GetSessionResponse { read: Some(read), outcome })
 }
 
-answer!(
+response_decoder!(
     /// Decodes the session, which may have ended.
     (r: GetSessionResponse, read) -> ReadOutcome<SessionView> {
-        Outcome::Session(it) => view::decode(*it)?
+        Outcome::Session(session) => view::decode(*session)?
     }
 );

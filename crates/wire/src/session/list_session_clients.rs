@@ -3,8 +3,8 @@
 use jeton_types::ids::{ClientId, SessionId, TenantId};
 use jeton_types::reply::Page as Rows;
 
-use super::{after, client, token};
-use crate::answer::{Page, ReadOutcome, page};
+use super::{decode_client, encode_page_token, parse_page_token};
+use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::encode;
@@ -12,11 +12,11 @@ use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_session_clients_response::Outcome;
 use crate::query::{ClientPageQuery, Query};
-use crate::response::answer;
+use crate::response::response_decoder;
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     session: &SessionId,
     rows_max: u32,
@@ -32,27 +32,30 @@ pub fn encode(
     }
 }
 
-pub(crate) fn decode(r: v1::ListSessionClientsRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::ListSessionClientsRequest) -> Result<Query, Violation> {
     Ok(Query::SessionClients(ClientPageQuery {
         session: read("session", r.session)?,
-        after: after(&r.page_token, ClientId::new)?,
+        after: parse_page_token(&r.page_token, ClientId::new)?,
         rows_max: page_size(r.page_size)?,
     }))
 }
 
 /// Builds the response.
 #[must_use]
-pub fn reply(read: v1::ReadMark, page: Rows<ClientId, ClientId>) -> v1::ListSessionClientsResponse {
+pub fn encode_response(
+    read: v1::ReadMark,
+    page: Rows<ClientId, ClientId>,
+) -> v1::ListSessionClientsResponse {
     let page = v1::ClientPage {
         clients: page.rows.iter().map(|client| client.to_wire()).collect(),
-        next_page_token: page.next.map(|id| token(id.as_str())).unwrap_or_default(),
+        next_page_token: page.next.map(|id| encode_page_token(id.as_str())).unwrap_or_default(),
     };
     v1::ListSessionClientsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) }
 }
 
-answer!(
+response_decoder!(
     /// Decodes one page of the listing.
     (r: ListSessionClientsResponse, read) -> ReadOutcome<Page<ClientId>> {
-        Outcome::Page(it) => page(it.clients, it.next_page_token, client)?
+        Outcome::Page(pb) => decode_page(pb.clients, pb.next_page_token, decode_client)?
     }
 );

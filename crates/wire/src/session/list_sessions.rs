@@ -3,20 +3,20 @@
 use jeton_types::ids::{SessionId, SubjectId, TenantId};
 use jeton_types::reply::{Page as Rows, SessionView};
 
-use super::{after, token, view};
-use crate::answer::{Page, ReadOutcome, page};
+use super::{encode_page_token, parse_page_token, view};
+use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::Violation;
 use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_sessions_response::Outcome;
 use crate::query::{Query, SessionPageQuery};
-use crate::response::answer;
+use crate::response::response_decoder;
 use crate::{Failure, encode};
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     subject: &SubjectId,
     ended: bool,
@@ -34,11 +34,11 @@ pub fn encode(
     }
 }
 
-pub(crate) fn decode(r: v1::ListSessionsRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::ListSessionsRequest) -> Result<Query, Violation> {
     Ok(Query::Sessions(SessionPageQuery {
         subject: read("subject", r.subject)?,
         ended: r.include_ended,
-        after: after(&r.page_token, SessionId::new)?,
+        after: parse_page_token(&r.page_token, SessionId::new)?,
         rows_max: page_size(r.page_size)?,
     }))
 }
@@ -47,20 +47,20 @@ pub(crate) fn decode(r: v1::ListSessionsRequest) -> Result<Query, Violation> {
 ///
 /// # Errors
 /// [`Failure`] if a session ended for a reason that can't be encoded as data.
-pub fn reply(
+pub fn encode_response(
     read: v1::ReadMark,
     page: Rows<SessionView, SessionId>,
 ) -> Result<v1::ListSessionsResponse, Failure> {
     let page = v1::SessionPage {
         sessions: page.rows.into_iter().map(view::encode).collect::<Result<_, _>>()?,
-        next_page_token: page.next.map(|id| token(id.as_str())).unwrap_or_default(),
+        next_page_token: page.next.map(|id| encode_page_token(id.as_str())).unwrap_or_default(),
     };
     Ok(v1::ListSessionsResponse { read: Some(read), outcome: Some(Outcome::Page(page)) })
 }
 
-answer!(
+response_decoder!(
     /// Decodes one page of the listing.
     (r: ListSessionsResponse, read) -> ReadOutcome<Page<SessionView>> {
-        Outcome::Page(it) => page(it.sessions, it.next_page_token, view::decode)?
+        Outcome::Page(pb) => decode_page(pb.sessions, pb.next_page_token, view::decode)?
     }
 );

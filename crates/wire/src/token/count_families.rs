@@ -5,8 +5,8 @@ use jeton_types::read::FamilyQuery;
 use crate::field::{Wire as _, message};
 use crate::pb::v1::count_families_response::Outcome;
 use crate::query::Query;
-use crate::request::question;
-use crate::response::shown;
+use crate::request::read_request;
+use crate::response::read_response;
 
 /// The number of families.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,8 +18,8 @@ pub struct Count {
 }
 
 message!(Count = FamilyCount { families: families, at_least: at_least });
-question!(CountFamiliesRequest { filter: &FamilyQuery } => Query::FamilyCount);
-shown!(
+read_request!(CountFamiliesRequest { filter: &FamilyQuery } => Query::FamilyCount);
+read_response!(
     /// Decodes the number of families.
     CountFamiliesResponse::Count(Count)
 );

@@ -5,20 +5,20 @@ use jeton_types::ids::{FamilyId, Mac};
 use jeton_types::reply::Done;
 
 use crate::Failure;
-use crate::answer::{Issued, WriteOutcome, issued};
+use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
 use crate::field::Wire as _;
 use crate::pb::v1;
 use crate::pb::v1::create_family_response::Outcome;
-use crate::reply::{self, misfit};
+use crate::reply::{self, reply_mismatch};
 use crate::request::request;
-use crate::response::answer;
+use crate::response::response_decoder;
 
 /// A created family.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Created {
+pub struct CreatedFamily {
     /// The family's first token.
-    pub token: Issued,
+    pub token: IssuedTokenParts,
     /// Families that the cap revoked to make room, oldest first.
     pub evicted: Vec<FamilyId>,
     /// Whether the tenant has more rows of families than its soft quota.
@@ -41,24 +41,27 @@ fn check_request(r: &v1::CreateFamilyRequest) -> Result<(), Violation> {
     Ok(())
 }
 
-pub(crate) fn reply(done: Done, mac: Option<&Mac>) -> Result<v1::CreateFamilyResponse, Failure> {
-    let Done::FamilyCreated(it) = done else { return Err(misfit()) };
+pub(crate) fn encode_response(
+    done: Done,
+    mac: Option<&Mac>,
+) -> Result<v1::CreateFamilyResponse, Failure> {
+    let Done::FamilyCreated(created) = done else { return Err(reply_mismatch()) };
     Ok(v1::CreateFamilyResponse {
-        outcome: Some(Outcome::Created(reply::issued(&it.first, mac)?)),
-        evicted_family_ids: it.evicted.iter().map(|family| family.to_wire()).collect(),
-        over_soft_quota: it.over_soft_quota,
+        outcome: Some(Outcome::Created(reply::encode_issued(&created.first, mac)?)),
+        evicted_family_ids: created.evicted.iter().map(|family| family.to_wire()).collect(),
+        over_soft_quota: created.over_soft_quota,
         ..Default::default()
     })
 }
 
-answer!(
+response_decoder!(
     /// Decodes the new family's first token and the evicted families.
-    (r: CreateFamilyResponse, position) -> WriteOutcome<Created> {
+    (r: CreateFamilyResponse, position) -> WriteOutcome<CreatedFamily> {
         Outcome::Created(token) => {
             let evicted = r.evicted_family_ids.iter();
             let evicted = evicted.map(|family| check::family("evicted_family_ids", family));
-            Created {
-                token: issued("created", &token)?,
+            CreatedFamily {
+                token: decode_issued("created", &token)?,
                 evicted: evicted.collect::<Result<_, _>>()?,
                 over_soft_quota: r.over_soft_quota,
             }

@@ -7,7 +7,7 @@ use jeton_types::command::{CapPolicy, CapScope, CreateFamily, FamilyCap};
 use jeton_types::read::FamilyView;
 
 use crate::check::Violation;
-use crate::field::{Wire as _, choice, message, stored, stored_attributes};
+use crate::field::{Wire as _, choice, message, stored_attributes, stored_text};
 use crate::pb::v1;
 use crate::{Failure, refusal};
 
@@ -87,7 +87,7 @@ pub fn decode(mut pb: v1::Family) -> Result<FamilyView, Violation> {
     let dead = pb.dead.take().map(refusal::decode).transpose()?;
     let ip = take(&mut pb.ip);
     let attributes = take(&mut pb.attributes);
-    let ip = stored(ip);
+    let ip = stored_text(ip);
     let attributes = stored_attributes(attributes);
     Ok(FamilyView { dead, ip, attributes, ..FamilyView::from_wire(pb)? })
 }

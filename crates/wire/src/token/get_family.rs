@@ -12,12 +12,12 @@ use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::get_family_response::Outcome;
 use crate::query::Query;
-use crate::response::answer;
+use crate::response::response_decoder;
 use crate::{Failure, encode};
 
 /// Builds the request with a family's id.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     family: FamilyId,
     consistency: Consistency,
@@ -32,7 +32,7 @@ pub fn encode(
 
 /// Builds the request with one of the family's tokens. See [`encode::presented`].
 #[must_use]
-pub fn encode_of(
+pub fn encode_request_by_token(
     tenant: &TenantId,
     token: v1::PresentedToken,
     consistency: Consistency,
@@ -45,14 +45,14 @@ pub fn encode_of(
     }
 }
 
-pub(crate) fn decode(r: v1::GetFamilyRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::GetFamilyRequest) -> Result<Query, Violation> {
     match r.token {
         None => read("family_id", r.family_id).map(Query::Family),
         Some(_) if !r.family_id.is_empty() => {
             let problem = "is set beside a token: send one of them";
             Err(Violation::new("family_id", problem))
         }
-        token => presented(token).map(|(token, mac)| Query::FamilyOf { token, mac }),
+        token => presented(token).map(|(token, mac)| Query::FamilyByToken { token, mac }),
     }
 }
 
@@ -60,14 +60,17 @@ pub(crate) fn decode(r: v1::GetFamilyRequest) -> Result<Query, Violation> {
 ///
 /// # Errors
 /// [`Failure`] if the family ended for a reason that can't be encoded as data.
-pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::GetFamilyResponse, Failure> {
+pub fn encode_response(
+    read: v1::ReadMark,
+    family: FamilyView,
+) -> Result<v1::GetFamilyResponse, Failure> {
     let outcome = Some(Outcome::Family(family::encode(family)?.into()));
     Ok(v1::GetFamilyResponse { read: Some(read), outcome })
 }
 
-answer!(
+response_decoder!(
     /// Decodes the family, which may be revoked or expired.
     (r: GetFamilyResponse, read) -> ReadOutcome<FamilyView> {
-        Outcome::Family(it) => family::decode(*it)?
+        Outcome::Family(pb) => family::decode(*pb)?
     }
 );

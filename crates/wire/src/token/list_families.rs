@@ -9,19 +9,19 @@ use jeton_types::ids::{FamilyId, Position, TenantId};
 use jeton_types::read::{FamilyCursor, FamilyQuery, FamilyView};
 
 use super::family;
-use crate::answer::{Page, ReadOutcome, page};
+use crate::answer::{Page, ReadOutcome, decode_page};
 use crate::check::{self, Violation};
 use crate::decode::{Consistency, page_size};
 use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::list_families_response::Outcome;
 use crate::query::{FamilyPageQuery, Query};
-use crate::response::answer;
+use crate::response::response_decoder;
 use crate::{Failure, encode};
 
 /// Builds the request for a page. `page_token` is empty for the first one.
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     query: &FamilyQuery,
     families_max: u32,
@@ -37,13 +37,13 @@ pub fn encode(
     }
 }
 
-pub(crate) fn decode(r: v1::ListFamiliesRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::ListFamiliesRequest) -> Result<Query, Violation> {
     let tenant = check::tenant(&r.tenant)?;
     let query: FamilyQuery = read("filter", r.filter)?;
     let families_max = page_size(r.page_size)?;
     let after = match r.page_token.as_str() {
         "" => None,
-        text => Some(cursor(text, &tenant, &query).ok_or_else(|| {
+        text => Some(parse_page_token(text, &tenant, &query).ok_or_else(|| {
             let problem = "is not from this listing: send the last page's next_page_token, with \
                            the same tenant and filter";
             Violation::new("page_token", problem)
@@ -54,30 +54,30 @@ pub(crate) fn decode(r: v1::ListFamiliesRequest) -> Result<Query, Violation> {
 
 /// Returns the token of the page after `after`.
 #[must_use]
-pub fn token(tenant: &TenantId, query: &FamilyQuery, after: FamilyCursor) -> String {
-    let listing = query.digest(tenant);
+pub fn encode_page_token(tenant: &TenantId, query: &FamilyQuery, after: FamilyCursor) -> String {
+    let query_digest = query.digest(tenant);
     let created = after.created.0;
-    format!("{listing:032x}{created:016x}{}", after.family)
+    format!("{query_digest:032x}{created:016x}{}", after.family)
 }
 
-fn cursor(text: &str, tenant: &TenantId, query: &FamilyQuery) -> Option<FamilyCursor> {
-    let lower = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
-    if text.len() != 80 || !text.bytes().all(lower) {
+fn parse_page_token(text: &str, tenant: &TenantId, query: &FamilyQuery) -> Option<FamilyCursor> {
+    let is_lower_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
+    if text.len() != 80 || !text.bytes().all(is_lower_hex) {
         return None;
     }
-    let listing = u128::from_str_radix(&text[..32], 16).ok()?;
+    let query_digest = u128::from_str_radix(&text[..32], 16).ok()?;
     let created = u64::from_str_radix(&text[32..48], 16).ok()?;
     let family = u128::from_str_radix(&text[48..], 16).ok()?;
     let cursor =
         FamilyCursor { created: Position(created), family: FamilyId(family.to_be_bytes()) };
-    (listing == query.digest(tenant)).then_some(cursor)
+    (query_digest == query.digest(tenant)).then_some(cursor)
 }
 
 /// Builds the response: families in the order of their creation, without payloads.
 ///
 /// # Errors
 /// [`Failure`] if a family ended for a reason that can't be encoded as data.
-pub fn reply(
+pub fn encode_response(
     read: v1::ReadMark,
     page: Page<FamilyView>,
 ) -> Result<v1::ListFamiliesResponse, Failure> {
@@ -88,17 +88,17 @@ pub fn reply(
     Ok(v1::ListFamiliesResponse { read: Some(read), outcome: Some(Outcome::Page(page)) })
 }
 
-answer!(
+response_decoder!(
     /// Decodes one page of the listing.
     (r: ListFamiliesResponse, read) -> ReadOutcome<Page<FamilyView>> {
-        Outcome::Page(it) => page(it.families, it.next_page_token, family::decode)?
+        Outcome::Page(pb) => decode_page(pb.families, pb.next_page_token, family::decode)?
     }
 );
 
 /// Returns the approximate size of an encoded family in bytes. It keeps pages below the size limit
 /// of a message.
 #[must_use]
-pub fn size(view: &FamilyView) -> usize {
+pub fn estimated_size(view: &FamilyView) -> usize {
     let pairs = |pairs: &[(Arc<str>, Arc<str>)]| {
         pairs.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>()
     };

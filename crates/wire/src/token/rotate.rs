@@ -6,25 +6,25 @@ use jeton_types::ids::{Generation, Mac};
 use jeton_types::reply::Done;
 
 use crate::Failure;
-use crate::answer::{Issued, WriteOutcome, issued};
+use crate::answer::{IssuedTokenParts, WriteOutcome, decode_issued};
 use crate::check::{self, Violation};
 use crate::decode::{Write, presented};
 use crate::encode::Header;
 use crate::field::{Wire as _, choice, read};
 use crate::pb::v1;
 use crate::pb::v1::rotate_response::Outcome;
-use crate::reply::{self, misfit};
-use crate::response::answer;
+use crate::reply::{self, reply_mismatch};
+use crate::response::response_decoder;
 
 /// The result of a rotation.
 #[derive(Clone, PartialEq)]
 pub enum Rotated {
     /// The caller's successor is now the head of the family.
-    Rotated(Issued),
+    Rotated(IssuedTokenParts),
     /// The successor of an earlier caller. Unseal it with the presented token.
     Replayed {
         /// The data of the earlier caller's token.
-        token: Issued,
+        token: IssuedTokenParts,
         /// The seal, as the earlier caller made it.
         seal: Bytes,
     },
@@ -34,7 +34,7 @@ pub enum Rotated {
         head: Generation,
     },
     /// The caller's own successor is valid as well.
-    Adopted(Issued),
+    Adopted(IssuedTokenParts),
 }
 
 impl std::fmt::Debug for Rotated {
@@ -58,7 +58,7 @@ choice!(
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest {
+pub fn encode_request(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest {
     let secret_digest = rotate.successor.to_wire();
     let seal = rotate.seal.clone();
     v1::RotateRequest {
@@ -73,7 +73,7 @@ pub fn encode(header: Header<'_>, rotate: &Rotate) -> v1::RotateRequest {
     }
 }
 
-pub(crate) fn decode(r: v1::RotateRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(r: v1::RotateRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(r.token)?;
     let successor = r.successor.ok_or_else(|| {
         let problem = "is missing: send it, or send the token's text in a call of its own, and the \
@@ -95,35 +95,38 @@ pub(crate) fn decode(r: v1::RotateRequest) -> Result<Write, Violation> {
         binding: read("binding", r.binding)?,
         origin: read("origin", r.origin)?,
     };
-    Ok(Write::of(Operation::Rotate(Box::new(rotate)), mac))
+    Ok(Write::new(Operation::Rotate(Box::new(rotate)), mac))
 }
 
-pub(crate) fn reply(done: Done, mac: Option<&Mac>) -> Result<v1::RotateResponse, Failure> {
+pub(crate) fn encode_response(
+    done: Done,
+    mac: Option<&Mac>,
+) -> Result<v1::RotateResponse, Failure> {
     let outcome = match done {
-        Done::Rotated(it) => Outcome::Rotated(reply::issued(&it, mac)?),
-        Done::Replayed(it) => {
-            let token = Some(reply::issued(&it.rotated, mac)?);
-            Outcome::Replayed(v1::ReplayedToken { token, seal: it.seal })
+        Done::Rotated(rotated) => Outcome::Rotated(reply::encode_issued(&rotated, mac)?),
+        Done::Replayed(replayed) => {
+            let token = Some(reply::encode_issued(&replayed.rotated, mac)?);
+            Outcome::Replayed(v1::ReplayedToken { token, seal: replayed.seal })
         }
-        Done::Adopted(it) => Outcome::Adopted(reply::issued(&it.rotated, mac)?),
+        Done::Adopted(adopted) => Outcome::Adopted(reply::encode_issued(&adopted.rotated, mac)?),
         Done::Superseded { head } => {
             Outcome::Superseded(v1::Superseded { head_generation: head.0 })
         }
-        _ => return Err(misfit()),
+        _ => return Err(reply_mismatch()),
     };
     Ok(v1::RotateResponse { outcome: Some(outcome), ..Default::default() })
 }
 
-answer!(
+response_decoder!(
     /// Decodes the result of the rotation.
     (r: RotateResponse, position) -> WriteOutcome<Rotated> {
-        Outcome::Rotated(token) => Rotated::Rotated(issued("rotated", &token)?),
-        Outcome::Adopted(token) => Rotated::Adopted(issued("adopted", &token)?),
+        Outcome::Rotated(token) => Rotated::Rotated(decode_issued("rotated", &token)?),
+        Outcome::Adopted(token) => Rotated::Adopted(decode_issued("adopted", &token)?),
         Outcome::Replayed(replayed) => {
             let token = check::required("replayed.token", replayed.token)?;
-            let token = issued("replayed.token", &token)?;
+            let token = decode_issued("replayed.token", &token)?;
             Rotated::Replayed { token, seal: replayed.seal }
         },
-        Outcome::Superseded(it) => Rotated::Superseded { head: Generation(it.head_generation) },
+        Outcome::Superseded(pb) => Rotated::Superseded { head: Generation(pb.head_generation) },
     }
 );

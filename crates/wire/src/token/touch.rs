@@ -4,12 +4,12 @@ use jeton_types::command::{Operation, Touch};
 use jeton_types::ids::Mac;
 use jeton_types::reply::{Done, Refusal};
 
-use crate::answer::{WriteOutcome, unless_refused};
+use crate::answer::{WriteOutcome, decode_write_outcome};
 use crate::check::Violation;
 use crate::decode::{Write, presented};
 use crate::encode::Header;
 use crate::pb::v1;
-use crate::reply::misfit;
+use crate::reply::reply_mismatch;
 use crate::{Failure, refusal};
 
 /// The decoded response.
@@ -17,7 +17,7 @@ pub type Answer = WriteOutcome<()>;
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, touch: &Touch) -> v1::TouchRequest {
+pub fn encode_request(header: Header<'_>, touch: &Touch) -> v1::TouchRequest {
     v1::TouchRequest {
         tenant: header.tenant(),
         request: header.request(),
@@ -25,17 +25,17 @@ pub fn encode(header: Header<'_>, touch: &Touch) -> v1::TouchRequest {
     }
 }
 
-pub(crate) fn decode(r: v1::TouchRequest) -> Result<Write, Violation> {
+pub(crate) fn decode_request(r: v1::TouchRequest) -> Result<Write, Violation> {
     let (token, mac) = presented(r.token)?;
-    Ok(Write::of(Operation::Touch(Touch { token }), mac))
+    Ok(Write::new(Operation::Touch(Touch { token }), mac))
 }
 
-pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
+pub(crate) fn encode_response(done: Done, _: Option<&Mac>) -> Result<v1::TouchResponse, Failure> {
     let refusal = match done {
         Done::Touched => None,
         // There is nothing to confirm: the client has received a newer token.
         Done::Superseded { head } => Some(refusal::encode(Refusal::Spent { head })?),
-        _ => return Err(misfit()),
+        _ => return Err(reply_mismatch()),
     };
     Ok(v1::TouchResponse { refusal, ..Default::default() })
 }
@@ -44,6 +44,6 @@ pub(crate) fn reply(done: Done, _: Option<&Mac>) -> Result<v1::TouchResponse, Fa
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn answer(r: v1::TouchResponse) -> Result<Answer, Violation> {
-    unless_refused(r.position, r.refusal, ())
+pub fn decode_response(r: v1::TouchResponse) -> Result<Answer, Violation> {
+    decode_write_outcome(r.position, r.refusal, ())
 }

@@ -14,9 +14,9 @@ request!(UpdateFamily = UpdateFamilyRequest {
     attributes: attributes,
     payload: payload,
     grace: grace_ms + grace_until_used,
-}, checked by something_changes);
+}, checked by check_has_changes);
 
-fn something_changes(r: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
+fn check_has_changes(r: &v1::UpdateFamilyRequest) -> Result<(), Violation> {
     if r.attributes.is_none() && r.payload.is_none() && r.grace_ms.is_none() && !r.grace_until_used
     {
         let problem = "changes nothing: set attributes, payload or grace_ms";

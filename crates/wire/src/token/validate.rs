@@ -12,12 +12,12 @@ use crate::field::{Wire as _, read};
 use crate::pb::v1;
 use crate::pb::v1::validate_response::Outcome;
 use crate::query::Query;
-use crate::response::answer;
+use crate::response::response_decoder;
 use crate::{Failure, encode};
 
 /// Builds the request for a token. See [`encode::presented`].
 #[must_use]
-pub fn encode(
+pub fn encode_request(
     tenant: &TenantId,
     token: v1::PresentedToken,
     client: Option<&ClientId>,
@@ -33,7 +33,7 @@ pub fn encode(
     }
 }
 
-pub(crate) fn decode(r: v1::ValidateRequest) -> Result<Query, Violation> {
+pub(crate) fn decode_request(r: v1::ValidateRequest) -> Result<Query, Violation> {
     let (token, mac) = presented(r.token)?;
     let binding: Binding = read("binding", r.binding)?;
     binding.check()?;
@@ -44,14 +44,17 @@ pub(crate) fn decode(r: v1::ValidateRequest) -> Result<Query, Violation> {
 ///
 /// # Errors
 /// [`Failure`] if the family ended for a reason that can't be encoded as data.
-pub fn reply(read: v1::ReadMark, family: FamilyView) -> Result<v1::ValidateResponse, Failure> {
+pub fn encode_response(
+    read: v1::ReadMark,
+    family: FamilyView,
+) -> Result<v1::ValidateResponse, Failure> {
     let outcome = Some(Outcome::Active(family::encode(family)?.into()));
     Ok(v1::ValidateResponse { read: Some(read), outcome })
 }
 
-answer!(
+response_decoder!(
     /// Decodes the token's family, which is returned if it is active and the token is its newest.
     (r: ValidateResponse, read) -> ReadOutcome<FamilyView> {
-        Outcome::Active(it) => family::decode(*it)?
+        Outcome::Active(pb) => family::decode(*pb)?
     }
 );

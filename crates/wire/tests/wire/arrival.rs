@@ -9,7 +9,7 @@ use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::{Failure, codec};
 use prost::Message;
 
-pub fn through_bytes<M: Message + prost::Name + Default>(message: &M) -> M {
+pub fn round_trip<M: Message + prost::Name + Default>(message: &M) -> M {
     codec::decode_message(Bytes::from(message.encode_to_vec())).expect("own bytes decode")
 }
 
@@ -20,9 +20,9 @@ pub fn done(kind: Kind, done: Done, mac: Option<&Mac>) -> Result<Response, Failu
 }
 
 /// Encodes and decodes a response as a pipeline result.
-pub fn sent(response: Response) -> Response {
+pub fn pipeline_round_trip(response: Response) -> Response {
     let result = v1::OperationResult { tag: 1, response: Some(response) };
-    through_bytes(&result).response.expect("it was one")
+    round_trip(&result).response.expect("it was one")
 }
 
 /// Encodes a reply as a server does, and decodes it as a client does.

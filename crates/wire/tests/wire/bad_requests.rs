@@ -135,7 +135,7 @@ table! { bad_check_access_names_the_field: CheckAccess of samples::check_access(
 }
 
 #[test]
-fn as_many_checks_as_the_limit_allows_are_taken() {
+fn check_access_at_the_token_limit_is_accepted() {
     let request = samples::request(&samples::check_access());
     let Request::CheckAccess(mut r) = request else { panic!("the sample is of another kind") };
     r.tokens = vec![v1::AccessClaims::default(); 256];
@@ -293,7 +293,7 @@ fn root(root: v1::suspendable::Root) -> Option<v1::Suspendable> {
 }
 
 #[test]
-fn what_is_at_a_limit_is_taken() {
+fn values_at_their_limits_are_accepted() {
     let Request::CreateSession(mut r) = samples::request(&samples::create_session()) else {
         panic!("the sample is of another kind")
     };
@@ -310,7 +310,7 @@ fn what_is_at_a_limit_is_taken() {
 }
 
 #[test]
-fn an_operation_must_be_one_and_have_time() {
+fn operation_requires_a_request_and_a_deadline() {
     expect_violation(&operation::decode(None).expect_err("nothing"), "request", "missing");
     expect_violation(&decode::deadline(0).expect_err("no time"), "deadline_ms", "is 0");
     assert_eq!(
@@ -320,31 +320,33 @@ fn an_operation_must_be_one_and_have_time() {
 }
 
 #[test]
-fn bad_tenants_are_refused_by_setting() {
+fn invalid_tenant_settings_are_rejected() {
     use jeton_types::command::KeyMaterial;
     use jeton_wire::pb::admin_v1::{CreateTenantRequest, TenantSettings};
-    let bad = |changes: TenantSettings| admin::settings_change(&changes).expect_err("out of range");
-    let none = TenantSettings::default();
-    let grace = TenantSettings { grace_default_ms: Some(3_600_001), ..none };
-    expect_violation(&bad(grace), "settings.grace_default_ms", "the limit is 3600000 ms");
-    let lifetime = TenantSettings { family_lifetime_max_ms: Some(0), ..none };
-    expect_violation(&bad(lifetime), "settings.family_lifetime_max_ms", "is 0");
-    let idle = TenantSettings { idle_default_ms: Some(u64::MAX), ..none };
-    expect_violation(&bad(idle), "settings.idle_default_ms", "the limit is");
-    let ttl = TenantSettings { access_ttl_max_ms: Some(0), ..none };
-    expect_violation(&bad(ttl), "settings.access_ttl_max_ms", "is 0");
-    let burst = TenantSettings { rotation_burst: Some(0), ..none };
-    expect_violation(&bad(burst), "settings.rotation_burst", "allow at least one");
-    let rate = TenantSettings { rotations_per_s: Some(1_001), ..none };
-    expect_violation(&bad(rate), "settings.rotations_per_s", "the limit is 1000");
+    let violation_for =
+        |changes: TenantSettings| admin::settings_change(&changes).expect_err("out of range");
+    let unset = TenantSettings::default();
+    let grace = TenantSettings { grace_default_ms: Some(3_600_001), ..unset };
+    expect_violation(&violation_for(grace), "settings.grace_default_ms", "the limit is 3600000 ms");
+    let lifetime = TenantSettings { family_lifetime_max_ms: Some(0), ..unset };
+    expect_violation(&violation_for(lifetime), "settings.family_lifetime_max_ms", "is 0");
+    let idle = TenantSettings { idle_default_ms: Some(u64::MAX), ..unset };
+    expect_violation(&violation_for(idle), "settings.idle_default_ms", "the limit is");
+    let ttl = TenantSettings { access_ttl_max_ms: Some(0), ..unset };
+    expect_violation(&violation_for(ttl), "settings.access_ttl_max_ms", "is 0");
+    let burst = TenantSettings { rotation_burst: Some(0), ..unset };
+    expect_violation(&violation_for(burst), "settings.rotation_burst", "allow at least one");
+    let rate = TenantSettings { rotations_per_s: Some(1_001), ..unset };
+    expect_violation(&violation_for(rate), "settings.rotations_per_s", "the limit is 1000");
 
     let request = CreateTenantRequest { tenant: "acme".into(), ..CreateTenantRequest::default() };
-    let failed = admin::create_tenant(&request, KeyMaterial([0; 32])).expect_err("no request id");
-    expect_violation(&failed, "request_id", "0 bytes: it must have exactly 16");
+    let violation =
+        admin::create_tenant(&request, KeyMaterial([0; 32])).expect_err("no request id");
+    expect_violation(&violation, "request_id", "0 bytes: it must have exactly 16");
 }
 
 #[test]
-fn words_about_a_bad_value_never_repeat_it() {
+fn violation_does_not_echo_the_value() {
     let violation = case!(Rotate, samples::rotate(), |r| {
         token(r).secret_digest = Bytes::from_static(b"planted-secret");
     });

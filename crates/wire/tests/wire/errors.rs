@@ -10,7 +10,7 @@ use jeton_wire::pb::v1;
 use jeton_wire::{Failure, Violation, codec, refusal};
 use tonic::{Code, Status};
 
-fn rich() -> Failure {
+fn detailed_failure() -> Failure {
     let mut failure = Failure::new(Code::Unavailable, reason::NOT_PROPOSED, "no leader: wait")
         .not_executed()
         .retry_after(Duration::from_millis(150))
@@ -20,23 +20,23 @@ fn rich() -> Failure {
 }
 
 #[test]
-fn a_failure_survives_the_status_and_the_pipeline() {
-    let failure = rich();
+fn failure_round_trips_through_status_and_pipeline() {
+    let failure = detailed_failure();
     assert_eq!(Failure::from(Status::from(failure.clone())), failure);
     assert_eq!(Failure::from(v1::Failure::from(failure.clone())), failure);
     assert_eq!(failure.metadata[LEADER], "10.0.0.2:7401");
 }
 
 #[test]
-fn plain_failures_survive_too() {
+fn failure_without_details_round_trips() {
     let failure = Failure::new(Code::DeadlineExceeded, reason::DEADLINE_EXCEEDED, "late");
-    let arrived = Failure::from(Status::from(failure.clone()));
-    assert_eq!(arrived, failure);
-    assert!(!arrived.not_executed);
+    let decoded = Failure::from(Status::from(failure.clone()));
+    assert_eq!(decoded, failure);
+    assert!(!decoded.not_executed);
 }
 
 #[test]
-fn a_status_of_the_transport_claims_nothing() {
+fn transport_error_has_an_unknown_outcome() {
     let transport = Failure::from(Status::unavailable("connection reset"));
     assert_eq!((transport.code, &*transport.reason), (Code::Unavailable, "TRANSPORT"));
     assert!(!transport.not_executed, "whether it was executed is unknown");
@@ -46,11 +46,11 @@ fn a_status_of_the_transport_claims_nothing() {
 }
 
 #[test]
-fn long_messages_are_cut_in_the_header_and_whole_in_the_details() {
-    let words = "é".repeat(2_000);
-    let status = Status::from(Failure::new(Code::Internal, reason::INTERNAL, words.clone()));
+fn long_message_is_truncated_only_in_the_header() {
+    let message = "é".repeat(2_000);
+    let status = Status::from(Failure::new(Code::Internal, reason::INTERNAL, message.clone()));
     assert!(status.message().len() <= 1_024);
-    assert_eq!(Failure::from(status).message, words);
+    assert_eq!(Failure::from(status).message, message);
 }
 
 #[test]
@@ -61,14 +61,14 @@ fn retry_delays_are_never_rounded_down() {
 }
 
 #[test]
-fn rate_limits_and_bad_values_are_errors_and_the_rest_is_data() {
+fn only_transient_and_invalid_refusals_become_failures() {
     let limited = Refusal::RateLimited { retry_after: DurationMs(750) };
     let failure = refusal::encode(limited).expect_err("an error");
     assert_eq!((failure.code, failure.not_executed), (Code::ResourceExhausted, true));
     assert_eq!(failure.retry_after, Some(Duration::from_millis(750)));
 
-    let crowded = Refusal::SweepsPending { retry_after: DurationMs(250) };
-    let failure = refusal::encode(crowded).expect_err("an error");
+    let sweeps_pending = Refusal::SweepsPending { retry_after: DurationMs(250) };
+    let failure = refusal::encode(sweeps_pending).expect_err("an error");
     assert_eq!((failure.code, &*failure.reason), (Code::ResourceExhausted, "SWEEPS_PENDING"));
     assert_eq!(
         (failure.not_executed, failure.retry_after),
@@ -85,7 +85,7 @@ fn rate_limits_and_bad_values_are_errors_and_the_rest_is_data() {
 }
 
 #[test]
-fn admin_calls_answer_refusals_as_the_table_says() {
+fn admin_refusals_map_to_grpc_codes() {
     let table = [
         (Refusal::TenantUnknown, Code::NotFound, reason::NOT_FOUND),
         (Refusal::NotFound, Code::NotFound, reason::NOT_FOUND),
@@ -108,7 +108,7 @@ fn admin_calls_answer_refusals_as_the_table_says() {
 }
 
 #[test]
-fn text_that_is_not_utf8_is_the_callers_fault_and_named() {
+fn invalid_utf8_is_an_invalid_argument() {
     // Field 1 (tenant), 2 bytes, not UTF-8.
     let bytes = Bytes::from_static(b"\x0a\x02\xff\xfe");
     let failure = codec::decode_message::<v1::RotateRequest>(bytes).expect_err("not UTF-8");
@@ -120,14 +120,14 @@ fn text_that_is_not_utf8_is_the_callers_fault_and_named() {
 }
 
 #[test]
-fn an_undecodable_answer_is_not_blamed_on_the_caller() {
+fn undecodable_response_is_an_internal_error() {
     let failure = codec::decode_message::<v1::RotateResponse>(Bytes::from_static(b"\xff"))
         .expect_err("garbage");
     assert_eq!((failure.code, failure.not_executed), (Code::Internal, false));
 }
 
 #[test]
-fn messages_with_secrets_print_without_them() {
+fn debug_output_redacts_secrets() {
     let planted = || Bytes::from_static(b"planted-secret!!");
     let token = v1::PresentedToken {
         opaque_digest: planted(),

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use crate::samples;
 
 /// Decodes as a server would.
-fn serve(bytes: &[u8]) -> usize {
+fn decode_as_server(bytes: &[u8]) -> usize {
     let bytes = Bytes::copy_from_slice(bytes);
     let Ok(message) = codec::decode_message::<v1::PipelineRequest>(bytes.clone()) else {
         return 0;
@@ -32,7 +32,7 @@ fn serve(bytes: &[u8]) -> usize {
 }
 
 /// Decodes as a client would.
-fn receive(bytes: &[u8]) {
+fn decode_as_client(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(message) = codec::decode_message::<v1::PipelineResponse>(bytes) {
         for response in message.results.into_iter().filter_map(|result| result.response) {
@@ -42,7 +42,7 @@ fn receive(bytes: &[u8]) {
     }
 }
 
-fn administer(bytes: &[u8]) {
+fn decode_admin_messages(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     if let Ok(r) = codec::decode_message::<admin_v1::CreateTenantRequest>(bytes.clone()) {
         let _ = admin::create_tenant(&r, KeyMaterial([0; 32]));
@@ -54,23 +54,23 @@ fn administer(bytes: &[u8]) {
         let _ = admin::mark_key_compromised(&r);
     }
     if let Ok(r) = codec::decode_message::<admin_v1::GetTenantResponse>(bytes) {
-        let _ = r.tenant.map(|tenant| admin::tenant_view(&tenant));
+        let _ = r.tenant.map(|tenant| admin::tenant_from_pb(&tenant));
     }
 }
 
-fn everything() -> Vec<jeton_wire::decode::CheckedRequest> {
+fn all_requests() -> Vec<jeton_wire::decode::CheckedRequest> {
     samples::all().into_iter().chain([crate::transactions::all()]).collect()
 }
 
 /// Returns a valid pipeline request with all sample operations.
-fn good() -> Vec<u8> {
-    let operations = everything()
+fn valid_message() -> Vec<u8> {
+    let operations = all_requests()
         .iter()
         .enumerate()
-        .map(|(tag, asked)| v1::Operation {
+        .map(|(tag, sample)| v1::Operation {
             tag: tag as u64,
             deadline_ms: 1_000,
-            request: Some(samples::request(asked)),
+            request: Some(samples::request(sample)),
             ..v1::Operation::default()
         })
         .collect();
@@ -78,33 +78,33 @@ fn good() -> Vec<u8> {
 }
 
 #[test]
-fn every_cut_of_a_good_message_is_judged() {
-    let good = good();
-    for len in 0..good.len() {
-        serve(&good[..len]);
+fn truncated_messages_never_panic() {
+    let message = valid_message();
+    for len in 0..message.len() {
+        decode_as_server(&message[..len]);
     }
-    assert_eq!(serve(&good), everything().len());
+    assert_eq!(decode_as_server(&message), all_requests().len());
 }
 
 proptest! {
     #[test]
     fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..512)) {
-        serve(&bytes);
-        receive(&bytes);
-        administer(&bytes);
+        decode_as_server(&bytes);
+        decode_as_client(&bytes);
+        decode_admin_messages(&bytes);
     }
 
     #[test]
-    fn good_messages_with_bytes_changed_never_panic(
+    fn corrupted_messages_never_panic(
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..8)
     ) {
-        let mut bytes = good();
+        let mut bytes = valid_message();
         for (at, byte) in changes {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        serve(&bytes);
-        receive(&bytes);
+        decode_as_server(&bytes);
+        decode_as_client(&bytes);
     }
 
     #[test]
@@ -118,7 +118,7 @@ proptest! {
 }
 
 #[test]
-fn a_request_of_too_many_parts_is_refused_before_they_take_memory() {
+fn request_with_too_many_parts_is_rejected() {
     let transact = |parts| {
         let then = vec![v1::TransactOperation::default(); parts];
         v1::TransactRequest { then, ..v1::TransactRequest::default() }
@@ -126,13 +126,13 @@ fn a_request_of_too_many_parts_is_refused_before_they_take_memory() {
     let decode = |parts| {
         codec::decode_message::<v1::TransactRequest>(Bytes::from(transact(parts).encode_to_vec()))
     };
-    let most = PARTS_MAX / 8;
-    assert_eq!(decode(most).expect("as many as may be").then.len(), most);
-    let refused = decode(most + 1).expect_err("one more");
+    let max_operations = PARTS_MAX / 8;
+    assert_eq!(decode(max_operations).expect("as many as may be").then.len(), max_operations);
+    let refused = decode(max_operations + 1).expect_err("one more");
     assert_eq!(refused.reason, reason::TOO_LARGE);
     assert!(refused.not_executed && refused.message.contains("too many entries"));
 
-    let request = Some(v1::operation::Request::Transact(transact(most)));
+    let request = Some(v1::operation::Request::Transact(transact(max_operations)));
     let operation = v1::Operation { request, ..v1::Operation::default() };
     let pipeline = v1::PipelineRequest { operations: vec![operation] }.encode_to_vec();
     let refused = codec::decode_message::<v1::PipelineRequest>(Bytes::from(pipeline));

@@ -18,7 +18,7 @@ use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::query::{FlightQuery, Query};
 
-use crate::arrival::{self, received, through_bytes};
+use crate::arrival::{self, received, round_trip};
 use crate::samples;
 
 fn lock_name() -> LockName {
@@ -72,7 +72,7 @@ pub fn all() -> Vec<CheckedRequest> {
 }
 
 /// Mutates a valid request and decodes it. The error is the path of the invalid field.
-macro_rules! blamed {
+macro_rules! decode_with {
     ($kind:ident, $mutate:expr) => {{
         let all = all().into_iter().map(|sample| samples::request(&sample));
         let mut kinds = all.filter_map(|request| match request {
@@ -90,81 +90,87 @@ fn refused(field: &str) -> Result<CheckedRequest, String> {
 }
 
 #[test]
-fn what_is_wrong_with_a_request_is_named() {
+fn bad_lock_request_names_the_field() {
     let long = || "x".repeat(257);
-    assert_eq!(blamed!(Acquire, |r| r.tenant.clear()), refused("tenant"));
-    assert_eq!(blamed!(Acquire, |r| r.request = None), refused("request"));
-    assert_eq!(blamed!(Acquire, |r| r.lock.clear()), refused("lock"));
-    assert_eq!(blamed!(Acquire, |r| r.lock = long()), refused("lock"));
-    assert_eq!(blamed!(Acquire, |r| r.holder = "a\n".into()), refused("holder"));
-    assert_eq!(blamed!(Renew, |r| r.leases.clear()), refused("leases"));
-    assert_eq!(blamed!(Renew, |r| r.leases[1].lock = long()), refused("leases[1].lock"));
-    assert_eq!(blamed!(Renew, |r| r.leases[0].holder.clear()), refused("leases[0].holder"));
-    assert_eq!(blamed!(Release, |r| r.lease = None), refused("lease"));
-    assert_eq!(blamed!(Withdraw, |r| r.acquire_id = vec![1; 15].into()), refused("acquire_id"));
-    assert_eq!(blamed!(Withdraw, |r| r.lock.clear()), refused("lock"));
-    assert_eq!(blamed!(Publish, |r| r.lease = None), refused("lease"));
-    assert_eq!(blamed!(Await, |r| r.lock = long()), refused("lock"));
-    assert_eq!(blamed!(GetLock, |r| r.tenant = long()), refused("tenant"));
+    assert_eq!(decode_with!(Acquire, |r| r.tenant.clear()), refused("tenant"));
+    assert_eq!(decode_with!(Acquire, |r| r.request = None), refused("request"));
+    assert_eq!(decode_with!(Acquire, |r| r.lock.clear()), refused("lock"));
+    assert_eq!(decode_with!(Acquire, |r| r.lock = long()), refused("lock"));
+    assert_eq!(decode_with!(Acquire, |r| r.holder = "a\n".into()), refused("holder"));
+    assert_eq!(decode_with!(Renew, |r| r.leases.clear()), refused("leases"));
+    assert_eq!(decode_with!(Renew, |r| r.leases[1].lock = long()), refused("leases[1].lock"));
+    assert_eq!(decode_with!(Renew, |r| r.leases[0].holder.clear()), refused("leases[0].holder"));
+    assert_eq!(decode_with!(Release, |r| r.lease = None), refused("lease"));
+    assert_eq!(
+        decode_with!(Withdraw, |r| r.acquire_id = vec![1; 15].into()),
+        refused("acquire_id")
+    );
+    assert_eq!(decode_with!(Withdraw, |r| r.lock.clear()), refused("lock"));
+    assert_eq!(decode_with!(Publish, |r| r.lease = None), refused("lease"));
+    assert_eq!(decode_with!(Await, |r| r.lock = long()), refused("lock"));
+    assert_eq!(decode_with!(GetLock, |r| r.tenant = long()), refused("tenant"));
 }
 
 #[test]
-fn each_bound_is_the_last_that_is_taken() {
+fn lock_limits_are_inclusive() {
     let ttl_min = limits::LEASE_TTL_MIN.0;
     let ttl_max = limits::LEASE_TTL_MAX.0;
-    assert!(blamed!(Acquire, |r| r.ttl_ms = ttl_min).is_ok());
-    assert_eq!(blamed!(Acquire, |r| r.ttl_ms = ttl_min - 1), refused("ttl_ms"));
-    assert!(blamed!(Acquire, |r| r.ttl_ms = ttl_max).is_ok());
-    assert_eq!(blamed!(Acquire, |r| r.ttl_ms = ttl_max + 1), refused("ttl_ms"));
+    assert!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min).is_ok());
+    assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_min - 1), refused("ttl_ms"));
+    assert!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max).is_ok());
+    assert_eq!(decode_with!(Acquire, |r| r.ttl_ms = ttl_max + 1), refused("ttl_ms"));
     let wait = limits::LOCK_WAIT_MAX.0;
-    assert!(blamed!(Acquire, |r| r.wait_ms = wait).is_ok());
-    assert_eq!(blamed!(Acquire, |r| r.wait_ms = wait + 1), refused("wait_ms"));
-    assert!(blamed!(Await, |r| r.wait_ms = wait).is_ok());
-    assert_eq!(blamed!(Await, |r| r.wait_ms = u64::MAX), refused("wait_ms"));
-    let many = |count: usize| {
+    assert!(decode_with!(Acquire, |r| r.wait_ms = wait).is_ok());
+    assert_eq!(decode_with!(Acquire, |r| r.wait_ms = wait + 1), refused("wait_ms"));
+    assert!(decode_with!(Await, |r| r.wait_ms = wait).is_ok());
+    assert_eq!(decode_with!(Await, |r| r.wait_ms = u64::MAX), refused("wait_ms"));
+    let with_leases = |count: usize| {
         move |r: &mut v1::RenewRequest| {
             let lease = r.leases[0].clone();
             r.leases = vec![lease; count];
         }
     };
-    assert!(blamed!(Renew, many(limits::RENEW_LEASES_MAX)).is_ok());
-    assert_eq!(blamed!(Renew, many(limits::RENEW_LEASES_MAX + 1)), refused("leases"));
+    assert!(decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX)).is_ok());
+    assert_eq!(decode_with!(Renew, with_leases(limits::RENEW_LEASES_MAX + 1)), refused("leases"));
     let sealed = |len: usize| {
         move |r: &mut v1::PublishRequest| {
             r.sealed_result = vec![0; len].into();
         }
     };
-    assert!(blamed!(Publish, sealed(limits::RESULT_BYTES_MAX)).is_ok());
-    assert_eq!(blamed!(Publish, sealed(limits::RESULT_BYTES_MAX + 1)), refused("sealed_result"));
+    assert!(decode_with!(Publish, sealed(limits::RESULT_BYTES_MAX)).is_ok());
+    assert_eq!(
+        decode_with!(Publish, sealed(limits::RESULT_BYTES_MAX + 1)),
+        refused("sealed_result")
+    );
     let result_ttl = limits::RESULT_TTL_MAX.0;
-    assert!(blamed!(Publish, |r| r.ttl_ms = result_ttl).is_ok());
-    assert_eq!(blamed!(Publish, |r| r.ttl_ms = result_ttl + 1), refused("ttl_ms"));
-    assert_eq!(blamed!(Publish, |r| r.ttl_ms = 0), refused("ttl_ms"));
+    assert!(decode_with!(Publish, |r| r.ttl_ms = result_ttl).is_ok());
+    assert_eq!(decode_with!(Publish, |r| r.ttl_ms = result_ttl + 1), refused("ttl_ms"));
+    assert_eq!(decode_with!(Publish, |r| r.ttl_ms = 0), refused("ttl_ms"));
 }
 
 #[test]
-fn what_was_done_arrives() {
+fn lock_write_responses_round_trip() {
     let granted = Granted { fence: Fence(1 << 60), ttl: DurationMs(15_000), waited: true };
     let position = Position(99);
     let received = received!(Acquire by lock::acquire: Done::Granted(granted));
     assert_eq!(received, WriteOutcome { position, outcome: Ok(granted) });
     let received = received!(Renew by lock::renew: Done::Renewed { lost: vec![0, 2] });
     assert_eq!(received, WriteOutcome { position, outcome: Ok(vec![0, 2]) });
-    let nothing = WriteOutcome { position, outcome: Ok(()) };
-    assert_eq!(received!(Release by lock::release: Done::Released), nothing);
-    assert_eq!(received!(Withdraw by lock::withdraw: Done::Withdrawn), nothing);
-    assert_eq!(received!(Publish by lock::publish: Done::Published), nothing);
+    let empty_outcome = WriteOutcome { position, outcome: Ok(()) };
+    assert_eq!(received!(Release by lock::release: Done::Released), empty_outcome);
+    assert_eq!(received!(Withdraw by lock::withdraw: Done::Withdrawn), empty_outcome);
+    assert_eq!(received!(Publish by lock::publish: Done::Published), empty_outcome);
 }
 
 #[test]
-fn a_place_in_the_queue_is_no_answer() {
+fn queued_reply_cannot_be_encoded_as_a_response() {
     let queued = Done::Queued { asked: Position(3) };
     let failure = arrival::done(Kind::Acquire, queued, None).expect_err("it waits");
     assert_eq!(failure.reason, "INTERNAL");
 }
 
 #[test]
-fn what_was_read_arrives_and_a_result_is_never_printed() {
+fn lock_reads_round_trip_and_debug_omits_the_result() {
     let held = HeldView {
         holder: holder(),
         fence: Fence(4),
@@ -174,17 +180,20 @@ fn what_was_read_arrives_and_a_result_is_never_printed() {
     let landed = Flight::Landed { fence: Fence(5), sealed: Bytes::from_static(b"the result") };
     let read = mark(Position(12), Some(DurationMs(15)));
     for flight in [landed, Flight::Flying(held.clone()), Flight::Grounded] {
-        let response = r#await::reply(read, flight.clone());
+        let response = r#await::encode_response(read, flight.clone());
         assert!(!format!("{response:?}").contains("the result"));
-        let seen = r#await::decode_response(through_bytes(&response)).expect("well formed");
-        assert_eq!((seen.position, seen.age), (Position(12), Some(Duration::from_millis(15))));
-        assert!(!format!("{seen:?}").contains("the result"));
-        assert_eq!(seen.outcome, Ok(flight));
+        let decoded = r#await::decode_response(round_trip(&response)).expect("well formed");
+        assert_eq!(
+            (decoded.position, decoded.age),
+            (Position(12), Some(Duration::from_millis(15)))
+        );
+        assert!(!format!("{decoded:?}").contains("the result"));
+        assert_eq!(decoded.outcome, Ok(flight));
     }
     for held in [None, Some(held)] {
         let lock = LockView { held, waiters: 3 };
         let response = get_lock::encode_response(mark(Position(12), None), &lock);
-        let seen = get_lock::decode_response(through_bytes(&response)).expect("well formed");
-        assert_eq!(seen.outcome, Ok(lock));
+        let decoded = get_lock::decode_response(round_trip(&response)).expect("well formed");
+        assert_eq!(decoded.outcome, Ok(lock));
     }
 }

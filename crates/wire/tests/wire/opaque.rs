@@ -11,14 +11,14 @@ use jeton_wire::{admin, encode, operation};
 
 use crate::samples;
 
-fn spoilt(
-    asked: &CheckedRequest,
-    spoil: impl FnOnce(&mut v1::RotateRequest),
+fn decode_mutated(
+    sample: &CheckedRequest,
+    mutate: impl FnOnce(&mut v1::RotateRequest),
 ) -> Result<(), Violation> {
-    let Request::Rotate(mut request) = samples::request(asked) else {
+    let Request::Rotate(mut request) = samples::request(sample) else {
         panic!("the sample is of another kind")
     };
-    spoil(&mut request);
+    mutate(&mut request);
     operation::decode(Some(Request::Rotate(request))).map(drop)
 }
 
@@ -27,9 +27,9 @@ fn token(r: &mut v1::RotateRequest) -> &mut v1::PresentedToken {
 }
 
 #[test]
-fn an_opaque_token_is_shown_by_its_digest_alone() {
-    let field = |spoil: fn(&mut v1::RotateRequest)| {
-        spoilt(&samples::adopt(), spoil).map_err(|violation| violation.field)
+fn opaque_digest_cannot_be_mixed_with_native_fields() {
+    let field = |mutate: fn(&mut v1::RotateRequest)| {
+        decode_mutated(&samples::adopt(), mutate).map_err(|violation| violation.field)
     };
     assert_eq!(field(|_| {}), Ok(()));
     let mixed = Err("token.opaque_digest".to_owned());
@@ -44,36 +44,36 @@ fn an_opaque_token_is_shown_by_its_digest_alone() {
 }
 
 #[test]
-fn only_opaque_tokens_are_adopted_or_go_without_a_seal() {
-    let field = |asked, spoil: fn(&mut v1::RotateRequest)| {
-        spoilt(&asked, spoil).map_err(|violation| violation.field)
+fn only_opaque_tokens_allow_adoption_or_an_empty_seal() {
+    let field = |sample, mutate: fn(&mut v1::RotateRequest)| {
+        decode_mutated(&sample, mutate).map_err(|violation| violation.field)
     };
     let adopt = |r: &mut v1::RotateRequest| r.losers = v1::Losers::Adopt.into();
     assert_eq!(field(samples::rotate(), adopt), Err("losers".to_owned()));
     assert_eq!(field(samples::adopt(), |r| r.losers = 2), Err("losers".to_owned()));
-    let bare = |r: &mut v1::RotateRequest| r.successor.as_mut().expect("one").seal.clear();
-    assert_eq!(field(samples::rotate(), bare), Err("successor.seal".to_owned()));
-    assert_eq!(field(samples::adopt(), bare), Ok(()));
+    let clear_seal = |r: &mut v1::RotateRequest| r.successor.as_mut().expect("one").seal.clear();
+    assert_eq!(field(samples::rotate(), clear_seal), Err("successor.seal".to_owned()));
+    assert_eq!(field(samples::adopt(), clear_seal), Ok(()));
     let max = limits::SEAL_BYTES_MAX;
-    for (len, verdict) in [(max, Ok(())), (max + 1, Err("successor.seal".to_owned()))] {
+    for (len, expected) in [(max, Ok(())), (max + 1, Err("successor.seal".to_owned()))] {
         let sealed = |r: &mut v1::RotateRequest| {
             r.successor.as_mut().expect("one").seal = Bytes::from(vec![0; len]);
         };
-        let result = spoilt(&samples::adopt(), sealed).map_err(|violation| violation.field);
-        assert_eq!(result, verdict);
+        let result = decode_mutated(&samples::adopt(), sealed).map_err(|violation| violation.field);
+        assert_eq!(result, expected);
     }
 }
 
 #[test]
-fn a_family_is_named_or_shown_by_a_token_but_not_both() {
-    let Request::GetFamily(named) = samples::request(&samples::get_family()) else {
+fn get_family_requires_either_an_id_or_a_token() {
+    let Request::GetFamily(by_id) = samples::request(&samples::get_family()) else {
         panic!("the sample is of another kind")
     };
-    let shown = encode::presented(&samples::opaque(), None);
-    let both = v1::GetFamilyRequest { token: Some(shown), ..named.clone() };
+    let presented = encode::presented(&samples::opaque(), None);
+    let both = v1::GetFamilyRequest { token: Some(presented), ..by_id.clone() };
     let violation = operation::decode(Some(Request::GetFamily(both.clone()))).unwrap_err();
     assert_eq!(violation.field, "family_id");
-    let neither = v1::GetFamilyRequest { family_id: Bytes::new(), ..named };
+    let neither = v1::GetFamilyRequest { family_id: Bytes::new(), ..by_id };
     let violation = operation::decode(Some(Request::GetFamily(neither))).unwrap_err();
     assert_eq!(violation.field, "family_id");
     let token = v1::GetFamilyRequest { family_id: Bytes::new(), ..both };
@@ -81,7 +81,7 @@ fn a_family_is_named_or_shown_by_a_token_but_not_both() {
 }
 
 #[test]
-fn how_much_is_remembered_has_bounds() {
+fn out_of_range_ancestors_max_is_rejected() {
     let settings = |ancestors_max| {
         let settings = jeton_wire::pb::admin_v1::TenantSettings {
             ancestors_max: Some(ancestors_max),
@@ -93,12 +93,13 @@ fn how_much_is_remembered_has_bounds() {
             settings: Some(settings),
             ..Default::default()
         };
-        let made = admin::create_tenant(&request, jeton_types::command::KeyMaterial([7; 32]));
-        made.map(|command| match command.operation {
-            Operation::CreateTenant(operation) => operation.settings.ancestors_max,
-            other => panic!("another operation: {other:?}"),
-        })
-        .map_err(|violation| violation.field)
+        let result = admin::create_tenant(&request, jeton_types::command::KeyMaterial([7; 32]));
+        result
+            .map(|command| match command.operation {
+                Operation::CreateTenant(operation) => operation.settings.ancestors_max,
+                other => panic!("another operation: {other:?}"),
+            })
+            .map_err(|violation| violation.field)
     };
     for good in [limits::ANCESTORS_MIN, limits::ANCESTORS_MAX] {
         assert_eq!(settings(good), Ok(good));

@@ -14,7 +14,7 @@ use jeton_wire::record::collect_expired::Collected;
 use jeton_wire::record::{find_records, get_record};
 use jeton_wire::{Violation, admin};
 
-use crate::arrival::{received, through_bytes};
+use crate::arrival::{received, round_trip};
 use crate::samples;
 
 fn kind() -> RecordKind {
@@ -64,7 +64,7 @@ fn put() -> PutRecord {
 }
 
 /// Returns a put with an idle lifetime, an absolute expiry time and a grant.
-fn idle() -> PutRecord {
+fn put_with_idle_lifetime() -> PutRecord {
     let key = KeyDigest([6; 16]);
     PutRecord {
         lifetime: None,
@@ -111,7 +111,7 @@ pub fn all() -> Vec<CheckedRequest> {
         write(Operation::PutRecord(Box::new(put()))),
         write(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Absent, ..put() }))),
         write(Operation::PutRecord(Box::new(PutRecord { when: PutWhen::Always, ..put() }))),
-        write(idle().into()),
+        write(put_with_idle_lifetime().into()),
         write(Operation::UpdateRecord(Box::new(update()))),
         write(Operation::UpdateRecord(Box::new(UpdateRecord {
             version: None,
@@ -157,10 +157,10 @@ pub fn all() -> Vec<CheckedRequest> {
 }
 
 #[test]
-fn every_request_arrives_as_it_was_meant() {
-    for asked in all() {
-        let request = samples::request(&asked);
-        assert_eq!(operation::decode(Some(request)).expect("valid"), asked);
+fn record_requests_round_trip() {
+    for sample in all() {
+        let request = samples::request(&sample);
+        assert_eq!(operation::decode(Some(request)).expect("valid"), sample);
     }
 }
 
@@ -185,7 +185,7 @@ fn view() -> RecordView {
 }
 
 #[test]
-fn answers_arrive() {
+fn record_write_responses_round_trip() {
     let consumed = ConsumedRecord {
         value: Bytes::from_static(b"value"),
         created_at: UnixMs(1),
@@ -208,46 +208,51 @@ fn answers_arrive() {
     let collected = Done::Collected { count: 3, more: true };
     let collected = received!(CollectExpired by record::collect_expired: collected);
     assert_eq!(collected.outcome, Ok(Collected { count: 3, more: true }));
-    let won = Done::Consumed(Box::new(consumed.clone()));
-    assert_eq!(received!(Consume by record::consume: won).outcome, Ok(consumed));
+    let done = Done::Consumed(Box::new(consumed.clone()));
+    assert_eq!(received!(Consume by record::consume: done).outcome, Ok(consumed));
     assert_eq!(received!(SeenOnce by record::seen_once: Done::Fresh).outcome, Ok(()));
 }
 
 #[test]
-fn reads_arrive_and_pages_lead_on() {
+fn record_reads_and_page_tokens_round_trip() {
     let read = mark(Position(5), None);
-    let shown = get_record::decode_response(through_bytes(&get_record::reply(read, view())));
-    assert_eq!(shown.expect("well formed").outcome, Ok(view()));
+    let decoded =
+        get_record::decode_response(round_trip(&get_record::encode_response(read, view())));
+    assert_eq!(decoded.expect("well formed").outcome, Ok(view()));
     let next = Some(KeyDigest([0x1f; 16]));
     let page = RecordPage { records: vec![view()], next };
-    let seen = find_records::decode_response(through_bytes(&find_records::reply(read, page)));
-    let page = seen.expect("well formed").outcome.expect("a page");
+    let decoded_page =
+        find_records::decode_response(round_trip(&find_records::encode_response(read, page)));
+    let page = decoded_page.expect("well formed").outcome.expect("a page");
     assert_eq!(page.rows, [view()]);
     let tenant = samples::tenant();
     let index = KeyDigest([1; 16]);
-    let fresh = Consistency::Linearizable;
+    let consistency = Consistency::Linearizable;
     let token = page.next.expect("more follow");
-    let request = find_records::encode(&tenant, &kind(), &index, 10, &token, false, fresh);
+    let request =
+        find_records::encode_request(&tenant, &kind(), &index, 10, &token, false, consistency);
     let Ok(CheckedRequest::Read(read)) = operation::decode(Some(Request::FindRecords(request)))
     else {
         panic!("a token of ours is taken")
     };
-    assert!(matches!(read.query, Query::Records(asked) if asked.after == next));
+    assert!(matches!(read.query, Query::Records(sample) if sample.after == next));
 }
 
 /// Mutates a valid `PutRecord` request and decodes it.
-fn spoilt(spoil: impl FnOnce(&mut v1::PutRecordRequest)) -> Result<CheckedRequest, Violation> {
+fn decode_mutated(
+    mutate: impl FnOnce(&mut v1::PutRecordRequest),
+) -> Result<CheckedRequest, Violation> {
     let request = samples::request(&write(Operation::PutRecord(Box::new(put()))));
     let Request::PutRecord(mut r) = request else { panic!("the sample is a put") };
-    spoil(&mut r);
+    mutate(&mut r);
     operation::decode(Some(Request::PutRecord(r)))
 }
 
-fn many(count: usize) -> Vec<Bytes> {
+fn index_keys(count: usize) -> Vec<Bytes> {
     (0..count).map(|nth| Bytes::from(vec![nth as u8; 16])).collect()
 }
 
-fn named(count: usize) -> Vec<v1::Precondition> {
+fn preconditions(count: usize) -> Vec<v1::Precondition> {
     let digest = Bytes::from(vec![1; 16]);
     (0..count)
         .map(|nth| v1::Precondition { name: format!("p{nth}"), digest: digest.clone() })
@@ -255,36 +260,42 @@ fn named(count: usize) -> Vec<v1::Precondition> {
 }
 
 #[test]
-fn each_bound_is_kept_and_one_above_is_refused() {
+fn record_limits_are_inclusive() {
     let max = limits::RECORD_VALUE_BYTES_MAX;
     let day = 24 * 60 * 60 * 1_000;
     for good in [
-        spoilt(|r| r.value = Bytes::from(vec![0; max])),
-        spoilt(|r| r.index_keys = many(limits::INDEX_KEYS_MAX)),
-        spoilt(|r| r.preconditions = named(limits::PRECONDITIONS_MAX)),
-        spoilt(|r| r.preconditions[0].name = "x".repeat(64)),
-        spoilt(|r| r.lifetime_ms = Some(400 * day)),
-        spoilt(|r| (r.lifetime_ms, r.roots) = (None, None)),
+        decode_mutated(|r| r.value = Bytes::from(vec![0; max])),
+        decode_mutated(|r| r.index_keys = index_keys(limits::INDEX_KEYS_MAX)),
+        decode_mutated(|r| r.preconditions = preconditions(limits::PRECONDITIONS_MAX)),
+        decode_mutated(|r| r.preconditions[0].name = "x".repeat(64)),
+        decode_mutated(|r| r.lifetime_ms = Some(400 * day)),
+        decode_mutated(|r| (r.lifetime_ms, r.roots) = (None, None)),
     ] {
         assert!(good.is_ok(), "{good:?}");
     }
     for (bad, field) in [
-        (spoilt(|r| r.value = Bytes::from(vec![0; max + 1])), "value"),
-        (spoilt(|r| r.index_keys = many(limits::INDEX_KEYS_MAX + 1)), "index_keys"),
-        (spoilt(|r| r.index_keys = vec![Bytes::from(vec![1; 15])]), "index_keys[0]"),
-        (spoilt(|r| r.index_keys = [many(1), many(1)].concat()), "index_keys"),
-        (spoilt(|r| r.preconditions = named(limits::PRECONDITIONS_MAX + 1)), "preconditions"),
-        (spoilt(|r| r.preconditions = [named(1), named(1)].concat()), "preconditions"),
-        (spoilt(|r| r.preconditions[0].name = "x".repeat(65)), "preconditions[0].name"),
-        (spoilt(|r| r.preconditions[0].name.clear()), "preconditions[0]"),
-        (spoilt(|r| r.lifetime_ms = Some(400 * day + 1)), "lifetime_ms"),
-        (spoilt(|r| r.lifetime_ms = Some(0)), "lifetime_ms"),
-        (spoilt(|r| r.lifetime_ms = None), "lifetime_ms"),
-        (spoilt(|r| r.kind.clear()), "kind"),
-        (spoilt(|r| r.key = Bytes::new()), "key"),
-        (spoilt(|r| r.family_id = Bytes::from(vec![1; 17])), "family_id"),
-        (spoilt(|r| r.request = None), "request"),
-        (spoilt(|r| r.when = Some(v1::put_record_request::When::Absent(false))), "absent"),
+        (decode_mutated(|r| r.value = Bytes::from(vec![0; max + 1])), "value"),
+        (decode_mutated(|r| r.index_keys = index_keys(limits::INDEX_KEYS_MAX + 1)), "index_keys"),
+        (decode_mutated(|r| r.index_keys = vec![Bytes::from(vec![1; 15])]), "index_keys[0]"),
+        (decode_mutated(|r| r.index_keys = [index_keys(1), index_keys(1)].concat()), "index_keys"),
+        (
+            decode_mutated(|r| r.preconditions = preconditions(limits::PRECONDITIONS_MAX + 1)),
+            "preconditions",
+        ),
+        (
+            decode_mutated(|r| r.preconditions = [preconditions(1), preconditions(1)].concat()),
+            "preconditions",
+        ),
+        (decode_mutated(|r| r.preconditions[0].name = "x".repeat(65)), "preconditions[0].name"),
+        (decode_mutated(|r| r.preconditions[0].name.clear()), "preconditions[0]"),
+        (decode_mutated(|r| r.lifetime_ms = Some(400 * day + 1)), "lifetime_ms"),
+        (decode_mutated(|r| r.lifetime_ms = Some(0)), "lifetime_ms"),
+        (decode_mutated(|r| r.lifetime_ms = None), "lifetime_ms"),
+        (decode_mutated(|r| r.kind.clear()), "kind"),
+        (decode_mutated(|r| r.key = Bytes::new()), "key"),
+        (decode_mutated(|r| r.family_id = Bytes::from(vec![1; 17])), "family_id"),
+        (decode_mutated(|r| r.request = None), "request"),
+        (decode_mutated(|r| r.when = Some(v1::put_record_request::When::Absent(false))), "absent"),
     ] {
         let violation = bad.expect_err(field);
         assert!(violation.field.starts_with(field), "{violation} does not name {field}");
@@ -299,10 +310,10 @@ fn digests_and_values_are_never_printed() {
 }
 
 #[test]
-fn settings_of_a_kind_arrive() {
+fn record_kind_settings_round_trip() {
     let attempts =
         AttemptLimits { misses_per_guesser: 3, misses_per_tenant: 9, window: DurationMs(60_000) };
     let settings = RecordKindSettings { on_expiry: OnExpiry::Keep, attempts: Some(attempts) };
-    let pb = admin::record_kind(&kind(), &settings, None);
-    assert_eq!(admin::record_kind_from(&pb), Ok((kind(), settings)));
+    let pb = admin::record_kind_to_pb(&kind(), &settings, None);
+    assert_eq!(admin::record_kind_from_pb(&pb), Ok((kind(), settings)));
 }

@@ -16,21 +16,21 @@ use jeton_types::reply::{
     Replayed, Reuse, ReuseClass, RevocationCause, RevocationView, RevokedBy, RevokedWhere, Rotated,
     SweepProgress, TenantView,
 };
-use jeton_wire::answer::{Issued, MacKey, Revocation};
+use jeton_wire::answer::{IssuedTokenParts, MacKey, Revocation};
 use jeton_wire::operation::{self, Kind, mark};
 use jeton_wire::pb::v1;
 use jeton_wire::pb::v1::operation_result::Response;
-use jeton_wire::revocation::revoke_where::{self, Hit};
+use jeton_wire::revocation::revoke_where::{self, RevokeWhereResult};
 use jeton_wire::revocation::{check_access, get_revocation};
 use jeton_wire::token::rotate::Rotated as RotateOutcome;
 use jeton_wire::token::{get_family, validate};
 use jeton_wire::{Failure, admin};
 
-use crate::arrival::{done, received, sent, through_bytes};
+use crate::arrival::{done, pipeline_round_trip, received, round_trip};
 use crate::samples;
 
 #[test]
-fn what_became_of_a_revocation_arrives_as_it_was_seen() {
+fn revocation_progress_and_dry_run_round_trip() {
     let sweep = SweepProgress {
         looked: 1,
         rows_estimate: 2,
@@ -47,9 +47,9 @@ fn what_became_of_a_revocation_arrives_as_it_was_seen() {
         sweep: Some(sweep),
     };
     for view in [view.clone(), RevocationView { sweep: None, ..view }] {
-        let response = get_revocation::reply(mark(Position(10), None), &view);
-        let seen = get_revocation::decode_response(through_bytes(&response)).expect("well formed");
-        assert_eq!((seen.position, seen.outcome), (Position(10), Ok(view)));
+        let response = get_revocation::encode_response(mark(Position(10), None), &view);
+        let decoded = get_revocation::decode_response(round_trip(&response)).expect("well formed");
+        assert_eq!((decoded.position, decoded.outcome), (Position(10), Ok(view)));
     }
     let count = MatchCount {
         families: 12,
@@ -59,28 +59,28 @@ fn what_became_of_a_revocation_arrives_as_it_was_seen() {
         redis_keys: 5,
         others_exact: true,
     };
-    let response = revoke_where::reply_dry_run(mark(Position(10), None), count);
-    let answer = revoke_where::answer(through_bytes(&response)).expect("well formed");
-    assert_eq!(answer.outcome.expect("no refusal").matched, Some(count));
+    let response = revoke_where::encode_dry_run_response(mark(Position(10), None), count);
+    let decoded = revoke_where::decode_response(round_trip(&response)).expect("well formed");
+    assert_eq!(decoded.outcome.expect("no refusal").matched, Some(count));
 }
 
 #[test]
-fn every_request_arrives_as_it_was_meant() {
-    for asked in samples::all() {
-        let request = samples::request(&asked);
+fn every_request_round_trips() {
+    for sample in samples::all() {
+        let request = samples::request(&sample);
         let operation =
             v1::Operation { tag: 1, request: Some(request), ..v1::Operation::default() };
-        let arrived = operation::decode(through_bytes(&operation).request).expect("valid");
-        assert_eq!(arrived, asked);
+        let decoded = operation::decode(round_trip(&operation).request).expect("valid");
+        assert_eq!(decoded, sample);
     }
 }
 
-fn by(cause: RevocationCause) -> RevokedBy {
+fn revoked_by(cause: RevocationCause) -> RevokedBy {
     RevokedBy { cause, position: Position(40), at: UnixMs(4), reason: Some("stolen".into()) }
 }
 
 fn revoked() -> Refusal {
-    Refusal::Revoked(by(RevocationCause::Cutoff))
+    Refusal::Revoked(revoked_by(RevocationCause::Cutoff))
 }
 
 fn reused() -> Refusal {
@@ -121,9 +121,9 @@ fn refusals() -> Vec<Refusal> {
         Refusal::Code(CodeRefusal::Expired { at: UnixMs(5) }),
         Refusal::CapReached { max: 3 },
         Refusal::SessionDead { by: None },
-        Refusal::SessionDead { by: Some(by(RevocationCause::Session)) },
-        Refusal::Revoked(by(RevocationCause::Reauthentication)),
-        Refusal::Suspended(by(RevocationCause::Suspension)),
+        Refusal::SessionDead { by: Some(revoked_by(RevocationCause::Session)) },
+        Refusal::Revoked(revoked_by(RevocationCause::Reauthentication)),
+        Refusal::Suspended(revoked_by(RevocationCause::Suspension)),
         Refusal::DigestInUse,
         Refusal::Lost,
         Refusal::Held {
@@ -134,21 +134,21 @@ fn refusals() -> Vec<Refusal> {
 }
 
 #[test]
-fn every_refusal_arrives_on_every_operation() {
+fn every_refusal_round_trips_for_every_operation() {
     for refusal in refusals() {
         for kind in Kind::ALL {
             let at = mark(Position(99), Some(DurationMs(3)));
             let response = operation::refuse(*kind, at, refusal.clone()).expect("data");
-            let (answered, pb) = operation::outcome(&response).expect("no failure");
-            assert_eq!((answered, pb.is_some()), (*kind, true), "{refusal:?}");
-            let decoded = samples::refusal(sent(response)).expect("well formed");
+            let (response_kind, pb) = operation::outcome(&response).expect("no failure");
+            assert_eq!((response_kind, pb.is_some()), (*kind, true), "{refusal:?}");
+            let decoded = samples::refusal(pipeline_round_trip(response)).expect("well formed");
             assert_eq!(decoded, Some(refusal.clone()), "{kind:?}");
         }
     }
 }
 
 #[test]
-fn a_refusal_says_where_it_was_decided() {
+fn refusal_carries_its_position() {
     let at = mark(Position(99), Some(DurationMs(3)));
     let refuse = |kind| operation::refuse(kind, at, Refusal::NotFound).expect("data");
     let Response::Touch(touch) = refuse(Kind::Touch) else { panic!("unexpected response") };
@@ -158,7 +158,7 @@ fn a_refusal_says_where_it_was_decided() {
 }
 
 #[test]
-fn every_operation_has_a_label_and_a_path_of_its_own() {
+fn operation_labels_and_paths_are_unique() {
     assert_eq!(Kind::ListSessionClients.label(), "list_session_clients");
     assert_eq!(Kind::Await.label(), "await");
     assert_eq!(Kind::Await.path(), "/jeton.v1.LockService/Await");
@@ -168,7 +168,7 @@ fn every_operation_has_a_label_and_a_path_of_its_own() {
 }
 
 #[test]
-fn rotations_arrive_with_mac_and_seal() {
+fn rotation_responses_round_trip_with_mac_and_seal() {
     let mac = Mac([5; 16]);
     let family = FamilyId([7; 16]);
     let rotated = Rotated {
@@ -178,7 +178,7 @@ fn rotations_arrive_with_mac_and_seal() {
         expires_at: UnixMs(1_000),
         idle_expires_at: UnixMs(900),
     };
-    let token = Issued {
+    let token = IssuedTokenParts {
         family,
         generation: Generation(42),
         key: Some(MacKey { kid: Kid(3), mac }),
@@ -194,23 +194,23 @@ fn rotations_arrive_with_mac_and_seal() {
     let origin_match = OriginMatch::default();
     let replayed =
         Replayed { rotated: rotated.clone(), successor, seal: seal.clone(), origin_match };
-    let again = rotate(Done::Replayed(replayed), Some(&mac));
-    assert_eq!(again, Ok(RotateOutcome::Replayed { token, seal }));
-    assert!(!format!("{again:?}").contains("sealed"), "seals are never printed");
+    let replay_outcome = rotate(Done::Replayed(replayed), Some(&mac));
+    assert_eq!(replay_outcome, Ok(RotateOutcome::Replayed { token, seal }));
+    assert!(!format!("{replay_outcome:?}").contains("sealed"), "seals are never printed");
 
     // An opaque token has no mac, and must not be given one.
     let opaque = Rotated { kid: None, ..rotated };
     let adopted = Adopted { rotated: opaque.clone(), origin_match };
-    let lost = rotate(Done::Adopted(adopted), None);
-    assert_eq!(lost, Ok(RotateOutcome::Adopted(Issued { key: None, ..token })));
+    let adopt_outcome = rotate(Done::Adopted(adopted), None);
+    assert_eq!(adopt_outcome, Ok(RotateOutcome::Adopted(IssuedTokenParts { key: None, ..token })));
     assert!(done(Kind::Rotate, Done::Rotated(opaque), Some(&mac)).is_err());
 
-    let late = rotate(Done::Superseded { head: Generation(50) }, None);
-    assert_eq!(late, Ok(RotateOutcome::Superseded { head: Generation(50) }));
+    let superseded = rotate(Done::Superseded { head: Generation(50) }, None);
+    assert_eq!(superseded, Ok(RotateOutcome::Superseded { head: Generation(50) }));
 }
 
 #[test]
-fn the_other_mutations_arrive() {
+fn family_and_revocation_responses_round_trip() {
     let created = FamilyCreated {
         first: Rotated {
             family: FamilyId([9; 16]),
@@ -223,9 +223,9 @@ fn the_other_mutations_arrive() {
         over_soft_quota: true,
     };
     let mac = Mac([6; 16]);
-    let a =
+    let result =
         received!(CreateFamily by token::create_family: Done::FamilyCreated(created), Some(&mac));
-    let created = a.outcome.expect("created");
+    let created = result.outcome.expect("created");
     assert_eq!(created.evicted, [FamilyId([3; 16]), FamilyId([2; 16])]);
     assert!(created.over_soft_quota);
     let token = created.token;
@@ -240,8 +240,8 @@ fn the_other_mutations_arrive() {
     let kept = Except { families: vec![FamilyId([7; 16])], sessions: vec![samples::session()] };
     let revoked = RevokedWhere { predicate: true, kept };
     let done = Done::RevokedWhere(Box::new(revoked.clone()));
-    let hit = received!(RevokeWhere by revocation::revoke_where: done);
-    assert_eq!(hit.outcome, Ok(Hit { revoked, matched: None }));
+    let decoded = received!(RevokeWhere by revocation::revoke_where: done);
+    assert_eq!(decoded.outcome, Ok(RevokeWhereResult { revoked, matched: None }));
     for (done, expected) in [
         (Done::Revoked { already: false }, Revocation::Revoked),
         (Done::Revoked { already: true }, Revocation::Already),
@@ -263,7 +263,7 @@ fn the_other_mutations_arrive() {
 }
 
 #[test]
-fn an_issued_token_without_its_mac_is_a_bug_not_a_token() {
+fn native_token_without_mac_is_an_internal_error() {
     let rotated = Rotated {
         family: FamilyId([1; 16]),
         generation: Generation(1),
@@ -305,38 +305,42 @@ pub fn view(dead: Option<Refusal>) -> FamilyView {
 }
 
 #[test]
-fn reads_arrive_with_their_mark() {
+fn family_reads_round_trip_with_position_and_age() {
     let read = mark(Position(12), Some(DurationMs(15)));
     for family in [view(None), view(Some(revoked()))] {
-        let response = validate::reply(read, family.clone()).expect("a response");
-        let active = validate::decode_response(through_bytes(&response)).expect("well formed");
-        let response = get_family::reply(read, family.clone()).expect("a response");
-        let shown = get_family::decode_response(through_bytes(&response)).expect("well formed");
-        assert_eq!(active, shown);
-        assert_eq!((shown.position, shown.age), (Position(12), Some(Duration::from_millis(15))));
-        assert_eq!(shown.outcome, Ok(family));
+        let response = validate::encode_response(read, family.clone()).expect("a response");
+        let active = validate::decode_response(round_trip(&response)).expect("well formed");
+        let response = get_family::encode_response(read, family.clone()).expect("a response");
+        let decoded = get_family::decode_response(round_trip(&response)).expect("well formed");
+        assert_eq!(active, decoded);
+        assert_eq!(
+            (decoded.position, decoded.age),
+            (Position(12), Some(Duration::from_millis(15)))
+        );
+        assert_eq!(decoded.outcome, Ok(family));
     }
 }
 
 #[test]
-fn answers_show_text_as_it_was_stored() {
-    let by = RevokedBy { reason: Some("a\nb".into()), ..by(RevocationCause::Family) };
+fn responses_preserve_stored_control_characters() {
+    let by = RevokedBy { reason: Some("a\nb".into()), ..revoked_by(RevocationCause::Family) };
     let family = FamilyView {
         ip: Some("::1\t".into()),
         attributes: vec![("a\nb".into(), "1".into())],
         ..view(Some(Refusal::Revoked(by)))
     };
-    let response = get_family::reply(mark(Position(1), None), family.clone()).expect("a response");
-    let shown = get_family::decode_response(through_bytes(&response)).expect("well formed");
-    assert_eq!(shown.outcome, Ok(family));
+    let response =
+        get_family::encode_response(mark(Position(1), None), family.clone()).expect("a response");
+    let decoded = get_family::decode_response(round_trip(&response)).expect("well formed");
+    assert_eq!(decoded.outcome, Ok(family));
 }
 
 #[test]
-fn access_arrives_with_its_basis() {
+fn access_verdicts_round_trip() {
     let denied = |(basis, cause)| {
         Access::Denied(Denied { basis, cause, position: Position(40), at: UnixMs(4) })
     };
-    let whys = [
+    let denial_reasons = [
         (Basis::Jti, RevocationCause::AccessToken),
         (Basis::Family, RevocationCause::Reuse),
         (Basis::Position, RevocationCause::Cutoff),
@@ -346,33 +350,33 @@ fn access_arrives_with_its_basis() {
         (Basis::Suspension, RevocationCause::Suspension),
         (Basis::Session, RevocationCause::Session),
     ];
-    let answers: Vec<_> = whys.into_iter().map(denied).chain([Access::Active]).collect();
-    let response = check_access::reply(mark(Position(12), None), answers.clone());
-    let seen = check_access::answer(through_bytes(&response)).expect("well formed");
-    assert_eq!((seen.position, seen.age, seen.outcome), (Position(12), None, Ok(answers)));
+    let answers: Vec<_> = denial_reasons.into_iter().map(denied).chain([Access::Active]).collect();
+    let response = check_access::encode_response(mark(Position(12), None), answers.clone());
+    let decoded = check_access::decode_response(round_trip(&response)).expect("well formed");
+    assert_eq!((decoded.position, decoded.age, decoded.outcome), (Position(12), None, Ok(answers)));
 }
 
 #[test]
-fn access_that_says_nothing_is_an_error_and_never_active() {
+fn missing_access_verdict_is_an_error() {
     for verdict in [None, Some(v1::access::Verdict::Active(false))] {
         let read = Some(v1::ReadMark::default());
         let answers = vec![v1::Access { verdict }];
         let response = v1::CheckAccessResponse { read, answers, refusal: None };
-        assert!(check_access::answer(response).is_err());
+        assert!(check_access::decode_response(response).is_err());
     }
 }
 
 #[test]
-fn a_failed_operation_arrives_as_the_failure_it_was() {
+fn failure_round_trips_through_the_pipeline() {
     let failure = Failure::from(jeton_wire::Violation::new("client", "is empty"));
-    let response = sent(Response::Failure(failure.clone().into()));
+    let response = pipeline_round_trip(Response::Failure(failure.clone().into()));
     assert!(operation::outcome(&response).is_none(), "a failure has no outcome");
     let Response::Failure(decoded) = response else { panic!("expected a failure") };
     assert_eq!(Failure::from(decoded), failure);
 }
 
 #[test]
-fn tenants_arrive_and_settings_change_one_by_one() {
+fn tenant_round_trips_and_partial_update_keeps_other_settings() {
     let view = TenantView {
         tenant: samples::tenant(),
         settings: TenantSettings { shadow: true, rotation_burst: 3, ..TenantSettings::default() },
@@ -388,7 +392,7 @@ fn tenants_arrive_and_settings_change_one_by_one() {
             at: UnixMs(5_000),
         }),
     };
-    assert_eq!(admin::tenant_view(&through_bytes(&admin::tenant(&view))), Ok(view.clone()));
+    assert_eq!(admin::tenant_from_pb(&round_trip(&admin::tenant_to_pb(&view))), Ok(view.clone()));
 
     let changes =
         jeton_wire::pb::admin_v1::TenantSettings { rotations_per_s: Some(0), ..Default::default() };

@@ -212,8 +212,8 @@ pub fn adopt() -> CheckedRequest {
     write(Operation::Rotate(Box::new(rotate)), None)
 }
 
-fn family_of(token: Presented, mac: Option<Mac>) -> CheckedRequest {
-    let query = Query::FamilyOf { token, mac };
+fn get_family_by_token(token: Presented, mac: Option<Mac>) -> CheckedRequest {
+    let query = Query::FamilyByToken { token, mac };
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
@@ -231,8 +231,8 @@ pub fn families() -> FamilyQuery {
 
 pub fn list_families() -> CheckedRequest {
     let after = FamilyCursor { created: Position(u64::MAX - 1), family: FamilyId([7; 16]) };
-    let asked = FamilyPageQuery { query: families(), after: Some(after), families_max: 1_000 };
-    let query = Query::Families(asked);
+    let page = FamilyPageQuery { query: families(), after: Some(after), families_max: 1_000 };
+    let query = Query::Families(page);
     CheckedRequest::Read(Read {
         tenant: tenant(),
         query,
@@ -336,25 +336,25 @@ pub fn reauthenticate() -> CheckedRequest {
     write(Operation::RequireReauthentication(require), None)
 }
 
-fn about_sessions(query: Query) -> CheckedRequest {
+fn linearizable_read(query: Query) -> CheckedRequest {
     CheckedRequest::Read(Read { tenant: tenant(), query, consistency: Consistency::Linearizable })
 }
 
 pub fn get_session() -> CheckedRequest {
-    about_sessions(Query::Session(session()))
+    linearizable_read(Query::Session(session()))
 }
 
 pub fn list_sessions() -> CheckedRequest {
     let subject = subject();
     let ended = true;
     let after = Some(session());
-    about_sessions(Query::Sessions(SessionPageQuery { subject, ended, after, rows_max: 7 }))
+    linearizable_read(Query::Sessions(SessionPageQuery { subject, ended, after, rows_max: 7 }))
 }
 
 pub fn list_session_clients() -> CheckedRequest {
     let session = session();
     let after = Some(client());
-    about_sessions(Query::SessionClients(ClientPageQuery { session, after, rows_max: 1_000 }))
+    linearizable_read(Query::SessionClients(ClientPageQuery { session, after, rows_max: 1_000 }))
 }
 
 /// Returns sample requests for the token, revocation, session and lock operations.
@@ -369,8 +369,8 @@ pub fn all() -> Vec<CheckedRequest> {
         get_family(),
         list_families(),
         adopt(),
-        family_of(opaque(), None),
-        family_of(token().into(), mac),
+        get_family_by_token(opaque(), None),
+        get_family_by_token(token().into(), mac),
         write(Operation::Touch(Touch { token: opaque() }), None),
         write(Operation::RevokeToken(RevokeToken { token: opaque(), client: client() }), None),
         count_families(),
@@ -405,8 +405,8 @@ pub fn all() -> Vec<CheckedRequest> {
 }
 
 /// Applies `mutation` to a request. Being a function, it lets the closure infer its argument type.
-pub fn spoil<R>(request: &mut R, how: impl FnOnce(&mut R)) {
-    how(request);
+pub fn mutate<R>(request: &mut R, mutation: impl FnOnce(&mut R)) {
+    mutation(request);
 }
 
 macro_rules! table {
@@ -450,83 +450,92 @@ macro_rules! table {
 jeton_wire::operations!(table);
 
 /// Encodes a sample request as a client does.
-pub fn request(asked: &CheckedRequest) -> Request {
-    match asked {
+pub fn request(sample: &CheckedRequest) -> Request {
+    match sample {
         CheckedRequest::Write(Write { command, mac, part_macs }) => {
             let tenant = command.tenant.as_ref().expect("one");
             let name = command.request;
             let header = Header::new(tenant, name.expect("one"));
             mutation(header.mac(mac.as_ref()).part_macs(part_macs), &command.operation)
         }
-        CheckedRequest::Read(read) => question(read),
+        CheckedRequest::Read(read) => encode_read(read),
     }
 }
 
-fn question(Read { tenant, query, consistency }: &Read) -> Request {
-    let fresh = *consistency;
-    let shown = |token, mac: &Option<Mac>| encode::presented(token, mac.as_ref());
+fn encode_read(Read { tenant, query, consistency }: &Read) -> Request {
+    let level = *consistency;
+    let encode_token = |token, mac: &Option<Mac>| encode::presented(token, mac.as_ref());
     match query {
         Query::Validate { token, mac, client, binding } => {
-            let token = shown(token, mac);
+            let token = encode_token(token, mac);
             let client = client.as_ref();
-            Request::Validate(tokens::validate::encode(tenant, token, client, binding, fresh))
+            Request::Validate(tokens::validate::encode_request(
+                tenant, token, client, binding, level,
+            ))
         }
         Query::Family(family) => {
-            Request::GetFamily(tokens::get_family::encode(tenant, *family, fresh))
+            Request::GetFamily(tokens::get_family::encode_request(tenant, *family, level))
         }
-        Query::FamilyOf { token, mac } => {
-            Request::GetFamily(tokens::get_family::encode_of(tenant, shown(token, mac), fresh))
-        }
+        Query::FamilyByToken { token, mac } => Request::GetFamily(
+            tokens::get_family::encode_request_by_token(tenant, encode_token(token, mac), level),
+        ),
         Query::Families(FamilyPageQuery { query, after, families_max }) => {
-            let after = after.map(|after| tokens::list_families::token(tenant, query, after));
+            let after =
+                after.map(|after| tokens::list_families::encode_page_token(tenant, query, after));
             let max = *families_max;
             let after = after.unwrap_or_default();
-            let request = tokens::list_families::encode(tenant, query, max, &after, fresh);
+            let request = tokens::list_families::encode_request(tenant, query, max, &after, level);
             Request::ListFamilies(request)
         }
         Query::FamilyCount(query) => {
-            Request::CountFamilies(tokens::count_families::encode_request(tenant, query, fresh))
+            Request::CountFamilies(tokens::count_families::encode_request(tenant, query, level))
         }
         Query::Access(tokens) => {
-            Request::CheckAccess(revocation::check_access::encode(tenant, tokens, fresh))
+            Request::CheckAccess(revocation::check_access::encode_request(tenant, tokens, level))
         }
         Query::Session(session) => {
-            Request::GetSession(sessions::get_session::encode_request(tenant, session, fresh))
+            Request::GetSession(sessions::get_session::encode_request(tenant, session, level))
         }
         Query::Sessions(SessionPageQuery { subject, ended, after, rows_max }) => {
-            let after = after.as_ref().map(|after| sessions::token(after.as_str()));
+            let after = after.as_ref().map(|after| sessions::encode_page_token(after.as_str()));
             let max = *rows_max;
             let after = after.unwrap_or_default();
-            let request =
-                sessions::list_sessions::encode(tenant, subject, *ended, max, &after, fresh);
+            let request = sessions::list_sessions::encode_request(
+                tenant, subject, *ended, max, &after, level,
+            );
             Request::ListSessions(request)
         }
         Query::SessionClients(ClientPageQuery { session, after, rows_max }) => {
-            let after = after.as_ref().map(|after| sessions::token(after.as_str()));
+            let after = after.as_ref().map(|after| sessions::encode_page_token(after.as_str()));
             let max = *rows_max;
             let after = after.unwrap_or_default();
             let request =
-                sessions::list_session_clients::encode(tenant, session, max, &after, fresh);
+                sessions::list_session_clients::encode_request(tenant, session, max, &after, level);
             Request::ListSessionClients(request)
         }
-        Query::Flight(asked) => Request::Await(lock::r#await::encode(tenant, asked, fresh)),
-        Query::Lock(name) => Request::GetLock(lock::get_lock::encode_request(tenant, name, fresh)),
-        Query::Matching(asked) => {
-            Request::RevokeWhere(revocation::revoke_where::encode_dry_run(tenant, asked))
+        Query::Flight(flight) => {
+            Request::Await(lock::r#await::encode_request(tenant, flight, level))
+        }
+        Query::Lock(name) => Request::GetLock(lock::get_lock::encode_request(tenant, name, level)),
+        Query::Matching(revoke) => {
+            Request::RevokeWhere(revocation::revoke_where::encode_dry_run(tenant, revoke))
         }
         Query::Revocation(at) => {
-            Request::GetRevocation(revocation::get_revocation::encode_request(tenant, *at, fresh))
+            Request::GetRevocation(revocation::get_revocation::encode_request(tenant, *at, level))
         }
         Query::Record { kind, by, include_suspended } => {
-            let request = record::get_record::encode(tenant, kind, by, *include_suspended, fresh);
+            let request =
+                record::get_record::encode_request(tenant, kind, by, *include_suspended, level);
             Request::GetRecord(request)
         }
         Query::Records(RecordPageQuery { kind, index, after, records_max, include_suspended }) => {
             let suspended = *include_suspended;
-            let after = after.as_ref().map(record::find_records::token).unwrap_or_default();
+            let after =
+                after.as_ref().map(record::find_records::encode_page_token).unwrap_or_default();
             let max = *records_max;
-            let request =
-                record::find_records::encode(tenant, kind, index, max, &after, suspended, fresh);
+            let request = record::find_records::encode_request(
+                tenant, kind, index, max, &after, suspended, level,
+            );
             Request::FindRecords(request)
         }
     }

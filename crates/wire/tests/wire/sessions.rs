@@ -13,7 +13,7 @@ use jeton_wire::operation::mark;
 use jeton_wire::session::end_session::SessionEnded as Ended;
 use jeton_wire::session::{self, get_session, list_session_clients, list_sessions};
 
-use crate::arrival::{received, through_bytes};
+use crate::arrival::{received, round_trip};
 use crate::samples;
 
 fn revoked() -> Refusal {
@@ -23,11 +23,11 @@ fn revoked() -> Refusal {
 }
 
 #[test]
-fn mutations_of_sessions_arrive() {
+fn session_write_responses_round_trip() {
     let created = SessionCreated { expires_at: UnixMs(9), idle_expires_at: UnixMs(8) };
     let done = Done::SessionCreated(created.clone());
-    let answer = received!(CreateSession by session::create_session: done);
-    assert_eq!((answer.position, answer.outcome), (Position(99), Ok(created)));
+    let decoded = received!(CreateSession by session::create_session: done);
+    assert_eq!((decoded.position, decoded.outcome), (Position(99), Ok(created)));
 
     let touched = SessionTouched { version: 3, idle_expires_at: UnixMs(8) };
     let done = Done::SessionTouched(touched.clone());
@@ -37,27 +37,27 @@ fn mutations_of_sessions_arrive() {
         for more in [false, true] {
             let clients = vec![samples::client()];
             let ended = Done::SessionEnded(SessionEnded { already, clients, more });
-            let answer = received!(EndSession by session::end_session: ended);
-            let next = more.then(|| session::token(samples::client().as_str()));
+            let decoded = received!(EndSession by session::end_session: ended);
+            let next = more.then(|| session::encode_page_token(samples::client().as_str()));
             let clients = vec![samples::client()];
-            assert_eq!(answer.outcome, Ok(Ended { revocation, clients, next }));
+            assert_eq!(decoded.outcome, Ok(Ended { revocation, clients, next }));
         }
     }
-    let answer = received!(EndSession by session::end_session: Done::NothingToRevoke);
-    assert_eq!(answer.outcome.map(|ended| ended.revocation), Ok(Revocation::Unknown));
+    let decoded = received!(EndSession by session::end_session: Done::NothingToRevoke);
+    assert_eq!(decoded.outcome.map(|ended| ended.revocation), Ok(Revocation::Unknown));
 }
 
 #[test]
-fn suspensions_arrive() {
+fn suspension_responses_round_trip() {
     for already in [false, true] {
-        let answer = received!(Suspend by revocation::suspend: Done::Suspended { already });
-        assert_eq!(answer.outcome, Ok(already));
-        let answer = received!(Resume by revocation::resume: Done::Resumed { already });
-        assert_eq!(answer.outcome, Ok(already));
+        let decoded = received!(Suspend by revocation::suspend: Done::Suspended { already });
+        assert_eq!(decoded.outcome, Ok(already));
+        let decoded = received!(Resume by revocation::resume: Done::Resumed { already });
+        assert_eq!(decoded.outcome, Ok(already));
     }
-    let answer =
+    let decoded =
         received!(RequireReauthentication by revocation::require_reauthentication: Done::Cut);
-    assert_eq!(answer.outcome, Ok(()));
+    assert_eq!(decoded.outcome, Ok(()));
 }
 
 fn view(dead: Option<Refusal>) -> SessionView {
@@ -81,29 +81,33 @@ fn view(dead: Option<Refusal>) -> SessionView {
 }
 
 #[test]
-fn reads_of_sessions_arrive_with_their_mark() {
+fn session_reads_round_trip_with_position_and_age() {
     let read = mark(Position(12), Some(DurationMs(15)));
-    let odd = SessionView { attributes: vec![("a\nb".into(), "2".into())], ..view(None) };
-    for view in [view(None), view(Some(revoked())), odd] {
-        let response = get_session::reply(read, view.clone()).expect("a response");
-        let seen = get_session::decode_response(through_bytes(&response)).expect("well formed");
-        assert_eq!((seen.position, seen.age), (Position(12), Some(Duration::from_millis(15))));
-        assert_eq!(seen.outcome, Ok(view));
+    let with_newline = SessionView { attributes: vec![("a\nb".into(), "2".into())], ..view(None) };
+    for view in [view(None), view(Some(revoked())), with_newline] {
+        let response = get_session::encode_response(read, view.clone()).expect("a response");
+        let decoded = get_session::decode_response(round_trip(&response)).expect("well formed");
+        assert_eq!(
+            (decoded.position, decoded.age),
+            (Position(12), Some(Duration::from_millis(15)))
+        );
+        assert_eq!(decoded.outcome, Ok(view));
     }
     let page = Rows { rows: vec![view(None)], next: Some(samples::session()) };
-    let response = list_sessions::reply(read, page).expect("a response");
-    let seen = list_sessions::decode_response(through_bytes(&response)).expect("well formed");
-    let next = Some(session::token(samples::session().as_str()));
-    assert_eq!(seen.outcome, Ok(Page { rows: vec![view(None)], next }));
+    let response = list_sessions::encode_response(read, page).expect("a response");
+    let decoded = list_sessions::decode_response(round_trip(&response)).expect("well formed");
+    let next = Some(session::encode_page_token(samples::session().as_str()));
+    assert_eq!(decoded.outcome, Ok(Page { rows: vec![view(None)], next }));
     let page = Rows { rows: vec![samples::client()], next: None };
-    let response = list_session_clients::reply(read, page);
-    let seen = list_session_clients::decode_response(through_bytes(&response)).expect("well formed");
-    assert_eq!(seen.outcome, Ok(Page { rows: vec![samples::client()], next: None }));
+    let response = list_session_clients::encode_response(read, page);
+    let decoded =
+        list_session_clients::decode_response(round_trip(&response)).expect("well formed");
+    assert_eq!(decoded.outcome, Ok(Page { rows: vec![samples::client()], next: None }));
 }
 
 #[test]
 fn payloads_of_sessions_are_not_printed() {
     let secret = SessionView { payload: Bytes::from_static(b"planted"), ..view(None) };
-    let response = get_session::reply(mark(Position(1), None), secret);
+    let response = get_session::encode_response(mark(Position(1), None), secret);
     assert!(!format!("{response:?}").contains("planted"));
 }

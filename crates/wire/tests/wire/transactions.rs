@@ -14,21 +14,22 @@ use jeton_wire::pb::v1::operation::Request;
 use jeton_wire::pb::v1::operation_result::Response;
 use jeton_wire::token::rotate::Rotated as RotateOutcome;
 use jeton_wire::transaction::part::PartAnswer;
-use jeton_wire::transaction::transact::{self, Ran, Transacted};
+use jeton_wire::transaction::transact::{self, BranchResult, Transacted};
 
-use crate::arrival::through_bytes;
+use crate::arrival::round_trip;
 use crate::{records, samples};
 
 /// Returns every operation that can be part of a transaction, and the MACs that they present.
 fn parts() -> (Vec<Part>, Vec<Option<Mac>>) {
     let all = samples::all().into_iter().chain(records::all());
     let mut rotated = false;
-    let all = all.filter_map(|asked| {
-        let CheckedRequest::Write(write) = asked else { return None };
+    let all = all.filter_map(|sample| {
+        let CheckedRequest::Write(write) = sample else { return None };
         let part = Part::try_from(write.command.operation).ok()?;
         // A transaction may rotate a family only once.
-        let again = matches!(&part, Part::Rotate(_)) && std::mem::replace(&mut rotated, true);
-        (!again).then_some((part, write.mac))
+        let is_second_rotation =
+            matches!(&part, Part::Rotate(_)) && std::mem::replace(&mut rotated, true);
+        (!is_second_rotation).then_some((part, write.mac))
     });
     all.unzip()
 }
@@ -63,117 +64,128 @@ fn request() -> v1::TransactRequest {
     }
 }
 
-fn judged(request: v1::TransactRequest) -> Result<CheckedRequest, Violation> {
+fn decode(request: v1::TransactRequest) -> Result<CheckedRequest, Violation> {
     operation::decode(Some(Request::Transact(request)))
 }
 
 #[test]
-fn every_part_arrives_as_it_was_meant() {
+fn every_transaction_operation_round_trips() {
     let names: std::collections::BTreeSet<_> = parts().0.iter().map(Part::name).collect();
     assert_eq!(names.len(), 14, "{names:?}");
-    assert_eq!(judged(request()).expect("valid"), all());
+    assert_eq!(decode(request()).expect("valid"), all());
 }
 
 #[test]
-fn only_native_tokens_are_shown_before_they_are_proposed() {
+fn presented_returns_only_native_tokens() {
     let CheckedRequest::Write(write) = all() else { panic!("a mutation") };
-    let shown: Vec<_> = write.presented().collect();
-    assert_eq!(shown.len(), 3, "a rotation, a touch, and the rotation of the other branch");
-    assert!(shown.iter().all(|(token, mac)| {
+    let presented: Vec<_> = write.presented().collect();
+    assert_eq!(presented.len(), 3, "a rotation, a touch, and the rotation of the other branch");
+    assert!(presented.iter().all(|(token, mac)| {
         matches!(token, Presented::Native(_)) && **mac.as_ref().expect("a mac") == Mac([13; 16])
     }));
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_way_there() {
+fn violation_has_the_full_field_path() {
     use v1::transact_operation::Operation as Op;
-    let wrong_field = |spoil: fn(&mut v1::TransactRequest)| {
+    let invalid_field = |mutate: fn(&mut v1::TransactRequest)| {
         let mut request = request();
-        spoil(&mut request);
-        judged(request).expect_err("it was spoilt").field
+        mutate(&mut request);
+        decode(request).expect_err("it was spoilt").field
     };
-    fn first(r: &mut v1::TransactRequest, change: fn(&mut v1::RotateRequest)) {
+    fn mutate_first(r: &mut v1::TransactRequest, change: fn(&mut v1::RotateRequest)) {
         match &mut r.then[0].operation {
             Some(Op::Rotate(rotate)) => change(rotate),
             other => panic!("the first one is a rotation: {other:?}"),
         }
     }
-    fn compare(r: &mut v1::TransactRequest, at: usize, holds: v1::comparison::Holds) {
-        r.compare[at].holds = Some(holds);
+    fn compare(r: &mut v1::TransactRequest, index: usize, holds: v1::comparison::Holds) {
+        r.compare[index].holds = Some(holds);
     }
     use v1::comparison::Holds;
-    assert_eq!(wrong_field(|r| r.tenant.clear()), "tenant");
-    assert_eq!(wrong_field(|r| r.request = None), "request");
-    assert_eq!(wrong_field(|r| r.then[1].operation = None), "then[1].operation");
-    assert_eq!(wrong_field(|r| r.otherwise[0].operation = None), "otherwise[0].operation");
-    assert_eq!(wrong_field(|r| r.compare[2].holds = None), "compare[2].holds");
-    assert_eq!(wrong_field(|r| first(r, |it| it.tenant = "acme".into())), "then[0].rotate.tenant");
+    assert_eq!(invalid_field(|r| r.tenant.clear()), "tenant");
+    assert_eq!(invalid_field(|r| r.request = None), "request");
+    assert_eq!(invalid_field(|r| r.then[1].operation = None), "then[1].operation");
+    assert_eq!(invalid_field(|r| r.otherwise[0].operation = None), "otherwise[0].operation");
+    assert_eq!(invalid_field(|r| r.compare[2].holds = None), "compare[2].holds");
     assert_eq!(
-        wrong_field(|r| first(r, |it| it.request = Some(v1::RequestName::default()))),
+        invalid_field(|r| mutate_first(r, |rotate| rotate.tenant = "acme".into())),
+        "then[0].rotate.tenant"
+    );
+    assert_eq!(
+        invalid_field(
+            |r| mutate_first(r, |rotate| rotate.request = Some(v1::RequestName::default()))
+        ),
         "then[0].rotate.request"
     );
     assert_eq!(
-        wrong_field(|r| first(r, |it| it.token.as_mut().expect("one").mac.clear())),
+        invalid_field(|r| mutate_first(r, |rotate| rotate
+            .token
+            .as_mut()
+            .expect("one")
+            .mac
+            .clear())),
         "then[0].rotate.token.mac"
     );
     assert_eq!(
-        wrong_field(|r| compare(r, 0, Holds::RecordVersion(v1::RecordAtVersion::default()))),
+        invalid_field(|r| compare(r, 0, Holds::RecordVersion(v1::RecordAtVersion::default()))),
         "compare[0].record_version.kind"
     );
     assert_eq!(
-        wrong_field(|r| compare(r, 1, Holds::FamilyAlive(Bytes::from_static(b"short")))),
+        invalid_field(|r| compare(r, 1, Holds::FamilyAlive(Bytes::from_static(b"short")))),
         "compare[1].family_alive"
     );
     assert_eq!(
-        wrong_field(|r| compare(r, 4, Holds::LockHeld(v1::HeldLock::default()))),
+        invalid_field(|r| compare(r, 4, Holds::LockHeld(v1::HeldLock::default()))),
         "compare[4].lock_held.lock"
     );
-    assert_eq!(wrong_field(|r| r.then.insert(1, r.then[0].clone())), "then[1].rotate.token");
+    assert_eq!(invalid_field(|r| r.then.insert(1, r.then[0].clone())), "then[1].rotate.token");
 }
 
 #[test]
-fn a_transaction_at_its_limits_is_taken_and_one_beyond_them_is_not() {
-    let most = limits::TRANSACTION_OPERATIONS_MAX;
-    let compared = limits::TRANSACTION_COMPARISONS_MAX;
+fn transaction_limits_are_inclusive() {
+    let max_operations = limits::TRANSACTION_OPERATIONS_MAX;
+    let max_comparisons = limits::TRANSACTION_COMPARISONS_MAX;
     let touch = request()
         .then
         .into_iter()
-        .find(|it| matches!(it.operation, Some(v1::transact_operation::Operation::Touch(_))));
+        .find(|part| matches!(part.operation, Some(v1::transact_operation::Operation::Touch(_))));
     let touch = touch.expect("there is one");
     let mut request = request();
-    request.compare = vec![request.compare[0].clone(); compared];
-    request.then = vec![touch.clone(); most];
-    request.otherwise = vec![touch.clone(); most];
-    judged(request.clone()).expect("as much as there may be");
-    let beyond = |change: &dyn Fn(&mut v1::TransactRequest)| {
+    request.compare = vec![request.compare[0].clone(); max_comparisons];
+    request.then = vec![touch.clone(); max_operations];
+    request.otherwise = vec![touch.clone(); max_operations];
+    decode(request.clone()).expect("as much as there may be");
+    let field_over_limit = |change: &dyn Fn(&mut v1::TransactRequest)| {
         let mut request = request.clone();
         change(&mut request);
-        let violation = judged(request).expect_err("one too many");
+        let violation = decode(request).expect_err("one too many");
         assert!(violation.description.contains("33 entries: the limit is 32"), "{violation}");
         violation.field
     };
-    assert_eq!(beyond(&|r| r.compare.push(r.compare[0].clone())), "compare");
-    assert_eq!(beyond(&|r| r.then.push(touch.clone())), "then");
-    assert_eq!(beyond(&|r| r.otherwise.push(touch.clone())), "otherwise");
+    assert_eq!(field_over_limit(&|r| r.compare.push(r.compare[0].clone())), "compare");
+    assert_eq!(field_over_limit(&|r| r.then.push(touch.clone())), "then");
+    assert_eq!(field_over_limit(&|r| r.otherwise.push(touch.clone())), "otherwise");
     let empty = v1::TransactRequest { then: Vec::new(), otherwise: Vec::new(), ..request };
-    assert_eq!(judged(empty).expect_err("nothing to do").field, "then");
+    assert_eq!(decode(empty).expect_err("nothing to do").field, "then");
 }
 
 fn reply(position: u64, outcome: Result<Done, Refusal>) -> Reply {
     Reply { position: Position(position), at: UnixMs(1), outcome }
 }
 
-fn arrived(
+fn round_trip_response(
     done: reply::Transacted,
     kinds: &[Kind],
     macs: &[Option<Mac>],
 ) -> WriteOutcome<Transacted> {
-    let response = transact::reply_with(Position(99), done, kinds, macs).expect("a response");
-    transact::answer(through_bytes(&response)).expect("well formed")
+    let response =
+        transact::encode_response_with_parts(Position(99), done, kinds, macs).expect("a response");
+    transact::decode_response(round_trip(&response)).expect("well formed")
 }
 
 #[test]
-fn answers_arrive_in_their_place_with_their_macs() {
+fn operation_responses_keep_their_order_and_macs() {
     let rotated = Rotated {
         family: FamilyId([7; 16]),
         generation: Generation(3),
@@ -189,11 +201,12 @@ fn answers_arrive_in_their_place_with_their_macs() {
         ]),
     };
     let kinds = [Kind::PutRecord, Kind::Rotate];
-    let WriteOutcome { position, outcome } = arrived(done, &kinds, &[None, Some(Mac([5; 16]))]);
+    let WriteOutcome { position, outcome } =
+        round_trip_response(done, &kinds, &[None, Some(Mac([5; 16]))]);
     assert_eq!(position, Position(99));
     let done = outcome.expect("done");
     assert_eq!(done.unmet, Some(4));
-    let Ran::Through(answers) = done.ran else { panic!("all of it was done") };
+    let BranchResult::Committed(answers) = done.ran else { panic!("all of it was done") };
     assert!(matches!(&answers[0], PartAnswer::PutRecord(put) if put.outcome == Ok(5)));
     let PartAnswer::Rotate(WriteOutcome { position, outcome }) = &answers[1] else {
         panic!("not a rotation")
@@ -204,15 +217,15 @@ fn answers_arrive_in_their_place_with_their_macs() {
 }
 
 #[test]
-fn what_stopped_it_arrives_with_its_place() {
+fn aborted_transaction_reports_the_failed_operation() {
     let stopped = |answer| reply::Transacted {
         unmet: None,
         ran: reply::TransactionRun::Stopped { operation: 1, answer: Box::new(answer) },
     };
     let kinds = [Kind::PutRecord, Kind::Rotate];
     for outcome in [Err(Refusal::ClientMismatch), Ok(Done::Superseded { head: Generation(4) })] {
-        let done = arrived(stopped(reply(99, outcome.clone())), &kinds, &[]).outcome;
-        let Ran::Stopped { operation, answer } = done.expect("it was judged").ran else {
+        let done = round_trip_response(stopped(reply(99, outcome.clone())), &kinds, &[]).outcome;
+        let BranchResult::Aborted { operation, answer } = done.expect("it was judged").ran else {
             panic!("it was stopped")
         };
         assert_eq!(operation, 1);
@@ -226,16 +239,16 @@ fn what_stopped_it_arrives_with_its_place() {
 }
 
 #[test]
-fn a_refusal_of_the_whole_arrives() {
+fn transaction_refusal_round_trips() {
     let reply = reply(99, Err(Refusal::NameReused));
     let response = operation::reply(Kind::Transact, reply, None).expect("a response");
     let Response::Transact(response) = response else { panic!("another answer") };
-    let answered = transact::answer(response).expect("well formed");
-    assert_eq!(answered.outcome, Err(Refusal::NameReused));
+    let decoded = transact::decode_response(response).expect("well formed");
+    assert_eq!(decoded.outcome, Err(Refusal::NameReused));
 }
 
 #[test]
-fn debugging_shows_no_key_of_a_record() {
+fn debug_output_omits_record_keys() {
     let mut request = request();
     request.compare[0] = v1::Comparison {
         holds: Some(v1::comparison::Holds::RecordExists(v1::RecordKey {
@@ -243,6 +256,6 @@ fn debugging_shows_no_key_of_a_record() {
             key: Bytes::from_static(b"0123456789abcdef"),
         })),
     };
-    let shown = format!("{request:?}");
-    assert!(shown.contains("code") && !shown.contains("0123456789"), "{shown}");
+    let printed = format!("{request:?}");
+    assert!(printed.contains("code") && !printed.contains("0123456789"), "{printed}");
 }

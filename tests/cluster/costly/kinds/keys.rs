@@ -14,7 +14,7 @@ use crate::costly::request::{Commands, Request};
 const WATCHED_MAX: usize = 1_000;
 /// The number of commands in a pipeline, and of large keys in a database. Neither has a limit, but
 /// every pipelined command is executed, and this many keys take 128 MB.
-const MANY: usize = 500;
+const BULK_COUNT: usize = 500;
 
 fn line(line: impl AsRef<str>) -> Commands {
     Commands::line(line)
@@ -22,14 +22,14 @@ fn line(line: impl AsRef<str>) -> Commands {
 
 /// Stores the key `text`, which has the largest value that a transaction of `APPEND` can extend.
 pub async fn store_text(setup: &Setup<'_>) -> Result<()> {
-    let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX - 10_000));
-    setup.run(Commands::of(["SET", "text", value])).await
+    let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX - 10_000));
+    setup.run(Commands::new(["SET", "text", value])).await
 }
 
 /// Stores large keys with the names `k00000`, `k00001` and so on.
 async fn store_many(setup: &Setup<'_>) -> Result<()> {
     store_text(setup).await?;
-    setup.run(line("COPY text k#####").numbered(setup.dice.stock(MANY))).await
+    setup.run(line("COPY text k#####").numbered(setup.rng.scaled(BULK_COUNT))).await
 }
 
 /// Stores the keys `set`, `sorted`, `hash` and `list`, each with 250 KB of the smallest elements.
@@ -42,12 +42,13 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
     ];
     for (command, element, count) in kinds {
         // Numbers in base 16 are shorter, but scores need base 10.
-        let element = |at: usize| match element {
-            "@ @" => format!("{} {at:04x}", at * 7_919 % 13_001),
-            _ => element.replace('@', &format!("{at:04x}")),
+        let element = |index: usize| match element {
+            "@ @" => format!("{} {index:04x}", index * 7_919 % 13_001),
+            _ => element.replace('@', &format!("{index:04x}")),
         };
-        let elements: Vec<_> = (0..setup.dice.near(count)).map(element).collect();
-        let commands = elements.chunks(4_900).map(|it| line(format!("{command} {}", it.join(" "))));
+        let elements: Vec<_> = (0..setup.rng.near(count)).map(element).collect();
+        let commands =
+            elements.chunks(4_900).map(|chunk| line(format!("{command} {}", chunk.join(" "))));
         setup.store(commands.map(Commands::request)).await?;
     }
     Ok(())
@@ -58,34 +59,35 @@ pub async fn store_collections(setup: &Setup<'_>) -> Result<()> {
 ///
 /// Names with `%%` differ from request to request. Nodes limit what a transaction reads, so it can
 /// write more keys if they don't exist yet.
-fn repeated(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
-    let dice = &setup.dice;
+fn repeated_requests(setup: &Setup<'_>, commands: &[Commands]) -> Vec<Request> {
+    let rng = &setup.rng;
     let mut requests = Vec::new();
-    for command in some(setup, commands) {
-        let many = |count| command.named(dice.text(2)).numbered(count);
-        for count in dice.ladder(command.times_max()) {
+    for command in sample(setup, commands) {
+        let many = |count| command.with_key_prefix(rng.text(2)).numbered(count);
+        for count in rng.sizes_up_to(command.times_max()) {
             // With a write, the transaction is an entry of the log, which every node applies.
             requests.push(line("INCR n").then(&many(count)).transaction().request());
         }
-        requests.push(many(dice.stock(dice.near(MANY / 4))).request());
+        requests.push(many(rng.scaled(rng.near(BULK_COUNT / 4))).request());
     }
     requests
 }
 
 /// Returns all items, or one random item in a slice.
-pub fn some<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
-    if setup.dice.is_slice { &all[setup.dice.below(all.len())..][..1] } else { all }
+pub fn sample<'a, T>(setup: &Setup<'_>, all: &'a [T]) -> &'a [T] {
+    if setup.rng.is_slice { &all[setup.rng.below(all.len())..][..1] } else { all }
 }
 
 /// Builds commands whose last argument repeats up to `count_max` times. A number replaces `#####`.
-fn wide(setup: &Setup<'_>, commands: &[(&str, &str)], most: usize) -> Vec<Request> {
+fn wide_requests(setup: &Setup<'_>, commands: &[(&str, &str)], count_max: usize) -> Vec<Request> {
     let mut requests = Vec::new();
-    for (command, word) in some(setup, commands) {
-        let words = (0..=most).map(|at| word.replace("#####", &format!("{:05}", at % MANY)));
+    for (command, word) in sample(setup, commands) {
+        let words = (0..=count_max)
+            .map(|index| word.replace("#####", &format!("{:05}", index % BULK_COUNT)));
         let words: Vec<_> = words.collect();
-        for count in setup.dice.ladder(most) {
+        for count in setup.rng.sizes_up_to(count_max) {
             let words = words[..count].iter().map(String::as_str);
-            requests.push(Commands::of(command.split(' ').chain(words)).request());
+            requests.push(Commands::new(command.split(' ').chain(words)).request());
         }
     }
     requests
@@ -94,17 +96,17 @@ fn wide(setup: &Setup<'_>, commands: &[(&str, &str)], most: usize) -> Vec<Reques
 /// Each `COPY` writes a whole value.
 pub async fn copy(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
-    Ok(repeated(setup, &[line("COPY text %%##### REPLACE")]).into())
+    Ok(repeated_requests(setup, &[line("COPY text %%##### REPLACE")]).into())
 }
 
 /// Each `RENAME` and each new expiry writes a whole value again.
 pub async fn rename(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let there_and_back = line("RENAME text other").then(&line("RENAME other text"));
-    let counts = setup.dice.ladder(there_and_back.times_max()).into_iter();
+    let counts = setup.rng.sizes_up_to(there_and_back.times_max()).into_iter();
     let renames = counts.map(|count| there_and_back.times(count).transaction().request());
     let expiries = [line("EXPIRE k##### 1#####"), line("GETEX k##### EX 1#####")];
-    Ok(renames.chain(repeated(setup, &expiries)).collect::<Vec<_>>().into())
+    Ok(renames.chain(repeated_requests(setup, &expiries)).collect::<Vec<_>>().into())
 }
 
 /// Appending one byte copies the whole value.
@@ -113,13 +115,13 @@ pub async fn append(setup: &Setup<'_>) -> Result<Flood> {
     let shorten = line("COPY k00000 text REPLACE").request();
     let commands =
         [line("APPEND text x"), line("SETRANGE text 1##### x"), line("SETRANGE k##### 1 x")];
-    Ok([repeated(setup, &commands), vec![shorten]].concat().into())
+    Ok([repeated_requests(setup, &commands), vec![shorten]].concat().into())
 }
 
 /// `SETRANGE` creates a value of the maximum size from a short command.
 pub async fn setrange(setup: &Setup<'_>) -> Result<Flood> {
-    let last = setup.dice.near(KEY_VALUE_BYTES_MAX - 1);
-    Ok(repeated(setup, &[line(format!("SETRANGE %%##### {last} x"))]).into())
+    let last = setup.rng.near(KEY_VALUE_BYTES_MAX - 1);
+    Ok(repeated_requests(setup, &[line(format!("SETRANGE %%##### {last} x"))]).into())
 }
 
 /// Full sets are combined, with themselves and into new keys.
@@ -128,8 +130,9 @@ pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
     let stores =
         ["SUNIONSTORE %%##### set", "SINTERSTORE %%##### set set", "SDIFFSTORE %%##### set no"];
     let commands = ["SUNIONSTORE to", "SINTERSTORE to", "SDIFFSTORE to set", "SUNION", "SINTER"];
-    let wide = wide(setup, &commands.map(|command| (command, "set")), REQUEST_WORDS_MAX - 3);
-    Ok([repeated(setup, &stores.map(line)), wide].concat().into())
+    let wide =
+        wide_requests(setup, &commands.map(|command| (command, "set")), REQUEST_WORDS_MAX - 3);
+    Ok([repeated_requests(setup, &stores.map(line)), wide].concat().into())
 }
 
 /// Returns patterns of up to `bytes` bytes that fail as late as possible at every offset in a run
@@ -137,23 +140,23 @@ pub async fn combine(setup: &Setup<'_>) -> Result<Flood> {
 fn patterns(setup: &Setup<'_>, bytes: usize) -> Vec<String> {
     let shapes = [("*", "a", "b"), ("*", "?", "b"), ("*[", "b", "]"), ("", "*a", "b")];
     let mut patterns = Vec::new();
-    for (first, middle, last) in some(setup, &shapes) {
+    for (first, middle, last) in sample(setup, &shapes) {
         let pattern = |count| [first, &*middle.repeat(count), last].concat();
-        patterns.extend(setup.dice.ladder(bytes / middle.len()).into_iter().map(pattern));
+        patterns.extend(setup.rng.sizes_up_to(bytes / middle.len()).into_iter().map(pattern));
     }
     patterns
 }
 
 /// The cost of matching is the pattern's length times the member's length.
 pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
-    let member = "a".repeat(setup.dice.near(KEY_VALUE_BYTES_MAX - 32));
+    let member = "a".repeat(setup.rng.near(KEY_VALUE_BYTES_MAX - 32));
     let commands = ["SADD set @", "HSET hash @ v", "ZADD sorted 1 @"];
     setup.store(commands.map(|command| line(command.replace('@', &member)).request())).await?;
     let scans = ["SSCAN set", "HSCAN hash", "ZSCAN sorted"].iter().cycle();
     let requests =
         patterns(setup, member.len() / 2).into_iter().zip(scans).map(|(pattern, scan)| {
             let scan = line(format!("{scan} 0 MATCH {pattern}"));
-            let times = scan.times_max().min(setup.dice.stock(MANY));
+            let times = scan.times_max().min(setup.rng.scaled(BULK_COUNT));
             [
                 scan.clone().request(),
                 line("INCR n").then(&scan.times(times)).transaction().request(),
@@ -165,7 +168,7 @@ pub async fn match_members(setup: &Setup<'_>) -> Result<Flood> {
 /// `KEYS` and `SCAN` match a pattern against thousands of the longest names.
 pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
     let name = "a".repeat(KEY_NAME_BYTES_MAX - 5);
-    setup.run(line(format!("SET {name}##### v")).numbered(setup.dice.stock(3_000))).await?;
+    setup.run(line(format!("SET {name}##### v")).numbered(setup.rng.scaled(3_000))).await?;
     let patterns = [patterns(setup, KEY_NAME_BYTES_MAX / 2), patterns(setup, 400_000)].concat();
     let commands = patterns
         .iter()
@@ -181,10 +184,10 @@ pub async fn match_names(setup: &Setup<'_>) -> Result<Flood> {
 /// Commands that visit all keys: many small ones, large ones, and ones that have just expired.
 pub async fn walk(setup: &Setup<'_>) -> Result<Flood> {
     store_collections(setup).await?;
-    let dice = &setup.dice;
-    setup.run(line("COPY list k#####").numbered(dice.stock(MANY / 2))).await?;
-    setup.run(line("SET small##### v").numbered(dice.stock(30_000))).await?;
-    setup.run(line("SET brief##### v PX 1000").numbered(dice.stock(30_000))).await?;
+    let rng = &setup.rng;
+    setup.run(line("COPY list k#####").numbered(rng.scaled(BULK_COUNT / 2))).await?;
+    setup.run(line("SET small##### v").numbered(rng.scaled(30_000))).await?;
+    setup.run(line("SET brief##### v PX 1000").numbered(rng.scaled(30_000))).await?;
     let commands = ["DBSIZE", "RANDOMKEY", "KEYS none", "SCAN 0 COUNT 1000 TYPE hash", "INFO"];
     Ok(Vec::from(commands.map(|command| line(command).request())).into())
 }
@@ -200,7 +203,7 @@ pub async fn ranks(setup: &Setup<'_>) -> Result<Flood> {
         "LPOS list none",
         "SRANDMEMBER set",
     ];
-    Ok(repeated(setup, &commands.map(line)).into())
+    Ok(repeated_requests(setup, &commands.map(line)).into())
 }
 
 /// Updates of large collections. The last commands scan all members.
@@ -218,38 +221,38 @@ pub async fn edits(setup: &Setup<'_>) -> Result<Flood> {
         "ZUNIONSTORE %%##### 2 sorted set",
         "COPY sorted %%##### REPLACE",
     ];
-    Ok(repeated(setup, &commands.map(line)).into())
+    Ok(repeated_requests(setup, &commands.map(line)).into())
 }
 
 /// One command names a large value many times.
 pub async fn repeats(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
-    let value = setup.dice.text(KEY_VALUE_BYTES_MAX - 32);
-    setup.run(Commands::of(["HSET", "hash", "f", value])).await?;
-    setup.run(Commands::of(["SADD", "set", value])).await?;
+    let value = setup.rng.text(KEY_VALUE_BYTES_MAX - 32);
+    setup.run(Commands::new(["HSET", "hash", "f", value])).await?;
+    setup.run(Commands::new(["SADD", "set", value])).await?;
     let commands = [("MGET", "text"), ("HMGET hash", "f"), ("EXISTS", "text")];
-    let mut requests = wide(setup, &commands, REQUEST_WORDS_MAX - 2);
-    for count in setup.dice.ladder(KEY_CHOICES_MAX) {
+    let mut requests = wide_requests(setup, &commands, REQUEST_WORDS_MAX - 2);
+    for count in setup.rng.sizes_up_to(KEY_CHOICES_MAX) {
         requests.push(line(format!("SRANDMEMBER set -{count}")).request());
         requests.push(line(format!("HRANDFIELD hash -{count} WITHVALUES")).request());
     }
-    Ok([requests, repeated(setup, &[line("GET text")])].concat().into())
+    Ok([requests, repeated_requests(setup, &[line("GET text")])].concat().into())
 }
 
 /// `DEL` reads each value that it deletes.
 pub async fn delete(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let commands = [("DEL", "k#####"), ("UNLINK", "k#####"), ("TOUCH", "k#####")];
-    let again = line("COPY text k#####").numbered(setup.dice.stock(MANY)).request();
-    Ok([wide(setup, &commands, MANY), vec![again]].concat().into())
+    let refill = line("COPY text k#####").numbered(setup.rng.scaled(BULK_COUNT)).request();
+    Ok([wide_requests(setup, &commands, BULK_COUNT), vec![refill]].concat().into())
 }
 
 /// Each watched key is read at `WATCH`, and again by every node at `EXEC`.
 pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
-    let requests = setup.dice.ladder(WATCHED_MAX).into_iter().map(|count| {
-        let names = (0..count).map(|at| format!("k{at:05}"));
-        let watch = Commands::of(["WATCH".to_owned()].into_iter().chain(names));
+    let requests = setup.rng.sizes_up_to(WATCHED_MAX).into_iter().map(|count| {
+        let names = (0..count).map(|index| format!("k{index:05}"));
+        let watch = Commands::new(["WATCH".to_owned()].into_iter().chain(names));
         watch.then(&line("INCR n").transaction()).request()
     });
     Ok(requests.collect::<Vec<_>>().into())
@@ -258,11 +261,11 @@ pub async fn watch(setup: &Setup<'_>) -> Result<Flood> {
 /// Replies to writes are cached for retries, including their values.
 pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
-    let value = setup.dice.text(setup.dice.near(KEY_VALUE_BYTES_MAX));
+    let value = setup.rng.text(setup.rng.near(KEY_VALUE_BYTES_MAX));
     let commands = [
-        Commands::of(["GETSET", "text", value]),
+        Commands::new(["GETSET", "text", value]),
         line("INCR n").then(&line("GET text")).transaction(),
-        line("COPY text other").then(&line("GETDEL other")).times(setup.dice.stock(50)),
+        line("COPY text other").then(&line("GETDEL other")).times(setup.rng.scaled(50)),
     ];
     Ok(Flood { requests: commands.map(Commands::request).into(), operations_max: 4_000 })
 }
@@ -271,18 +274,18 @@ pub async fn getset(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn expiry(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
     let large = line("COPY text k##### REPLACE").then(&line("PEXPIRE k##### 500"));
-    let small = line("SET small##### v PX 500").numbered(setup.dice.stock(20_000));
-    Ok(vec![large.numbered(setup.dice.stock(MANY)).request(), small.request()].into())
+    let small = line("SET small##### v PX 500").numbered(setup.rng.scaled(20_000));
+    Ok(vec![large.numbered(setup.rng.scaled(BULK_COUNT)).request(), small.request()].into())
 }
 
 /// The sweep removes flushed keys, while new ones are written and flushed.
 pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
     store_many(setup).await?;
     let large = line(format!("SETRANGE k##### {} x", KEY_VALUE_BYTES_MAX - 1));
-    let fill = large.numbered(setup.dice.stock(50)).then(&line("FLUSHDB")).request();
+    let fill = large.numbered(setup.rng.scaled(50)).then(&line("FLUSHDB")).request();
     let commands = [line("FLUSHDB"), line("SET k##### v").then(&line("FLUSHDB"))];
     Ok(Flood {
-        requests: [repeated(setup, &commands), vec![fill]].concat(),
+        requests: [repeated_requests(setup, &commands), vec![fill]].concat(),
         operations_max: 200_000,
     })
 }
@@ -290,31 +293,32 @@ pub async fn flush(setup: &Setup<'_>) -> Result<Flood> {
 /// The maximum number of commands and arguments, each with a different key.
 pub async fn long(setup: &Setup<'_>) -> Result<Flood> {
     let set = line("SET k##### v EX 600");
-    let mut requests = repeated(setup, std::slice::from_ref(&set));
-    requests.push(set.numbered(setup.dice.stock(20_000)).request());
-    for count in setup.dice.ladder((REQUEST_WORDS_MAX - 1) / 2) {
-        let pairs = (0..count).map(|at| format!(" {at:080} v"));
+    let mut requests = repeated_requests(setup, std::slice::from_ref(&set));
+    requests.push(set.numbered(setup.rng.scaled(20_000)).request());
+    for count in setup.rng.sizes_up_to((REQUEST_WORDS_MAX - 1) / 2) {
+        let pairs = (0..count).map(|index| format!(" {index:080} v"));
         requests.push(line(format!("MSET{}", pairs.collect::<String>())).request());
     }
     let values = [KEY_VALUE_BYTES_MAX, KEY_VALUE_BYTES_MAX + 1, REQUEST_BYTES_MAX + 1];
-    requests.extend(values.map(|it| Commands::of(["SET", "text", setup.dice.text(it)]).request()));
+    requests
+        .extend(values.map(|size| Commands::new(["SET", "text", setup.rng.text(size)]).request()));
     Ok(requests.into())
 }
 
 /// Clients request large replies and never read them.
 pub async fn unread(setup: &Setup<'_>) -> Result<Flood> {
     store_text(setup).await?;
-    let after = Duration::from_millis(setup.dice.stock(2_000) as u64);
+    let disconnect_after = Duration::from_millis(setup.rng.scaled(2_000) as u64);
     let commands = [line("GET text"), line(format!("MGET{}", " text".repeat(60)))];
-    Ok(Vec::from(commands.map(|command| command.times(1_000).unread(after))).into())
+    Ok(Vec::from(commands.map(|command| command.times(1_000).unread(disconnect_after))).into())
 }
 
 /// Large messages for subscribers that have a costly pattern, and don't read.
 pub async fn publish(setup: &Setup<'_>) -> Result<Flood> {
     let channel = "a".repeat(1_000);
-    let text = setup.dice.text(KEY_VALUE_BYTES_MAX);
+    let text = setup.rng.text(KEY_VALUE_BYTES_MAX);
     let subscribe = line(format!("PSUBSCRIBE a* *{}b", &channel[..500]));
-    let after = Duration::from_millis(setup.dice.stock(2_000) as u64);
-    let publish = Commands::of(["PUBLISH", &channel, text]).times(setup.dice.stock(100));
-    Ok(vec![subscribe.unread(after), publish.request()].into())
+    let disconnect_after = Duration::from_millis(setup.rng.scaled(2_000) as u64);
+    let publish = Commands::new(["PUBLISH", &channel, text]).times(setup.rng.scaled(100));
+    Ok(vec![subscribe.unread(disconnect_after), publish.request()].into())
 }

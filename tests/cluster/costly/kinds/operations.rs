@@ -11,12 +11,12 @@ use serde_json::{Map, Value, json};
 use crate::costly::COSTLY;
 use crate::costly::api::{self, Call, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX as FULL};
 use crate::costly::phase::{Flood, Setup};
-use crate::costly::request::{FRESH, FRESH_ID, Protocol, Request, Template};
+use crate::costly::request::{Protocol, Request, Template, UNIQUE_ID, UNIQUE_TEXT};
 
 /// A subject with two clients, each with as many of the largest families as a roster can hold.
-const CROWD: &str = "crowd";
+const LARGE_SUBJECT: &str = "crowd";
 /// Lifetime of records, in milliseconds.
-const HOUR: u64 = 3_600_000;
+const HOUR_MS: u64 = 3_600_000;
 
 /// Encodes `number` as a 16-byte id in base64.
 fn id(number: usize) -> String {
@@ -24,58 +24,59 @@ fn id(number: usize) -> String {
 }
 
 /// Merges the fields of two JSON objects.
-fn with(mut fields: Value, more: Value) -> Value {
-    for (name, value) in more.as_object().into_iter().flatten() {
+fn merge(mut fields: Value, extra: Value) -> Value {
+    for (name, value) in extra.as_object().into_iter().flatten() {
         fields[name] = value.clone();
     }
     fields
 }
 
 fn attributes(setup: &Setup<'_>) -> Map<String, Value> {
-    let text = |bytes| setup.dice.text(bytes).to_owned();
+    let text = |bytes| setup.rng.text(bytes).to_owned();
     let attribute = |_| (text(ATTRIBUTE_NAME_BYTES_MAX), text(ATTRIBUTE_VALUE_BYTES_MAX).into());
     (0..ATTRIBUTES_MAX).map(attribute).collect()
 }
 
 /// Returns the request fields that families and sessions share.
 fn login(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
-    let device = setup.dice.text(ID_BYTES_MAX);
-    let payload = setup.dice.base64(payload_bytes);
+    let device = setup.rng.text(ID_BYTES_MAX);
+    let payload = setup.rng.base64(payload_bytes);
     let attributes = attributes(setup);
     json!({"subject": subject, "device": device, "attributes": attributes, "payload": payload})
 }
 
 pub fn family(setup: &Setup<'_>, subject: &str, payload_bytes: usize) -> Value {
-    let more = json!({"client": "web", "mint": true, "ip": "192.0.2.1"});
-    with(login(setup, subject, payload_bytes), more)
+    let extra = json!({"client": "web", "mint": true, "ip": "192.0.2.1"});
+    merge(login(setup, subject, payload_bytes), extra)
 }
 
 fn session(setup: &Setup<'_>, name: &str, payload_bytes: usize) -> Value {
-    with(login(setup, setup.subject(), payload_bytes), json!({"session": name}))
+    merge(login(setup, setup.subject(), payload_bytes), json!({"session": name}))
 }
 
 /// Returns a record of the phase's subject with the maximum number of index keys. Its kind is named
 /// after the subject.
 fn record(setup: &Setup<'_>, key: &str, bytes: usize) -> Value {
     let index: Vec<_> = (0..INDEX_KEYS_MAX).map(id).collect();
-    json!({"kind": setup.subject(), "key": key, "value": setup.dice.base64(bytes),
-        "lifetimeMs": HOUR, "indexKeys": index, "roots": {"subject": setup.subject()}})
+    json!({"kind": setup.subject(), "key": key, "value": setup.rng.base64(bytes),
+        "lifetimeMs": HOUR_MS, "indexKeys": index, "roots": {"subject": setup.subject()}})
 }
 
 /// Stores the largest records, whose keys are the ids from 0 on.
 async fn store_records(setup: &Setup<'_>, count: usize) -> Result<()> {
-    let large = record(setup, "", setup.dice.near(RECORD_VALUE_BYTES_MAX));
-    let calls =
-        (0..count).map(|at| Call::new("PutRecord", with(large.clone(), json!({"key": id(at)}))));
+    let large = record(setup, "", setup.rng.near(RECORD_VALUE_BYTES_MAX));
+    let calls = (0..count)
+        .map(|index| Call::new("PutRecord", merge(large.clone(), json!({"key": id(index)}))));
     setup.store(calls.map(|call| Ok(call?.grpc())).collect::<Result<Vec<_>>>()?).await.map(drop)
 }
 
 /// Stores the families of [`LARGE_SUBJECT`], once for all phases.
-async fn store_crowd(setup: &Setup<'_>) -> Result<()> {
-    if setup.lacks(CROWD) {
+async fn store_large_subject(setup: &Setup<'_>) -> Result<()> {
+    if setup.claim_fixture(LARGE_SUBJECT) {
         for client in ["web", "app"] {
-            let large = with(family(setup, CROWD, PAYLOAD_BYTES_MAX), json!({"client": client}));
-            setup.repeat(setup.dice.stock(ROSTER_MEMBERS_MAX - 24), "CreateFamily", large).await?;
+            let large =
+                merge(family(setup, LARGE_SUBJECT, PAYLOAD_BYTES_MAX), json!({"client": client}));
+            setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX - 24), "CreateFamily", large).await?;
         }
     }
     Ok(())
@@ -83,17 +84,17 @@ async fn store_crowd(setup: &Setup<'_>) -> Result<()> {
 
 /// Stores the largest families and sessions for the phase's subject.
 pub async fn store_logins(setup: &Setup<'_>, count: usize) -> Result<()> {
-    let count = setup.dice.stock(count);
+    let count = setup.rng.scaled(count);
     setup.repeat(count, "CreateFamily", family(setup, setup.subject(), PAYLOAD_BYTES_MAX)).await?;
-    setup.repeat(count, "CreateSession", session(setup, FRESH, PAYLOAD_BYTES_MAX)).await
+    setup.repeat(count, "CreateSession", session(setup, UNIQUE_TEXT, PAYLOAD_BYTES_MAX)).await
 }
 
 /// The largest families and sessions, and ones that are a byte too large.
 pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
-    let sizes = [setup.dice.near(PAYLOAD_BYTES_MAX), PAYLOAD_BYTES_MAX + 1];
+    let sizes = [setup.rng.near(PAYLOAD_BYTES_MAX), PAYLOAD_BYTES_MAX + 1];
     let calls = sizes.into_iter().flat_map(|bytes| {
         let family = family(setup, setup.subject(), bytes);
-        [("CreateFamily", family), ("CreateSession", session(setup, FRESH, bytes))]
+        [("CreateFamily", family), ("CreateSession", session(setup, UNIQUE_TEXT, bytes))]
     });
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 4_000 })
 }
@@ -101,17 +102,17 @@ pub async fn create(setup: &Setup<'_>) -> Result<Flood> {
 /// Short requests that read the largest family or session, or write it again.
 pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
-    let token = json!({"text": setup.ask("CreateFamily", large.clone()).await?["token"]});
-    let rotated = json!({"text": setup.ask("CreateFamily", large).await?["token"]});
+    let token = json!({"text": setup.call("CreateFamily", large.clone()).await?["token"]});
+    let rotated = json!({"text": setup.call("CreateFamily", large).await?["token"]});
     let name = setup.subject();
-    setup.ask("CreateSession", session(setup, name, PAYLOAD_BYTES_MAX)).await?;
+    setup.call("CreateSession", session(setup, name, PAYLOAD_BYTES_MAX)).await?;
     let calls = [
         ("Validate", json!({"token": token})),
         ("GetFamily", json!({"token": token})),
         ("Touch", json!({"token": token})),
         ("Rotate", json!({"token": rotated, "client": "web"})),
         ("GetSession", json!({"session": name})),
-        ("TouchSession", json!({"session": name, "proof": {"methods": [FRESH]}})),
+        ("TouchSession", json!({"session": name, "proof": {"methods": [UNIQUE_TEXT]}})),
     ];
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
@@ -119,12 +120,12 @@ pub async fn touch(setup: &Setup<'_>) -> Result<Flood> {
 /// The largest records are put and read, and a new lifetime writes them again.
 pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
     store_records(setup, 1).await?;
-    let named = json!({"kind": setup.subject(), "key": id(0)});
+    let record_id = json!({"kind": setup.subject(), "key": id(0)});
     let calls = [
         ("PutRecord", record(setup, &id(1), RECORD_VALUE_BYTES_MAX)),
         ("PutRecord", record(setup, &id(1), RECORD_VALUE_BYTES_MAX + 1)),
-        ("UpdateRecord", with(named.clone(), json!({"lifetimeMs": HOUR}))),
-        ("GetRecord", named),
+        ("UpdateRecord", merge(record_id.clone(), json!({"lifetimeMs": HOUR_MS}))),
+        ("GetRecord", record_id),
     ];
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
@@ -132,12 +133,12 @@ pub async fn records(setup: &Setup<'_>) -> Result<Flood> {
 /// Writes that return the largest record. Their replies are remembered for 20 minutes.
 pub async fn replies(setup: &Setup<'_>) -> Result<Flood> {
     store_records(setup, 1).await?;
-    let named = json!({"kind": setup.subject(), "key": id(0), "guesser": id(0)});
+    let record_id = json!({"kind": setup.subject(), "key": id(0), "guesser": id(0)});
     let put = record(setup, &id(1), RECORD_VALUE_BYTES_MAX);
     let code = json!({"kind": setup.subject(), "key": id(1)});
     let then = json!([{"deleteRecord": code}, {"putRecord": put}, {"consume": {"record": code}}]);
     let requests =
-        setup.calls(128, [("LookUpRecord", named), ("Transact", json!({"then": then}))])?;
+        setup.calls(128, [("LookUpRecord", record_id), ("Transact", json!({"then": then}))])?;
     Ok(Flood { requests, operations_max: 500 })
 }
 
@@ -146,16 +147,18 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
     let kind = setup.subject();
     store_records(setup, TRANSACTION_OPERATIONS_MAX).await?;
     let mut calls = Vec::new();
-    for count in setup.dice.ladder(TRANSACTION_OPERATIONS_MAX) {
-        let all = |one: &dyn Fn(Value) -> Value| -> Vec<Value> {
-            (0..count).map(|at| one(json!({"kind": kind, "key": id(at)}))).collect()
+    for count in setup.rng.sizes_up_to(TRANSACTION_OPERATIONS_MAX) {
+        let all = |build: &dyn Fn(Value) -> Value| -> Vec<Value> {
+            (0..count).map(|index| build(json!({"kind": kind, "key": id(index)}))).collect()
         };
-        let compare = all(&|named| json!({"recordExists": named}));
-        let updates = all(&|it| json!({"updateRecord": with(it, json!({"lifetimeMs": HOUR}))}));
+        let compare = all(&|record_id| json!({"recordExists": record_id}));
+        let updates = all(
+            &|record_id| json!({"updateRecord": merge(record_id, json!({"lifetimeMs": HOUR_MS}))}),
+        );
         calls.push(("Transact", json!({"compare": compare, "then": updates})));
     }
     let bytes = ROW_BYTES_MAX / TRANSACTION_OPERATIONS_MAX - 2_000;
-    let puts = (0..TRANSACTION_OPERATIONS_MAX).map(|at| record(setup, &id(100 + at), bytes));
+    let puts = (0..TRANSACTION_OPERATIONS_MAX).map(|index| record(setup, &id(100 + index), bytes));
     let puts: Vec<_> = puts.map(|put| json!({"putRecord": put})).collect();
     calls.push(("Transact", json!({"then": puts})));
     Ok(Flood { requests: setup.calls(128, calls)?, operations_max: 50_000 })
@@ -164,11 +167,11 @@ pub async fn transactions(setup: &Setup<'_>) -> Result<Flood> {
 /// The first capped creation reads all of the subject's families. If it is refused, or its
 /// transaction aborts after the eviction, the next one repeats that work.
 pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
-    store_crowd(setup).await?;
+    store_large_subject(setup).await?;
     let capped = |scope: &str, policy: &str| {
         let cap = json!({"max": 1, "scope": scope, "policy": policy});
-        let fields = json!({"familyId": FRESH_ID, "secretDigest": FRESH_ID, "cap": cap});
-        with(fields, json!({"subject": CROWD, "client": "web"}))
+        let fields = json!({"familyId": UNIQUE_ID, "secretDigest": UNIQUE_ID, "cap": cap});
+        merge(fields, json!({"subject": LARGE_SUBJECT, "client": "web"}))
     };
     let evict = json!({"createFamily": capped("SCOPE_SUBJECT_CLIENT", "POLICY_EVICT_OLDEST")});
     let missing = json!({"consume": {"record": {"kind": "none", "key": id(0)}}});
@@ -177,7 +180,7 @@ pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
         ("CreateFamily", capped("SCOPE_SUBJECT", "POLICY_DENY")),
         ("CreateFamily", capped("SCOPE_SUBJECT_CLIENT", "POLICY_DENY")),
         ("Transact", json!({"then": [evict, missing]})),
-        ("CreateFamily", with(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), few)),
+        ("CreateFamily", merge(capped("SCOPE_SUBJECT", "POLICY_EVICT_OLDEST"), few)),
     ];
     Ok(Flood { requests: setup.calls(64, calls)?, operations_max: 20_000 })
 }
@@ -185,36 +188,36 @@ pub async fn caps(setup: &Setup<'_>) -> Result<Flood> {
 /// One creation evicts a thousand of the largest families, and later ones check a full roster.
 pub async fn evictions(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
-    setup.repeat(setup.dice.stock(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
-    let max = setup.dice.near(CAP_FAMILIES_MAX as usize);
+    setup.repeat(setup.rng.scaled(ROSTER_MEMBERS_MAX), "CreateFamily", large.clone()).await?;
+    let max = setup.rng.near(CAP_FAMILIES_MAX as usize);
     let cap =
         json!({"cap": {"max": max, "scope": "SCOPE_SUBJECT", "policy": "POLICY_EVICT_OLDEST"}});
-    let requests = setup.calls(FULL, [("CreateFamily", with(large, cap))])?;
+    let requests = setup.calls(FULL, [("CreateFamily", merge(large, cap))])?;
     Ok(Flood { requests, operations_max: 1_500 })
 }
 
 /// The fullest pages, and filters that reject every large row that they read.
 pub async fn listings(setup: &Setup<'_>) -> Result<Flood> {
-    store_crowd(setup).await?;
+    store_large_subject(setup).await?;
     store_logins(setup, 200).await?;
     let list = |filter| ("ListFamilies", json!({"filter": filter, "pageSize": PAGE_ROWS_MAX}));
     let calls = [
-        list(json!({"subject": CROWD, "includeDead": true})),
-        list(json!({"subject": CROWD, "attributes": {"no": "such"}})),
+        list(json!({"subject": LARGE_SUBJECT, "includeDead": true})),
+        list(json!({"subject": LARGE_SUBJECT, "attributes": {"no": "such"}})),
         list(json!({"client": "web", "device": "none"})),
         ("ListSessions", json!({"subject": setup.subject(), "pageSize": PAGE_ROWS_MAX})),
-        ("GetLoginHistory", json!({"subject": CROWD})),
+        ("GetLoginHistory", json!({"subject": LARGE_SUBJECT})),
     ];
     Ok(setup.calls(64, calls)?.into())
 }
 
 /// Counts and dry runs read thousands of the largest families.
 pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
-    store_crowd(setup).await?;
+    store_large_subject(setup).await?;
     let calls = [
-        ("CountFamilies", json!({"filter": {"subject": CROWD}})),
+        ("CountFamilies", json!({"filter": {"subject": LARGE_SUBJECT}})),
         ("CountFamilies", json!({"filter": {"client": "web", "attributes": {"no": "such"}}})),
-        ("RevokeWhere", json!({"subject": CROWD, "dryRun": true})),
+        ("RevokeWhere", json!({"subject": LARGE_SUBJECT, "dryRun": true})),
         ("RevokeWhere", json!({"ip": "192.0.2.0/24", "dryRun": true})),
     ];
     Ok(setup.calls(64, calls)?.into())
@@ -222,25 +225,26 @@ pub async fn counts(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Many of the largest records have the same index key.
 pub async fn find(setup: &Setup<'_>) -> Result<Flood> {
-    let large = record(setup, FRESH_ID, setup.dice.near(RECORD_VALUE_BYTES_MAX));
-    setup.repeat(setup.dice.stock(NEWEST_RECORDS_MAX / 2), "PutRecord", large).await?;
+    let large = record(setup, UNIQUE_ID, setup.rng.near(RECORD_VALUE_BYTES_MAX));
+    setup.repeat(setup.rng.scaled(NEWEST_RECORDS_MAX / 2), "PutRecord", large).await?;
     let indexed = json!({"kind": setup.subject(), "indexKey": id(0)});
-    let page = with(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
+    let page = merge(indexed.clone(), json!({"pageSize": PAGE_ROWS_MAX}));
     let mut requests = setup.calls(32, [("FindRecords", page), ("GetRecord", indexed.clone())])?;
     // Replies to `LookUpRecord` are cached for retries, so it is not batched.
-    requests.push(Call::new("LookUpRecord", with(indexed, json!({"guesser": id(0)})))?.grpc());
+    requests.push(Call::new("LookUpRecord", merge(indexed, json!({"guesser": id(0)})))?.grpc());
     Ok(Flood { requests, operations_max: 4_000 })
 }
 
 /// One request deletes many of the largest records: those that expired, or those of an index key.
 pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
     let kind = setup.subject();
-    setup.ask("SetRecordKind", json!({"kind": {"kind": kind, "keepExpired": true}})).await?;
-    let lasting = record(setup, FRESH_ID, RECORD_VALUE_BYTES_MAX);
-    let expired = with(lasting.clone(), json!({"lifetimeMs": 1, "indexKeys": []}));
-    setup.repeat(setup.dice.stock(400), "PutRecord", expired).await?;
-    setup.repeat(setup.dice.stock(CUT_ROWS_MAX as usize), "PutRecord", lasting).await?;
-    let cuts = (0..TRANSACTION_OPERATIONS_MAX).map(|at| json!({"kind": kind, "indexKey": id(at)}));
+    setup.call("SetRecordKind", json!({"kind": {"kind": kind, "keepExpired": true}})).await?;
+    let lasting = record(setup, UNIQUE_ID, RECORD_VALUE_BYTES_MAX);
+    let expired = merge(lasting.clone(), json!({"lifetimeMs": 1, "indexKeys": []}));
+    setup.repeat(setup.rng.scaled(400), "PutRecord", expired).await?;
+    setup.repeat(setup.rng.scaled(CUT_ROWS_MAX as usize), "PutRecord", lasting).await?;
+    let cuts =
+        (0..TRANSACTION_OPERATIONS_MAX).map(|index| json!({"kind": kind, "indexKey": id(index)}));
     let cuts: Vec<_> = cuts.map(|cut| json!({"deleteRecords": cut})).collect();
     let calls = [
         ("CollectExpired", json!({"kind": kind, "beforeUnixMs": 1_u64 << 42})),
@@ -253,29 +257,29 @@ pub async fn collect(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Each predicate makes the sweep read all families of the tenant, and each read check it.
 pub async fn predicates(setup: &Setup<'_>) -> Result<Flood> {
-    store_crowd(setup).await?;
-    let spared: Vec<_> = (0..EXCEPTIONS_MAX).map(id).collect();
+    store_large_subject(setup).await?;
+    let exceptions: Vec<_> = (0..EXCEPTIONS_MAX).map(id).collect();
     let calls = [
-        ("RevokeWhere", json!({"attributes": attributes(setup), "exceptFamilyIds": spared})),
+        ("RevokeWhere", json!({"attributes": attributes(setup), "exceptFamilyIds": exceptions})),
         ("RevokeWhere", json!({"ip": "198.51.100.0/24"})),
-        ("RevokeWhere", json!({"subject": CROWD, "region": FRESH})),
-        ("CountFamilies", json!({"filter": {"subject": CROWD}})),
+        ("RevokeWhere", json!({"subject": LARGE_SUBJECT, "region": UNIQUE_TEXT})),
+        ("CountFamilies", json!({"filter": {"subject": LARGE_SUBJECT}})),
     ];
     Ok(Flood { requests: setup.calls(PREDICATES_MAX, calls)?, operations_max: 20_000 })
 }
 
 /// Returns an id of the maximum length that is unique to each request.
-fn fresh_name(setup: &Setup<'_>) -> String {
-    [FRESH, setup.dice.text(ID_BYTES_MAX - FRESH.len())].concat()
+fn unique_name(setup: &Setup<'_>) -> String {
+    [UNIQUE_TEXT, setup.rng.text(ID_BYTES_MAX - UNIQUE_TEXT.len())].concat()
 }
 
 /// Revocations have priority, so they compete with the bystander's revocations.
 pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
-    let name = fresh_name(setup);
-    let reason = setup.dice.text(REASON_BYTES_MAX);
+    let name = unique_name(setup);
+    let reason = setup.rng.text(REASON_BYTES_MAX);
     let calls = [
         ("RevokeWhere", json!({"subject": name, "client": name, "reason": reason})),
-        ("RevokeFamily", json!({"familyId": FRESH_ID, "reason": reason})),
+        ("RevokeFamily", json!({"familyId": UNIQUE_ID, "reason": reason})),
         ("RevokeAccessToken", json!({"jti": name, "client": name})),
         ("RequireReauthentication", json!({"subject": name, "reason": reason})),
     ];
@@ -287,11 +291,11 @@ pub async fn revocations(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 2 * ENDED_MAX).await?;
     let mut calls = Vec::new();
-    for _ in 0..setup.dice.stock(4) {
-        let name = setup.dice.text(ID_BYTES_MAX);
-        setup.ask("CreateSession", session(setup, name, 0)).await?;
-        let touch = json!({"session": name, "client": fresh_name(setup)});
-        setup.repeat(setup.dice.stock(SESSION_CLIENTS_MAX), "TouchSession", touch).await?;
+    for _ in 0..setup.rng.scaled(4) {
+        let name = setup.rng.text(ID_BYTES_MAX);
+        setup.call("CreateSession", session(setup, name, 0)).await?;
+        let touch = json!({"session": name, "client": unique_name(setup)});
+        setup.repeat(setup.rng.scaled(SESSION_CLIENTS_MAX), "TouchSession", touch).await?;
         calls.push(("EndSession", json!({"session": name})));
         calls.push(("ListSessionClients", json!({"session": name, "pageSize": PAGE_ROWS_MAX})));
     }
@@ -304,22 +308,22 @@ pub async fn sessions(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn access(setup: &Setup<'_>) -> Result<Flood> {
     let large = family(setup, setup.subject(), PAYLOAD_BYTES_MAX);
     let mut last = json!("");
-    for _ in 0..setup.dice.stock(PARENTS_MAX) {
-        let child = with(large.clone(), json!({"parentFamilyId": last}));
-        last = setup.ask("CreateFamily", child).await?["created"]["familyId"].take();
+    for _ in 0..setup.rng.scaled(PARENTS_MAX) {
+        let child = merge(large.clone(), json!({"parentFamilyId": last}));
+        last = setup.call("CreateFamily", child).await?["created"]["familyId"].take();
     }
     let claims = json!({"jti": "j", "client": "web", "subject": "s", "familyId": last});
-    let counts = setup.dice.ladder(ACCESS_CHECKS_MAX).into_iter();
+    let counts = setup.rng.sizes_up_to(ACCESS_CHECKS_MAX).into_iter();
     let calls = counts.map(|count| ("CheckAccess", json!({"tokens": vec![&claims; count]})));
     Ok(setup.calls(256, calls)?.into())
 }
 
 /// Thousands of callers wait for one lock, and give up. Many other leases expire at once.
 pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
-    let lock = setup.dice.text(ID_BYTES_MAX);
-    let name = fresh_name(setup);
+    let lock = setup.rng.text(ID_BYTES_MAX);
+    let name = unique_name(setup);
     let ttl = LEASE_TTL_MIN.0;
-    let wait = setup.dice.stock(2_000);
+    let wait = setup.rng.scaled(2_000);
     let leases = vec![json!({"lock": lock, "holder": lock, "fence": 1}); RENEW_LEASES_MAX];
     let calls = [
         ("Acquire", json!({"lock": lock, "holder": name, "ttlMs": ttl, "waitMs": wait})),
@@ -332,22 +336,23 @@ pub async fn waiters(setup: &Setup<'_>) -> Result<Flood> {
 
 /// The largest result of a single flight is published, and returned to many callers.
 pub async fn flights(setup: &Setup<'_>) -> Result<Flood> {
-    let lock = setup.dice.text(ID_BYTES_MAX);
-    let held = json!({"lock": lock, "holder": "first"});
-    let granted = setup.ask("Acquire", with(held.clone(), json!({"ttlMs": HOUR}))).await?;
-    let lease = with(held, json!({"fence": granted["granted"]["fence"]}));
-    let result = setup.dice.base64(setup.dice.near(RESULT_BYTES_MAX));
+    let lock = setup.rng.text(ID_BYTES_MAX);
+    let lock_fields = json!({"lock": lock, "holder": "first"});
+    let granted =
+        setup.call("Acquire", merge(lock_fields.clone(), json!({"ttlMs": HOUR_MS}))).await?;
+    let lease = merge(lock_fields, json!({"fence": granted["granted"]["fence"]}));
+    let result = setup.rng.base64(setup.rng.near(RESULT_BYTES_MAX));
     let publish = json!({"lease": lease, "sealedResult": result, "ttlMs": 60_000});
-    setup.ask("Publish", publish.clone()).await?;
+    setup.call("Publish", publish.clone()).await?;
     let calls = [("Publish", publish), ("Await", json!({"lock": lock, "waitMs": 100}))];
     Ok(Flood { requests: setup.calls(FULL, calls)?, operations_max: 100_000 })
 }
 
 /// Watchers repeatedly request all of the tenant's revocations.
 pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
-    if setup.lacks("revocations") {
-        let denial = json!({"jti": fresh_name(setup), "client": fresh_name(setup)});
-        setup.repeat(setup.dice.stock(20_000), "RevokeAccessToken", denial).await?;
+    if setup.claim_fixture("revocations") {
+        let denial = json!({"jti": unique_name(setup), "client": unique_name(setup)});
+        setup.repeat(setup.rng.scaled(20_000), "RevokeAccessToken", denial).await?;
     }
     let events = format!("GET /v1/WatchService/Watch?tenant={COSTLY}&snapshot=true");
     let requests = vec![
@@ -360,15 +365,17 @@ pub async fn watches(setup: &Setup<'_>) -> Result<Flood> {
 
 /// An export reads and prints the largest rows.
 pub async fn export(setup: &Setup<'_>) -> Result<Flood> {
-    store_crowd(setup).await?;
-    let calls = [CROWD, FRESH].map(|subject| ("ExportSubject", json!({"subject": subject})));
+    store_large_subject(setup).await?;
+    let calls =
+        [LARGE_SUBJECT, UNIQUE_TEXT].map(|subject| ("ExportSubject", json!({"subject": subject})));
     Ok(setup.calls(1, calls)?.into())
 }
 
 /// Erasures of a subject with many large rows, and of subjects that have none.
 pub async fn erase(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 500).await?;
-    let calls = [setup.subject(), FRESH].map(|it| ("EraseSubject", json!({"subject": it})));
+    let calls =
+        [setup.subject(), UNIQUE_TEXT].map(|subject| ("EraseSubject", json!({"subject": subject})));
     Ok(Flood { requests: setup.calls(1, calls)?, operations_max: 5_000 })
 }
 
@@ -376,19 +383,19 @@ pub async fn erase(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn messages(setup: &Setup<'_>) -> Result<Flood> {
     let check =
         Call::new("CheckAccess", json!({"tokens": [{"subject": "s", "client": "c"}]}))?.grpc();
-    let with = |more: Vec<u8>| {
-        let template = Template::join([&check.template, &Template::fixed(more)]);
+    let with_suffix = |extra: Vec<u8>| {
+        let template = Template::join([&check.template, &Template::fixed(extra)]);
         Request { template, ..check.clone() }
     };
     let mut requests = vec![check.clone()];
-    for count in setup.dice.ladder(MESSAGE_BYTES_MAX / 2 - 100) {
+    for count in setup.rng.sizes_up_to(MESSAGE_BYTES_MAX / 2 - 100) {
         // Empty tokens, empty operations, and a field that nodes don't know.
-        requests.push(with(api::field_head(2, 0).repeat(count)));
-        requests.push(with([api::field_head(99, 2 * count), vec![0; 2 * count]].concat()));
-        let template = Template::fixed(api::field_head(4, 0).repeat(count));
+        requests.push(with_suffix(api::field_header(2, 0).repeat(count)));
+        requests.push(with_suffix([api::field_header(99, 2 * count), vec![0; 2 * count]].concat()));
+        let template = Template::fixed(api::field_header(4, 0).repeat(count));
         let protocol = Protocol::Grpc(api::method("Transact")?);
         requests.push(Request { protocol, template, operations: 1 });
     }
-    requests.push(with(vec![0; MESSAGE_BYTES_MAX]));
+    requests.push(with_suffix(vec![0; MESSAGE_BYTES_MAX]));
     Ok(requests.into())
 }

@@ -5,26 +5,26 @@ use std::time::Duration;
 use anyhow::Result;
 use jeton_wire::resp::REQUEST_BYTES_MAX;
 
-use super::keys::{some, store_collections, store_text};
+use super::keys::{sample, store_collections, store_text};
 use crate::costly::phase::{Flood, Setup};
 use crate::costly::request::Commands;
 
 fn eval(script: &str, key: &str, n: usize) -> Commands {
     let script = format!("local n = tonumber(ARGV[1]) {script}");
-    Commands::of(["EVAL", &script, "1", key, &n.to_string()])
+    Commands::new(["EVAL", &script, "1", key, &n.to_string()])
 }
 
 /// Builds requests for each script with values of `n` up to its maximum. One of the values is also
 /// repeated in long transactions.
 fn flood(setup: &Setup<'_>, scripts: &[(&str, usize)]) -> Flood {
-    let dice = &setup.dice;
+    let rng = &setup.rng;
     let mut requests = Vec::new();
-    for (script, most) in some(setup, scripts) {
-        let ladder = dice.ladder(*most);
+    for (script, n_max) in sample(setup, scripts) {
+        let sizes = rng.sizes_up_to(*n_max);
         // Scripts on one key wait for each other, so each request has a key of its own.
-        requests.extend(ladder.iter().map(|n| eval(script, dice.text(8), *n).request()));
-        let script = eval(script, dice.text(8), ladder[dice.below(ladder.len())]);
-        for count in some(setup, &[script.times_max(), 2 + dice.below(50)]) {
+        requests.extend(sizes.iter().map(|n| eval(script, rng.text(8), *n).request()));
+        let script = eval(script, rng.text(8), sizes[rng.below(sizes.len())]);
+        for count in sample(setup, &[script.times_max(), 2 + rng.below(50)]) {
             requests.push(script.times(*count).transaction().request());
         }
     }
@@ -138,12 +138,12 @@ pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
     // Lua walks the whole list of pending jumps for each `or` and each `elseif`.
     let shapes = [("local a ", "a=1 ", ""), ("local a return a ", "or a ", "")];
     let more = [("local a if a then ", "elseif a then ", "end")];
-    for (first, middle, last) in some(setup, &[&shapes[..], &more].concat()) {
-        for count in setup.dice.ladder((REQUEST_BYTES_MAX - 100) / middle.len()) {
+    for (first, middle, last) in sample(setup, &[&shapes[..], &more].concat()) {
+        for count in setup.rng.sizes_up_to((REQUEST_BYTES_MAX - 100) / middle.len()) {
             let script = [first, &*middle.repeat(count), last, " --#####"].concat();
-            requests.push(Commands::of(["EVAL", &script, "0"]).request());
-            let load = Commands::of(["SCRIPT", "LOAD", &script]);
-            requests.push(load.numbered(setup.dice.stock(8)).request());
+            requests.push(Commands::new(["EVAL", &script, "0"]).request());
+            let load = Commands::new(["SCRIPT", "LOAD", &script]);
+            requests.push(load.numbered(setup.rng.scaled(8)).request());
         }
     }
     requests.push(Commands::line("SCRIPT FLUSH").request());
@@ -152,11 +152,11 @@ pub async fn compile(setup: &Setup<'_>) -> Result<Flood> {
 
 /// Clients send infinite loops and disconnect.
 pub async fn abandoned(setup: &Setup<'_>) -> Result<Flood> {
-    let after = Duration::from_millis(setup.dice.stock(500) as u64);
-    let endless = || eval("while true do end", setup.dice.text(8), 0);
-    let requests = setup.dice.ladder(endless().times_max()).into_iter().flat_map(|count| {
+    let disconnect_after = Duration::from_millis(setup.rng.scaled(500) as u64);
+    let endless = || eval("while true do end", setup.rng.text(8), 0);
+    let requests = setup.rng.sizes_up_to(endless().times_max()).into_iter().flat_map(|count| {
         let scripts = endless().times(count);
-        [scripts.transaction().unread(after), scripts.unread(after)]
+        [scripts.transaction().unread(disconnect_after), scripts.unread(disconnect_after)]
     });
     Ok(requests.collect::<Vec<_>>().into())
 }

@@ -12,12 +12,12 @@ use jeton_core::limits::*;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
-use super::keys::some;
+use super::keys::sample;
 use super::operations::{family, store_logins};
 use crate::costly::COSTLY;
 use crate::costly::api::{self, Call, DEADLINE_MS, MESSAGE_BYTES_MAX, PIPELINE_OPERATIONS_MAX};
 use crate::costly::phase::{Flood, Setup};
-use crate::costly::request::{FRESH, Request, Template};
+use crate::costly::request::{Request, Template, UNIQUE_TEXT};
 
 /// The secret of the OAuth client `web`, which exists only during the run.
 const SECRET: &str = "5b1f0c9a7e3d4826b0c1d2e3f4a5968778695a4b3c2d1e0f";
@@ -26,9 +26,9 @@ const ISSUER: &str = "https://id.example";
 const FORM_BYTES_MAX: usize = 16 * 1024;
 /// Bytes of the longest RSA modulus that nodes accept.
 const RSA_BYTES: usize = 1_024;
-const JSON: &str = "Content-Type: application/json\r\n";
+const JSON_HEADER: &str = "Content-Type: application/json\r\n";
 /// The header that requests a signed introspection response.
-const SIGNED: &str = "Accept: application/token-introspection+jwt\r\n";
+const ACCEPT_JWT_HEADER: &str = "Accept: application/token-introspection+jwt\r\n";
 
 /// The key that signs access tokens and client assertions.
 fn signing_key() -> Result<Ed25519KeyPair> {
@@ -52,11 +52,13 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
     let file = dir.join("keys.json");
     std::fs::write(&file, keys.to_string())?;
     let hash = hex(digest(&SHA256, SECRET.as_bytes()).as_ref());
-    let may = format!(r#"tenant = "{COSTLY}", revoke = "any", introspect = "any""#);
+    let permissions = format!(r#"tenant = "{COSTLY}", revoke = "any", introspect = "any""#);
     let web = format!(r#"id = "web", secret_sha256 = "{hash}", access_token_kind = "access""#);
     Ok(vec![
         "--gateway-clients".into(),
-        format!(r#"[{{ {web}, {may} }}, {{ id = "signer", keys = {file:?}, {may} }}]"#),
+        format!(
+            r#"[{{ {web}, {permissions} }}, {{ id = "signer", keys = {file:?}, {permissions} }}]"#
+        ),
         "--access-token-keys".into(),
         format!(r#"[{{ tenant = "{COSTLY}", file = {file:?}, issuer = "{ISSUER}" }}]"#),
     ])
@@ -64,9 +66,9 @@ pub fn flags(dir: &Path) -> Result<Vec<String>> {
 
 async fn store_issuer(setup: &Setup<'_>) -> Result<()> {
     // Kinds of a mix are prepared at once, so each makes sure that the issuer exists.
-    let issuers = setup.ask("ListIssuers", json!({})).await?;
+    let issuers = setup.call("ListIssuers", json!({})).await?;
     if issuers["issuers"].as_array().is_none_or(Vec::is_empty) {
-        setup.ask("SetIssuer", json!({"url": ISSUER})).await?;
+        setup.call("SetIssuer", json!({"url": ISSUER})).await?;
     }
     Ok(())
 }
@@ -80,7 +82,7 @@ fn get(path: &str, headers: &str) -> Request {
     Request::http(&format!("GET /t/{COSTLY}/{path}"), headers, &Template::default())
 }
 
-fn basic() -> String {
+fn basic_auth_header() -> String {
     format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("web:{SECRET}")))
 }
 
@@ -102,14 +104,14 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
     ];
     let mut requests = Vec::new();
     // A slice always takes the first shape, which nodes accept.
-    for (method, first, middle, last) in shapes[..1].iter().chain(some(setup, &shapes[1..])) {
-        for count in setup.dice.ladder((MESSAGE_BYTES_MAX - 100) / middle.len()) {
+    for (method, first, middle, last) in shapes[..1].iter().chain(sample(setup, &shapes[1..])) {
+        for count in setup.rng.sizes_up_to((MESSAGE_BYTES_MAX - 100) / middle.len()) {
             let body = format!(r#"{{"tenant":"{COSTLY}",{first}{}{last}}}"#, middle.repeat(count));
             requests.push(api::json_request(&api::method(method)?, &Template::fixed(body)));
         }
     }
-    let beyond = Template::fixed(" ".repeat(MESSAGE_BYTES_MAX + 1));
-    requests.push(api::json_request(&api::method("CheckAccess")?, &beyond));
+    let oversized = Template::fixed(" ".repeat(MESSAGE_BYTES_MAX + 1));
+    requests.push(api::json_request(&api::method("CheckAccess")?, &oversized));
     Ok(requests.into())
 }
 
@@ -117,26 +119,30 @@ pub async fn bodies(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn forms(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
     let subject = setup.subject();
-    let created = setup.ask("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
+    let created = setup.call("CreateFamily", family(setup, subject, PAYLOAD_BYTES_MAX)).await?;
     let refresh = created["token"].as_str().context("no family was created")?;
-    let reference = setup.dice.text(4_096);
-    let numbers = "0,".repeat(setup.dice.near(RECORD_VALUE_BYTES_MAX / 2 - 32));
+    let reference = setup.rng.text(4_096);
+    let numbers = "0,".repeat(setup.rng.near(RECORD_VALUE_BYTES_MAX / 2 - 32));
     let value = STANDARD.encode(format!(r#"{{"client_id":"web","numbers":[{numbers}0]}}"#));
     let key = STANDARD.encode(&digest(&SHA256, reference.as_bytes()).as_ref()[..16]);
     let record = json!({"kind": "access", "key": key, "value": value, "lifetimeMs": 600_000,
         "roots": {"subject": subject}});
-    setup.ask("PutRecord", record).await?;
+    setup.call("PutRecord", record).await?;
     let mut requests = Vec::new();
     for token in [refresh, reference] {
-        let room = (FORM_BYTES_MAX - token.len() - 6) / 31 - 5;
+        let capacity = (FORM_BYTES_MAX - token.len() - 6) / 31 - 5;
         let others: String =
-            (1..32).map(|at| format!("&p{at}={}", "%61".repeat(room / 3))).collect();
-        for headers in [basic(), basic() + SIGNED] {
+            (1..32).map(|index| format!("&p{index}={}", "%61".repeat(capacity / 3))).collect();
+        for headers in [basic_auth_header(), basic_auth_header() + ACCEPT_JWT_HEADER] {
             requests.push(form("introspect", &headers, format!("token={token}{others}")));
         }
     }
     for bytes in [4_000, FORM_BYTES_MAX] {
-        requests.push(form("revoke", &basic(), format!("token={FRESH}{}", setup.dice.text(bytes))));
+        requests.push(form(
+            "revoke",
+            &basic_auth_header(),
+            format!("token={UNIQUE_TEXT}{}", setup.rng.text(bytes)),
+        ));
     }
     Ok(requests.into())
 }
@@ -146,10 +152,11 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
     let now = clock_gettime(ClockId::Realtime).tv_sec;
     let (issuer, kind) = if subject == "signer" { (subject, "JWT") } else { (ISSUER, "at+jwt") };
     let claims = json!({"iss": issuer, "aud": ISSUER, "sub": subject, "client_id": "web",
-        "jti": setup.dice.text(ID_BYTES_MAX), "iat": now, "exp": now + 600,
+        "jti": setup.rng.text(ID_BYTES_MAX), "iat": now, "exp": now + 600,
         "numbers": vec![0; bytes * 3 / 8]});
     let header = json!({"alg": algorithm, "kid": algorithm, "typ": kind});
-    let signed = [header, claims].map(|it: Value| URL_SAFE_NO_PAD.encode(it.to_string())).join(".");
+    let signed =
+        [header, claims].map(|part: Value| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let signature = match algorithm {
         "EdDSA" => signing_key()?.sign(signed.as_bytes()).as_ref().to_vec(),
         _ => vec![0x55; RSA_BYTES],
@@ -160,12 +167,16 @@ fn jwt(setup: &Setup<'_>, algorithm: &str, subject: &str, bytes: usize) -> Resul
 /// The largest signed access tokens and client assertions.
 pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
-    let bytes = setup.dice.near(FORM_BYTES_MAX - 2_400);
+    let bytes = setup.rng.near(FORM_BYTES_MAX - 2_400);
     let mut requests = Vec::new();
     for algorithm in ["EdDSA", "RS256"] {
         let token = format!("token={}", jwt(setup, algorithm, "alice", bytes)?);
-        requests.push(form("introspect", &(basic() + SIGNED), token.clone()));
-        requests.push(form("revoke", &basic(), token));
+        requests.push(form(
+            "introspect",
+            &(basic_auth_header() + ACCEPT_JWT_HEADER),
+            token.clone(),
+        ));
+        requests.push(form("revoke", &basic_auth_header(), token));
     }
     let kind = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
     let assertion = jwt(setup, "EdDSA", "signer", bytes)?;
@@ -178,7 +189,8 @@ pub async fn tokens(setup: &Setup<'_>) -> Result<Flood> {
 pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
     store_logins(setup, 500).await?;
     let body = json!({"sub_id": {"format": "opaque", "id": setup.subject()}}).to_string();
-    let request = post("oauth2/global-token-revocation", &(basic() + JSON), body);
+    let request =
+        post("oauth2/global-token-revocation", &(basic_auth_header() + JSON_HEADER), body);
     Ok(Flood { requests: vec![request], operations_max: 5_000 })
 }
 
@@ -186,30 +198,31 @@ pub async fn logout(setup: &Setup<'_>) -> Result<Flood> {
 /// The node signs every event in every response.
 pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
-    let dice = &setup.dice;
-    let streams = setup.dice.stock(STREAMS_MAX);
-    if setup.lacks("streams") {
-        let calls = (0..streams).map(|at| {
-            let stream = json!({"tenant": COSTLY, "id": format!("s{at}"), "poll": true,
-                "description": dice.text(STREAM_BYTES_MAX - 1_024)});
+    let rng = &setup.rng;
+    let streams = setup.rng.scaled(STREAMS_MAX);
+    if setup.claim_fixture("streams") {
+        let calls = (0..streams).map(|index| {
+            let stream = json!({"tenant": COSTLY, "id": format!("s{index}"), "poll": true,
+                "description": rng.text(STREAM_BYTES_MAX - 1_024)});
             Ok(Call::new("SetStream", json!({"stream": stream}))?.grpc())
         });
         let calls = calls.collect::<Result<Vec<_>>>()?;
-        try_join_all(calls.chunks(STREAMS_MAX / 8).map(|it| setup.store(it.to_vec()))).await?;
+        try_join_all(calls.chunks(STREAMS_MAX / 8).map(|chunk| setup.store(chunk.to_vec())))
+            .await?;
     }
     let details = json!({"credential_type": "password", "change_type": "update",
-        "reason_admin": {"en": dice.text(dice.near(SIGNAL_BYTES_MAX - 128))}});
+        "reason_admin": {"en": rng.text(rng.near(SIGNAL_BYTES_MAX - 128))}});
     let signal =
         json!({"subject": "alice", "event": "credential-change", "details": details.to_string()});
-    setup.repeat(dice.stock(100), "SendSignal", signal.clone()).await?;
+    setup.repeat(rng.scaled(100), "SendSignal", signal.clone()).await?;
     let mut requests = setup.calls(8, [("SendSignal", signal)])?;
     requests.push(get("ssf/stream", ""));
-    for count in dice.ladder(ACKNOWLEDGED_AHEAD_MAX) {
-        let unknown: Vec<_> = (0..count).map(|_| dice.text(48)).collect();
+    for count in rng.sizes_up_to(ACKNOWLEDGED_AHEAD_MAX) {
+        let unknown: Vec<_> = (0..count).map(|_| rng.text(48)).collect();
         let poll = json!({"maxEvents": 100, "returnImmediately": true, "ack": unknown});
-        let stream = format!("s{}", dice.below(streams));
-        requests.push(post(&format!("ssf/poll/{stream}"), JSON, poll.to_string()));
-        requests.push(post("ssf/verify", JSON, json!({"stream_id": stream}).to_string()));
+        let stream = format!("s{}", rng.below(streams));
+        requests.push(post(&format!("ssf/poll/{stream}"), JSON_HEADER, poll.to_string()));
+        requests.push(post("ssf/verify", JSON_HEADER, json!({"stream_id": stream}).to_string()));
     }
     Ok(Flood { requests, operations_max: 2_000 })
 }
@@ -217,12 +230,12 @@ pub async fn signals(setup: &Setup<'_>) -> Result<Flood> {
 /// Nodes rebuild, compress and sign a status list whose tokens keep changing.
 pub async fn status_lists(setup: &Setup<'_>) -> Result<Flood> {
     store_issuer(setup).await?;
-    let track = json!({"claims": {"jti": FRESH, "client": "web", "subject": FRESH}});
-    setup.repeat(setup.dice.stock(20_000), "TrackAccessToken", track.clone()).await?;
-    let calls = [("TrackAccessToken", track), ("RevokeWhere", json!({"subject": FRESH}))];
+    let track = json!({"claims": {"jti": UNIQUE_TEXT, "client": "web", "subject": UNIQUE_TEXT}});
+    setup.repeat(setup.rng.scaled(20_000), "TrackAccessToken", track.clone()).await?;
+    let calls = [("TrackAccessToken", track), ("RevokeWhere", json!({"subject": UNIQUE_TEXT}))];
     let mut requests = setup.calls(PIPELINE_OPERATIONS_MAX / 16, calls)?;
     for headers in ["", "Accept-Encoding: gzip\r\n"] {
-        requests.extend(vec![get("status-lists/0", headers); setup.dice.stock(8)]);
+        requests.extend(vec![get("status-lists/0", headers); setup.rng.scaled(8)]);
     }
     Ok(Flood { requests, operations_max: 20_000 })
 }

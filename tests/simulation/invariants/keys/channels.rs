@@ -10,20 +10,20 @@ use tokio::io::AsyncBufReadExt as _;
 use tokio::time::{sleep, timeout};
 
 use super::{Connection, Outcome};
-use crate::callers::{Callers, PATIENCE, REST};
+use crate::callers::{CALL_DELAY_MAX, CALL_TIMEOUT, Callers};
 use crate::world::choose;
 
 /// Publishes the next number.
-pub(super) const ANNOUNCE: &str = "local number = redis.call('INCR', KEYS[1])
+pub(super) const PUBLISH_SCRIPT: &str = "local number = redis.call('INCR', KEYS[1])
     redis.call('PUBLISH', KEYS[1], number)
     return number";
 /// The number of messages that each caller publishes.
-const MESSAGES: usize = 5;
+const MESSAGES_PER_CALLER: usize = 5;
 /// The number of RESP lines in a message. The last line is the payload.
-const LINES: usize = 7;
+const LINES_PER_MESSAGE: usize = 7;
 
 /// One caller publishes at each node, and one subscribes. Returns the number of messages.
-pub(super) async fn play(callers: &Callers, round: usize) -> Result<usize> {
+pub(super) async fn run_round(callers: &Callers, round: usize) -> Result<usize> {
     let channel = &format!("channel-{round}");
     let highest = &Cell::new(0);
     let subscribe = async |node| {
@@ -33,31 +33,34 @@ pub(super) async fn play(callers: &Callers, round: usize) -> Result<usize> {
     };
     let publish = async |node| {
         let mut connection = Connection::new(node);
-        for _ in 0..MESSAGES {
-            sleep(choose(|rng| rng.random_range(Duration::ZERO..REST))).await;
-            if let Outcome::Answered(Some(it)) =
+        for _ in 0..MESSAGES_PER_CALLER {
+            sleep(choose(|rng| rng.random_range(Duration::ZERO..CALL_DELAY_MAX))).await;
+            if let Outcome::Answered(Some(reply)) =
                 connection.run("EVAL ANNOUNCE 1 K", channel, 0).await?
             {
-                highest.set(highest.get().max(it.parse()?));
+                highest.set(highest.get().max(reply.parse()?));
             }
         }
         anyhow::Ok(())
     };
-    let subscribers = try_join_all(callers.founders().into_iter().map(&subscribe)).await?;
-    try_join_all(callers.founders().into_iter().map(&publish)).await?;
-    try_join_all(subscribers.into_iter().flatten().map(|it| receive(it, highest.get()))).await?;
+    let subscribers = try_join_all(callers.initial_voters().into_iter().map(&subscribe)).await?;
+    try_join_all(callers.initial_voters().into_iter().map(&publish)).await?;
+    try_join_all(
+        subscribers.into_iter().flatten().map(|subscriber| receive(subscriber, highest.get())),
+    )
+    .await?;
     Ok(highest.get())
 }
 
 /// Reads the numbers up to `last`, unless the connection breaks.
 async fn receive(subscriber: Connection, last: usize) -> Result<()> {
-    let Connection { node, open: Some(mut open) } = subscriber else { return Ok(()) };
+    let Connection { node, socket: Some(mut socket) } = subscriber else { return Ok(()) };
     for number in 1..=last {
         let mut line = String::new();
-        for _ in 0..LINES {
+        for _ in 0..LINES_PER_MESSAGE {
             line.clear();
             // A node that loses power doesn't close its connections, so the read needs a timeout.
-            let _ = timeout(PATIENCE, open.read_line(&mut line)).await;
+            let _ = timeout(CALL_TIMEOUT, socket.read_line(&mut line)).await;
             if !line.ends_with('\n') {
                 return Ok(());
             }

@@ -8,36 +8,37 @@ use tokio::time::Instant;
 
 use super::report::LoadReport;
 use super::{Item, LoadArgs};
-use crate::bench::nodes::{self, CLIENT, PATIENCE};
+use crate::bench::nodes::{self, CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::runtime::parallel;
-use jeton_cli_base::runtime::progress::ENDLESS;
+use jeton_cli_base::runtime::progress::UNLIMITED_PARTS;
 
-const KIND: &str = "code";
-const LIFETIME: Duration = Duration::from_secs(3_600);
+const RECORD_KIND: &str = "code";
+const RECORD_LIFETIME: Duration = Duration::from_secs(3_600);
 /// Records are created for this multiple of the run's duration, so that they don't run out.
-const MORE: f64 = 1.5;
+const SURPLUS_FACTOR: f64 = 1.5;
 
 /// Runs `jeton bench consume`.
 pub async fn run(load: LoadArgs, format: Format) -> Result<Exit> {
-    let plot = load.check(ENDLESS, "records")?;
+    let plot = load.check(UNLIMITED_PARTS, "records")?;
     let steps = u32::try_from(load.steps()?.len())?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
-    let time = Duration::from_secs(load.warmup + load.seconds).mul_f64(MORE) * steps;
-    let records = make(&tenants, Some(Instant::now() + time)).await?;
+    let time = Duration::from_secs(load.warmup + load.seconds).mul_f64(SURPLUS_FACTOR) * steps;
+    let records = create_records(&tenants, Some(Instant::now() + time)).await?;
     let count = u32::try_from(records.len())?;
 
     let (_, steps) = load.measure(&cluster, &tenants, records).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let done = "consumptions";
-    let stock = ("records", count);
-    LoadReport { done, steps, durability, stock, footprint: None }.print(format, plot)
+    let operation_name = "consumptions";
+    let item_count = ("records", count);
+    LoadReport { operation_name, steps, durability, item_count, footprint: None }
+        .print(format, plot)
 }
 
-async fn make(tenants: &[Tenant], until: Option<Instant>) -> Result<Vec<Record>> {
+async fn create_records(tenants: &[Tenant], deadline: Option<Instant>) -> Result<Vec<Record>> {
     let tenants = tenants.to_vec();
     let put = move |number: u32| {
         let tenant = tenants[number as usize % tenants.len()].clone();
@@ -46,19 +47,21 @@ async fn make(tenants: &[Tenant], until: Option<Instant>) -> Result<Vec<Record>>
             Ok(Record { number, is_consumed: false })
         }
     };
-    parallel::each("creating records", ENDLESS, parallel::MANY, until, put).await
+    parallel::run_all("creating records", UNLIMITED_PARTS, parallel::BULK_CALLERS, deadline, put)
+        .await
 }
 
 /// Puts a record that can be consumed once. Its value is its name.
 pub async fn put(tenant: &Tenant, name: String) -> Result<()> {
-    let record = NewRecord::new(KIND, digest(&name)).create_only().value(name).client(CLIENT);
-    tenant.put_record(record.lifetime(LIFETIME), PATIENCE).await?;
+    let record =
+        NewRecord::new(RECORD_KIND, digest(&name)).create_only().value(name).client(CLIENT);
+    tenant.put_record(record.lifetime(RECORD_LIFETIME), STEP_TIMEOUT).await?;
     Ok(())
 }
 
 /// Consumes a record, and checks its value.
 pub async fn consume(tenant: &Tenant, name: &str) -> Result<()> {
-    match tenant.consume(Consumption::new(KIND, digest(name)), PATIENCE).await? {
+    match tenant.consume(Consumption::new(RECORD_KIND, digest(name)), STEP_TIMEOUT).await? {
         Consumed::First { record, .. } => {
             ensure!(record.value == name.as_bytes(), "a record had another one's value");
             Ok(())
@@ -76,7 +79,7 @@ struct Record {
 impl Item for Record {
     type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+    async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         ensure!(!self.is_consumed, "the records ran out: they are consumed faster than made");
         self.is_consumed = true;
         consume(tenant, &self.number.to_string()).await

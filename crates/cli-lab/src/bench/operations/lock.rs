@@ -6,7 +6,7 @@ use jeton_client::{Acquisition, NewLease, Tenant};
 
 use super::report::LoadReport;
 use super::{Item, LoadArgs};
-use crate::bench::nodes::{self, PATIENCE};
+use crate::bench::nodes::{self, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 
@@ -27,13 +27,14 @@ pub async fn run(LockArgs { load, locks }: LockArgs, format: Format) -> Result<E
     let plot = load.check(locks, "locks")?;
     let mut cluster = load.nodes.start().await?;
     let tenants = load.tenants(&cluster).await?;
-    let all = (0..locks).map(|number| Lock { name: format!("lock-{number}") }).collect();
-    let (_, steps) = load.measure(&cluster, &tenants, all).await?;
+    let items = (0..locks).map(|number| Lock { name: format!("lock-{number}") }).collect();
+    let (_, steps) = load.measure(&cluster, &tenants, items).await?;
     let durability = load.nodes.durability(&cluster);
     nodes::stop(&mut cluster).await?;
-    let done = "locks and unlocks";
-    let stock = ("locks", locks);
-    LoadReport { done, steps, durability, stock, footprint: None }.print(format, plot)
+    let operation_name = "locks and unlocks";
+    let item_count = ("locks", locks);
+    LoadReport { operation_name, steps, durability, item_count, footprint: None }
+        .print(format, plot)
 }
 
 #[derive(Debug)]
@@ -44,10 +45,10 @@ struct Lock {
 impl Item for Lock {
     type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
-        match tenant.acquire(NewLease::new(self.name.as_str()), PATIENCE).await? {
+    async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+        match tenant.acquire(NewLease::new(self.name.as_str()), STEP_TIMEOUT).await? {
             Acquisition::Granted(lease) => {
-                ensure!(lease.release(PATIENCE).await?, "a lease was lost while it was held");
+                ensure!(lease.release(STEP_TIMEOUT).await?, "a lease was lost while it was held");
                 Ok(())
             }
             held @ Acquisition::Held { .. } => bail!("a free lock was not granted: {held:?}"),

@@ -8,17 +8,17 @@ use jeton_client::{FamilyId, NewFamily, Tenant};
 
 use super::rotate::Family;
 use super::{FamiliesArgs, Item, consume, validate};
-use crate::bench::nodes::{CLIENT, PATIENCE};
+use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 
 /// Runs `jeton bench mixed`.
 pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
-    super::over_families(args, format, "operations", MixedItem, |busy| busy.0).await
+    super::run_on_families(args, format, "operations", MixedItem, |item| item.0).await
 }
 
 /// A counter that makes code names unique across all callers and steps.
-static CODES: AtomicU64 = AtomicU64::new(0);
+static CODE_COUNTER: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug)]
 struct MixedItem(Family);
@@ -32,7 +32,7 @@ struct CreatedItems {
 
 /// An operation of the mix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum Operation {
     Rotate,
     Create,
     Validate,
@@ -43,47 +43,52 @@ enum Kind {
 
 /// Returns the operation for a sequence number. Codes and families are created some operations
 /// before they are consumed or revoked.
-fn kind(turn: usize) -> Kind {
-    match turn % 100 {
-        part if part % 10 == 3 => Kind::Create,
-        part if part % 20 == 7 => Kind::Validate,
-        11 | 61 => Kind::PutCode,
-        36 | 86 => Kind::ConsumeCode,
-        99 => Kind::Revoke,
-        _ => Kind::Rotate,
+fn operation_at(sequence: usize) -> Operation {
+    match sequence % 100 {
+        slot if slot % 10 == 3 => Operation::Create,
+        slot if slot % 20 == 7 => Operation::Validate,
+        11 | 61 => Operation::PutCode,
+        36 | 86 => Operation::ConsumeCode,
+        99 => Operation::Revoke,
+        _ => Operation::Rotate,
     }
 }
 
 impl Item for MixedItem {
     type CallerState = CreatedItems;
 
-    async fn visit(&mut self, tenant: &Tenant, turn: usize, made: &mut CreatedItems) -> Result<()> {
-        match kind(turn) {
-            Kind::Rotate => self.0.rotate(tenant).await,
-            Kind::Validate => validate::validate(&self.0, tenant).await,
-            Kind::Create => {
-                let subject = format!("{}-{turn}", self.0.token.family());
+    async fn execute(
+        &mut self,
+        tenant: &Tenant,
+        sequence: usize,
+        created: &mut CreatedItems,
+    ) -> Result<()> {
+        match operation_at(sequence) {
+            Operation::Rotate => self.0.rotate(tenant).await,
+            Operation::Validate => validate::validate(&self.0, tenant).await,
+            Operation::Create => {
+                let subject = format!("{}-{sequence}", self.0.token.family());
                 let new = NewFamily::new(subject, CLIENT).device("bench");
-                let issued = tenant.create_family(new, PATIENCE).await?;
-                made.families.push(issued.token.family());
+                let issued = tenant.create_family(new, STEP_TIMEOUT).await?;
+                created.families.push(issued.token.family());
                 Ok(())
             }
-            Kind::Revoke => match made.families.pop() {
+            Operation::Revoke => match created.families.pop() {
                 Some(family) => {
-                    let revoked = tenant.revoke_family(family, Some("bench"), PATIENCE).await?;
+                    let revoked = tenant.revoke_family(family, Some("bench"), STEP_TIMEOUT).await?;
                     ensure!(revoked.position.0 > 0, "a revocation has no position");
                     Ok(())
                 }
                 // Early in the run, the caller may not have created a family yet.
                 None => self.0.rotate(tenant).await,
             },
-            Kind::PutCode => {
-                let name = CODES.fetch_add(1, Ordering::Relaxed).to_string();
+            Operation::PutCode => {
+                let name = CODE_COUNTER.fetch_add(1, Ordering::Relaxed).to_string();
                 consume::put(tenant, name.clone()).await?;
-                made.codes.push(name);
+                created.codes.push(name);
                 Ok(())
             }
-            Kind::ConsumeCode => match made.codes.pop() {
+            Operation::ConsumeCode => match created.codes.pop() {
                 Some(name) => consume::consume(tenant, &name).await.context("a code of the mix"),
                 None => self.0.rotate(tenant).await,
             },
@@ -96,12 +101,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mix_is_as_it_says() {
-        let count = |of| (0..100).filter(|turn| kind(*turn) == of).count();
-        assert_eq!(count(Kind::Rotate), 80);
-        assert_eq!(count(Kind::Create), 10);
-        assert_eq!(count(Kind::Validate), 5);
-        assert_eq!((count(Kind::PutCode), count(Kind::ConsumeCode)), (2, 2));
-        assert_eq!(count(Kind::Revoke), 1);
+    fn mix_has_documented_proportions() {
+        let count =
+            |operation| (0..100).filter(|sequence| operation_at(*sequence) == operation).count();
+        assert_eq!(count(Operation::Rotate), 80);
+        assert_eq!(count(Operation::Create), 10);
+        assert_eq!(count(Operation::Validate), 5);
+        assert_eq!((count(Operation::PutCode), count(Operation::ConsumeCode)), (2, 2));
+        assert_eq!(count(Operation::Revoke), 1);
     }
 }

@@ -5,13 +5,13 @@ use jeton_client::{Consistency, Tenant};
 
 use super::rotate::Family;
 use super::{FamiliesArgs, Item};
-use crate::bench::nodes::PATIENCE;
+use crate::bench::nodes::STEP_TIMEOUT;
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 
 /// Runs `jeton bench read`.
 pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
-    super::over_families(args, format, "reads", ReadItem, |seen| seen.0).await
+    super::run_on_families(args, format, "reads", ReadItem, |item| item.0).await
 }
 
 #[derive(Debug)]
@@ -20,9 +20,10 @@ struct ReadItem(Family);
 impl Item for ReadItem {
     type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+    async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         let Family { token, rotations } = &self.0;
-        let read = tenant.get_family(token.family(), Consistency::Linearizable, PATIENCE).await?;
+        let read =
+            tenant.get_family(token.family(), Consistency::Linearizable, STEP_TIMEOUT).await?;
         ensure!(read.value.generation.0 == *rotations, "a read has another generation");
         Ok(())
     }

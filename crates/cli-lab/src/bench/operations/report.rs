@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::bench::footprint::Footprint;
 use crate::bench::plot::{Panel, Plot, PlotFile, Series};
-use crate::bench::report::{Figures, as_f64};
+use crate::bench::report::{LoadSummary, as_f64};
 use jeton_cli_base::output::exit::Exit;
 use jeton_cli_base::output::{Format, Json, Printout, or_dash};
 
@@ -14,13 +14,13 @@ pub struct Step {
     pub in_flight: u32,
     /// The requested rate. `figures` has the achieved rate.
     pub rate: Option<u32>,
-    pub figures: Figures,
+    pub figures: LoadSummary,
 }
 
 impl Step {
-    fn printout(&self, done: &str) -> Printout {
+    fn printout(&self, operation_name: &str) -> Printout {
         let printout = Printout::default().json("in_flight", self.in_flight);
-        printout.json_if("rate", self.rate).and(self.figures.printout(done))
+        printout.json_if("rate", self.rate).and(self.figures.printout(operation_name))
     }
 }
 
@@ -28,13 +28,13 @@ impl Step {
 #[derive(Debug)]
 pub struct LoadReport {
     /// The display name of the operations, such as "rotations".
-    pub done: &'static str,
+    pub operation_name: &'static str,
     /// The results of each step; at least one.
     pub steps: Vec<Step>,
     /// How durable an acknowledged write was.
     pub durability: String,
     /// The name and number of the items that the callers shared.
-    pub stock: (&'static str, u32),
+    pub item_count: (&'static str, u32),
     pub footprint: Option<Footprint>,
 }
 
@@ -42,15 +42,15 @@ impl LoadReport {
     /// Prints the results, and draws them if requested.
     pub fn print(self, format: Format, plot: Option<PlotFile>) -> Result<Exit> {
         let footprint = self.footprint.as_ref().map(Footprint::printout).unwrap_or_default();
-        let around = Printout::default()
+        let metadata = Printout::default()
             .json("durability", &*self.durability)
-            .json(self.stock.0, self.stock.1);
+            .json(self.item_count.0, self.item_count.1);
         let printout = match &self.steps[..] {
             [step] => {
-                let printout = step.printout(self.done).and(around).and(footprint);
+                let printout = step.printout(self.operation_name).and(metadata).and(footprint);
                 printout.row("durability", &*self.durability)
             }
-            _ => self.steps_printout().and(around).and(footprint.for_programs()),
+            _ => self.steps_printout().and(metadata).and(footprint.json_only()),
         };
         format.print(&printout)?;
         if let Some(file) = plot {
@@ -62,7 +62,7 @@ impl LoadReport {
     fn steps_printout(&self) -> Printout {
         let headings = ["IN FLIGHT", "ASKED/S", "DONE/S", "P50", "P99", "P99.9", "CPU/1,000"];
         let latency = |micros: u64| format!("{:.1} ms", as_f64(micros) / 1_000.0);
-        let table = self.steps.iter().fold(Printout::under(headings), |table, step| {
+        let table = self.steps.iter().fold(Printout::with_headings(headings), |table, step| {
             let Step { in_flight, rate, figures } = step;
             table.cells([
                 in_flight.to_string(),
@@ -74,18 +74,22 @@ impl LoadReport {
                 format!("{:.4} s", figures.server_cpu_s_per_1k),
             ])
         });
-        let steps: Json = self.steps.iter().map(|step| step.printout(self.done)).collect();
-        table.json("steps", steps).note(format!("{}; durability: {}", self.done, self.durability))
+        let steps: Json =
+            self.steps.iter().map(|step| step.printout(self.operation_name)).collect();
+        table
+            .json("steps", steps)
+            .note(format!("{}; durability: {}", self.operation_name, self.durability))
     }
 
     fn plot(&self) -> Plot {
-        let most = self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
+        let max_throughput =
+            self.steps.iter().map(|step| step.figures.ops_per_s).fold(1.0, f64::max);
         // Round to three significant digits: more would only show noise.
-        let unit = 10_f64.powf(most.log10().floor() - 2.0);
-        let line = |name, latency: fn(&Figures) -> u64| {
+        let unit = 10_f64.powf(max_throughput.log10().floor() - 2.0);
+        let line = |name, latency: fn(&LoadSummary) -> u64| {
             let point = |Step { figures, .. }: &Step| {
-                let speed = (figures.ops_per_s / unit).round() * unit;
-                (speed, as_f64(latency(figures)) / 1_000.0)
+                let throughput = (figures.ops_per_s / unit).round() * unit;
+                (throughput, as_f64(latency(figures)) / 1_000.0)
             };
             Series { name, points: self.steps.iter().map(point).collect() }
         };
@@ -102,7 +106,7 @@ impl LoadReport {
             lines,
         };
         Plot {
-            title: format!("jeton bench: latency and throughput of {}", self.done),
+            title: format!("jeton bench: latency and throughput of {}", self.operation_name),
             subtitle: self.durability.clone(),
             panels: vec![panel],
         }

@@ -10,15 +10,15 @@ use tokio::time::Instant;
 
 use super::{FamiliesArgs, Item};
 use crate::bench::fill::FillResult;
-use crate::bench::nodes::{CLIENT, PATIENCE};
+use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::exit::Exit;
-use jeton_cli_base::output::numbers::grouped;
-use jeton_cli_base::output::{Format, say};
+use jeton_cli_base::output::numbers::format_number;
+use jeton_cli_base::output::{Format, print_stderr};
 use jeton_cli_base::runtime::parallel;
 
 /// Runs `jeton bench rotate`.
 pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
-    super::over_families(args, format, "rotations", identity, identity).await
+    super::run_on_families(args, format, "rotations", identity, identity).await
 }
 
 /// A family's current token, and how often it was rotated.
@@ -30,7 +30,7 @@ pub struct Family {
 
 impl Family {
     /// Returns all created families, in the order of their numbers.
-    pub fn all(filled: FillResult) -> Vec<Self> {
+    pub fn from_fill(filled: FillResult) -> Vec<Self> {
         let mut families = filled.families;
         families.sort_unstable_by_key(|family| family.number);
         let family = |token| Self { token, rotations: 0 };
@@ -40,7 +40,7 @@ impl Family {
     /// Rotates the token once.
     pub async fn rotate(&mut self, tenant: &Tenant) -> Result<()> {
         let generation = self.token.generation();
-        let rotation = tenant.rotate(&self.token, RotateContext::new(CLIENT), PATIENCE).await?;
+        let rotation = tenant.rotate(&self.token, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         let Rotation::Rotated(issued) = rotation else {
             bail!("a rotation without competitors returned {rotation:?}");
         };
@@ -59,7 +59,7 @@ impl Family {
 impl Item for Family {
     type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+    async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         self.rotate(tenant).await
     }
 }
@@ -69,19 +69,19 @@ impl Item for Family {
 pub async fn check(
     tenants: &[Tenant],
     families: Vec<Family>,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 ) -> Result<()> {
     let count = u32::try_from(families.len())?;
     let families = Arc::new(families);
     let tenants = tenants.to_vec();
-    let ask = move |number: u32| {
+    let verify = move |number: u32| {
         let families = Arc::clone(&families);
         let number = number as usize;
         let tenant = tenants[number % tenants.len()].clone();
         async move {
             let Family { token, rotations } = &families[number];
             let id = token.family();
-            let read = tenant.get_family(id, Consistency::Linearizable, PATIENCE).await?;
+            let read = tenant.get_family(id, Consistency::Linearizable, STEP_TIMEOUT).await?;
             let generation = read.value.generation.0;
             ensure!(read.value.dead.is_none(), "family {id} is revoked or expired");
             ensure!(
@@ -91,13 +91,18 @@ pub async fn check(
             Ok(())
         }
     };
-    let asked = parallel::each("checking families", count, parallel::MANY, until, ask).await;
-    let asked = asked.context("the benchmark's own results are wrong")?.len();
-    let which = if asked == count as usize {
+    let verified =
+        parallel::run_all("checking families", count, parallel::BULK_CALLERS, deadline, verify)
+            .await;
+    let verified = verified.context("the benchmark's own results are wrong")?.len();
+    let scope = if verified == count as usize {
         "every family".to_owned()
     } else {
-        format!("each of {} families, as many as there was time for,", grouped(asked as u64))
+        format!(
+            "each of {} families, as many as there was time for,",
+            format_number(verified as u64)
+        )
     };
-    say(&format!("{which} is at the generation that was acknowledged"));
+    print_stderr(&format!("{scope} is at the generation that was acknowledged"));
     Ok(())
 }

@@ -5,13 +5,13 @@ use jeton_client::{Check, Tenant, Validation};
 
 use super::rotate::Family;
 use super::{FamiliesArgs, Item};
-use crate::bench::nodes::{CLIENT, PATIENCE};
+use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use jeton_cli_base::output::Format;
 use jeton_cli_base::output::exit::Exit;
 
 /// Runs `jeton bench validate`.
 pub async fn run(args: FamiliesArgs, format: Format) -> Result<Exit> {
-    super::over_families(args, format, "validations", ValidationItem, |valid| valid.0).await
+    super::run_on_families(args, format, "validations", ValidationItem, |item| item.0).await
 }
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ struct ValidationItem(Family);
 impl Item for ValidationItem {
     type CallerState = ();
 
-    async fn visit(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
+    async fn execute(&mut self, tenant: &Tenant, _: usize, _: &mut ()) -> Result<()> {
         validate(&self.0, tenant).await
     }
 }
@@ -28,7 +28,7 @@ impl Item for ValidationItem {
 /// Validates the token, which must be active because nothing else rotates or revokes it.
 pub async fn validate(family: &Family, tenant: &Tenant) -> Result<()> {
     let check = Check::new().client(CLIENT);
-    match tenant.validate(&family.token, check, PATIENCE).await? {
+    match tenant.validate(&family.token, check, STEP_TIMEOUT).await? {
         Validation::Active(read) => {
             ensure!(
                 read.value.generation == family.token.generation(),

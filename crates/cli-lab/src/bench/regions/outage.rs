@@ -13,25 +13,25 @@ use jeton_harness::distances::RoundTrips;
 use tokio::time::{Instant, sleep};
 
 use super::visit::Region;
-use super::{WARMUP, lead, percentile};
-use crate::bench::nodes::{CLIENT, PATIENCE};
+use super::{WARMUP, make_leader, percentile};
+use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 use crate::bench::report::micros;
 use crate::demo::random_seed;
 use jeton_cli_base::output::Printout;
 
 /// The client libraries' default timeout per call.
-const CALL_TIME: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The results of the calls that started at the beginning of an outage.
 #[derive(Default)]
-pub struct Outages {
+pub struct OutageResults {
     /// The sorted latencies of the successful calls.
-    waits: Vec<Duration>,
+    latencies: Vec<Duration>,
     failed: usize,
 }
 
 /// Returns the nodes in the leader's region.
-pub fn silenced(trips: &RoundTrips, nodes: usize, leader: usize) -> Vec<usize> {
+pub fn leader_region_nodes(trips: &RoundTrips, nodes: usize, leader: usize) -> Vec<usize> {
     (leader..nodes).step_by(trips.regions()).collect()
 }
 
@@ -42,48 +42,49 @@ pub async fn measure(
     trips: &RoundTrips,
     leader: usize,
     times: u8,
-) -> Result<Outages> {
+) -> Result<OutageResults> {
     let others = (0..trips.regions()).filter(|node| *node != leader);
-    let others = others.map(|node| Region::at(cluster, node)).collect::<Result<Vec<_>>>()?;
-    let silenced = silenced(trips, cluster.len(), leader);
-    let mut outages = Outages::default();
+    let others = others.map(|node| Region::new(cluster, node)).collect::<Result<Vec<_>>>()?;
+    let frozen = leader_region_nodes(trips, cluster.len(), leader);
+    let mut outages = OutageResults::default();
     for _ in 0..times {
-        lead(cluster, leader).await?;
+        make_leader(cluster, leader).await?;
         let mut calls: Vec<BoxFuture<'_, bool>> = Vec::new();
         for region in &others {
-            let login = region.tenant.create_family(NewFamily::new("waits", CLIENT), CALL_TIME);
-            calls.push(login.map(|it| it.is_ok()).boxed());
-            calls.push(region.tenant.position(CALL_TIME).map(|it| it.is_ok()).boxed());
-            for words in [vec!["SET", "waits", "1"], vec!["GET", "waits"]] {
+            let login = region.tenant.create_family(NewFamily::new("waits", CLIENT), CALL_TIMEOUT);
+            calls.push(login.map(|result| result.is_ok()).boxed());
+            calls.push(region.tenant.position(CALL_TIMEOUT).map(|result| result.is_ok()).boxed());
+            for command in [vec!["SET", "waits", "1"], vec!["GET", "waits"]] {
                 let mut redis = region.redis().await?;
-                let asked = async move { redis.ask(&[words]).await };
-                let succeeded = |answers: Vec<_>| !matches!(answers[..], [RedisAnswer::Error(_)]);
-                calls.push(asked.map(move |it| it.is_ok_and(succeeded)).boxed());
+                let request = async move { redis.ask(&[command]).await };
+                let succeeded = |replies: Vec<_>| !matches!(replies[..], [RedisAnswer::Error(_)]);
+                calls.push(request.map(move |result| result.is_ok_and(succeeded)).boxed());
             }
         }
         // Start the outage at a random point between two heartbeats.
         sleep(WARMUP + Duration::from_millis(random_seed()? % 1_000)).await;
-        silenced.iter().try_for_each(|node| cluster.process(*node).freeze())?;
-        let begun = Instant::now();
-        let ended =
-            join_all(calls.into_iter().map(async |call| call.await.then(|| begun.elapsed()))).await;
-        outages.failed += ended.iter().filter(|it| it.is_none()).count();
-        outages.waits.extend(ended.into_iter().flatten());
-        silenced.iter().try_for_each(|node| cluster.process(*node).thaw())?;
+        frozen.iter().try_for_each(|node| cluster.process(*node).freeze())?;
+        let started_at = Instant::now();
+        let results =
+            join_all(calls.into_iter().map(async |call| call.await.then(|| started_at.elapsed())))
+                .await;
+        outages.failed += results.iter().filter(|result| result.is_none()).count();
+        outages.latencies.extend(results.into_iter().flatten());
+        frozen.iter().try_for_each(|node| cluster.process(*node).thaw())?;
         sleep(WARMUP).await;
-        cluster.wait_ready(PATIENCE).await?;
+        cluster.wait_ready(STEP_TIMEOUT).await?;
     }
-    outages.waits.sort_unstable();
+    outages.latencies.sort_unstable();
     Ok(outages)
 }
 
-impl Outages {
+impl OutageResults {
     /// Adds the figures to the benchmark's result.
     pub fn add_to(&self, printout: Printout) -> Printout {
-        let median = percentile(&self.waits, 50);
-        let longest = self.waits.last().copied().unwrap_or_default();
+        let median = percentile(&self.latencies, 50);
+        let longest = self.latencies.last().copied().unwrap_or_default();
         let failed = self.failed;
-        let calls = self.failed + self.waits.len();
+        let calls = self.failed + self.latencies.len();
         printout
             .json("outage_calls", calls)
             .json("outage_calls_failed", failed)

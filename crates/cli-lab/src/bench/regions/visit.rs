@@ -12,7 +12,7 @@ use jeton_core::reply::RedisAnswer;
 use jeton_harness::cluster::Cluster;
 use tokio::time::Instant;
 
-use crate::bench::nodes::{CLIENT, PATIENCE, TENANT};
+use crate::bench::nodes::{CLIENT, STEP_TIMEOUT, TENANT};
 use crate::bench::operations::consume;
 
 /// The calls of a visit, in order.
@@ -32,7 +32,7 @@ pub const CALLS: [&str; 13] = [
     "script, shared key",
 ];
 /// A typical rate limiter's script.
-const COUNT: &str =
+const RATE_LIMIT_SCRIPT: &str =
     "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 60000) return n";
 
 /// The clients for one region's node.
@@ -42,7 +42,7 @@ pub struct Region {
 }
 
 impl Region {
-    pub fn at(cluster: &Cluster, node: usize) -> Result<Self> {
+    pub fn new(cluster: &Cluster, node: usize) -> Result<Self> {
         let config = cluster.config(vec![cluster.endpoints().swap_remove(node)]);
         Ok(Self { tenant: cluster.client(node)?.tenant(TENANT)?, config })
     }
@@ -56,46 +56,46 @@ impl Region {
     pub async fn visit(&self, name: &str) -> Result<Vec<Duration>> {
         let tenant = &self.tenant;
         let mut redis = self.redis().await?;
-        let mut times = Vec::new();
+        let mut latencies = Vec::new();
         let mut last = Instant::now();
-        let mut lap = || times.push(std::mem::replace(&mut last, Instant::now()).elapsed());
+        let mut lap = || latencies.push(std::mem::replace(&mut last, Instant::now()).elapsed());
 
-        let first = tenant.create_family(NewFamily::new(name, CLIENT), PATIENCE).await?.token;
+        let first = tenant.create_family(NewFamily::new(name, CLIENT), STEP_TIMEOUT).await?.token;
         lap();
-        let rotated = tenant.rotate(&first, RotateContext::new(CLIENT), PATIENCE).await?;
+        let rotated = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         let Rotation::Rotated(second) = rotated else { bail!("a rotation returned {rotated:?}") };
         lap();
-        let replayed = tenant.rotate(&first, RotateContext::new(CLIENT), PATIENCE).await?;
+        let replayed = tenant.rotate(&first, RotateContext::new(CLIENT), STEP_TIMEOUT).await?;
         ensure!(matches!(replayed, Rotation::Replayed(_)), "a replay returned {replayed:?}");
         lap();
-        let found = tenant.validate(&second.token, Check::default(), PATIENCE).await?;
-        ensure!(matches!(found, Validation::Active(_)), "a current token is {found:?}");
+        let validation = tenant.validate(&second.token, Check::default(), STEP_TIMEOUT).await?;
+        ensure!(matches!(validation, Validation::Active(_)), "a current token is {validation:?}");
         lap();
         consume::put(tenant, name.to_owned()).await?;
         lap();
         consume::consume(tenant, name).await?;
         lap();
-        let Acquisition::Granted(lease) = tenant.acquire(NewLease::new(name), PATIENCE).await?
+        let Acquisition::Granted(lease) = tenant.acquire(NewLease::new(name), STEP_TIMEOUT).await?
         else {
             bail!("a free lock was not granted")
         };
         lap();
-        ensure!(lease.release(PATIENCE).await?, "a lease was lost while it was held");
+        ensure!(lease.release(STEP_TIMEOUT).await?, "a lease was lost while it was held");
         lap();
-        tenant.log_out(name, None, PATIENCE).await?;
+        tenant.log_out(name, None, STEP_TIMEOUT).await?;
         lap();
         let commands = [
             vec!["SET", name, "1", "EX", "600"],
             vec!["GET", name],
-            vec!["EVAL", COUNT, "1", name],
-            vec!["EVAL", COUNT, "1", "shared"],
+            vec!["EVAL", RATE_LIMIT_SCRIPT, "1", name],
+            vec!["EVAL", RATE_LIMIT_SCRIPT, "1", "shared"],
         ];
-        for words in commands {
-            let answers = redis.ask(std::slice::from_ref(&words)).await?;
-            let failed = matches!(answers[..], [RedisAnswer::Error(_) | RedisAnswer::Nil]);
-            ensure!(!failed, "{} returned {answers:?}", words[0]);
+        for command in commands {
+            let replies = redis.ask(std::slice::from_ref(&command)).await?;
+            let failed = matches!(replies[..], [RedisAnswer::Error(_) | RedisAnswer::Nil]);
+            ensure!(!failed, "{} returned {replies:?}", command[0]);
             lap();
         }
-        Ok(times)
+        Ok(latencies)
     }
 }

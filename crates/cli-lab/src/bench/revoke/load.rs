@@ -15,63 +15,63 @@ use jeton_client::{
 use jeton_core::reply::Refusal;
 use tokio::time::{Instant, sleep};
 
-use crate::bench::nodes::{CLIENT, PATIENCE};
+use crate::bench::nodes::{CLIENT, STEP_TIMEOUT};
 
 /// After the revocation, one in this many rotations comes from the revoked range.
-const MOVES_IN: usize = 4;
+const ROTATIONS_PER_MOVE: usize = 4;
 /// Delay between two rotations of a probe caller.
-const PROBE_REST: Duration = Duration::from_millis(10);
+const PROBE_DELAY: Duration = Duration::from_millis(10);
 
 /// Returns an address that is revoked.
-pub fn inside(number: u32) -> String {
+pub fn inside_ip(number: u32) -> String {
     let [_, b, c, d] = number.to_be_bytes();
     format!("10.{b}.{c}.{d}")
 }
 
 /// Returns an address that is not revoked.
-pub fn outside(number: u32) -> String {
+pub fn outside_ip(number: u32) -> String {
     let [.., c, d] = number.to_be_bytes();
     format!("192.168.{c}.{d}")
 }
 
 /// The state of the run, shared by all callers.
 #[derive(Debug)]
-pub struct Stage {
-    began: Instant,
+pub struct RunState {
+    started_at: Instant,
     /// The revocation's position, or 0 until it is acknowledged.
     revocation: AtomicU64,
-    over: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
-impl Stage {
+impl RunState {
     /// Begins the run.
     pub fn new() -> Self {
         let revocation = AtomicU64::new(0);
-        let over = AtomicBool::new(false);
-        Self { began: Instant::now(), revocation, over }
+        let is_stopped = AtomicBool::new(false);
+        Self { started_at: Instant::now(), revocation, is_stopped }
     }
 
     /// Returns the time since the run began.
-    pub fn now(&self) -> Duration {
-        self.began.elapsed()
+    pub fn elapsed(&self) -> Duration {
+        self.started_at.elapsed()
     }
 
     /// Sets the revocation's position for the callers.
-    pub fn revoked(&self, position: Position) {
+    pub fn set_revoked(&self, position: Position) {
         self.revocation.store(position.0, Ordering::Release);
     }
 
     /// Makes the callers stop after their current operation.
-    pub fn end(&self) {
-        self.over.store(true, Ordering::Release);
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
     }
 
     fn is_revoked(&self) -> bool {
         self.revocation.load(Ordering::Acquire) != 0
     }
 
-    fn is_over(&self) -> bool {
-        self.over.load(Ordering::Acquire)
+    fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
     }
 }
 
@@ -106,18 +106,23 @@ impl Family {
     /// Rotates the token once, and records the response. Returns whether the rotation succeeded.
     async fn rotate(&mut self, tenant: &Tenant, ip: &str) -> Result<bool> {
         let context = RotateContext::new(CLIENT).ip(ip);
-        match tenant.rotate(&self.token, context, PATIENCE).await? {
+        match tenant.rotate(&self.token, context, STEP_TIMEOUT).await? {
             Rotation::Rotated(issued) => {
-                let was = self.token.generation();
-                let is = issued.generation;
-                ensure!(is == was.next(), "generation {} was rotated into {}", was.0, is.0);
+                let previous = self.token.generation();
+                let current = issued.generation;
+                ensure!(
+                    current == previous.next(),
+                    "generation {} was rotated into {}",
+                    previous.0,
+                    current.0
+                );
                 self.position = issued.position;
                 self.token = issued.token;
                 self.rotations += 1;
                 Ok(true)
             }
             Rotation::Refused(Refusal::Revoked(by)) => {
-                let position = position_of(&by)?;
+                let position = predicate_position(&by)?;
                 let known = *self.revoked.get_or_insert(position);
                 ensure!(known == position, "revoked at {known}, and again at {position}");
                 self.refused += 1;
@@ -128,7 +133,7 @@ impl Family {
     }
 }
 
-fn position_of(by: &RevokedBy) -> Result<Position> {
+fn predicate_position(by: &RevokedBy) -> Result<Position> {
     ensure!(by.cause == RevocationCause::Predicate, "revoked by something else: {by:?}");
     Ok(by.position)
 }
@@ -137,9 +142,9 @@ fn position_of(by: &RevokedBy) -> Result<Position> {
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
     /// When the response arrived, relative to the start of the run.
-    pub at: Duration,
+    pub completed_at: Duration,
     /// Latency of the rotation.
-    pub took: Duration,
+    pub latency: Duration,
 }
 
 /// The results of a caller.
@@ -155,21 +160,21 @@ pub struct Rotations {
 pub async fn rotate(
     tenant: Tenant,
     mut families: Vec<Family>,
-    stage: Arc<Stage>,
+    state: Arc<RunState>,
 ) -> Result<Rotations> {
     let mut samples = Vec::new();
-    for (turn, number) in (0..families.len()).cycle().enumerate() {
-        if stage.is_over() {
+    for (sequence, number) in (0..families.len()).cycle().enumerate() {
+        if state.is_stopped() {
             break;
         }
         let family = &mut families[number];
-        let moves_in = stage.is_revoked() && turn.is_multiple_of(MOVES_IN);
+        let moves_in = state.is_revoked() && sequence.is_multiple_of(ROTATIONS_PER_MOVE);
         let address = u32::try_from(number)?;
-        let ip = if moves_in { inside(address) } else { outside(address) };
-        let began = stage.now();
+        let ip = if moves_in { inside_ip(address) } else { outside_ip(address) };
+        let started_at = state.elapsed();
         if family.rotate(&tenant, &ip).await? {
-            let at = stage.now();
-            samples.push(Sample { at, took: at - began });
+            let completed_at = state.elapsed();
+            samples.push(Sample { completed_at, latency: completed_at - started_at });
             family.moved_in |= moves_in;
         }
     }
@@ -180,23 +185,23 @@ pub async fn rotate(
 pub async fn probe(
     tenant: Tenant,
     mut families: Vec<Family>,
-    stage: Arc<Stage>,
+    state: Arc<RunState>,
 ) -> Result<Vec<Family>> {
     for number in (0..families.len()).cycle() {
-        if stage.is_over() {
+        if state.is_stopped() {
             break;
         }
         let address = u32::try_from(number)?;
-        let ip = if stage.is_revoked() { outside(address) } else { inside(address) };
+        let ip = if state.is_revoked() { outside_ip(address) } else { inside_ip(address) };
         families[number].rotate(&tenant, &ip).await?;
-        sleep(PROBE_REST).await;
+        sleep(PROBE_DELAY).await;
     }
     Ok(families)
 }
 
 /// Verifies that a matching family is refused, even from outside the revoked range. Returns an
 /// error message if it ever escaped the revocation.
-pub async fn saved(
+pub async fn verify_revoked(
     tenant: &Tenant,
     family: &Family,
     revocation: Position,
@@ -208,26 +213,26 @@ pub async fn saved(
     if family.revoked.is_some_and(|position| position != revocation) {
         return Ok(Some(format!("{id} was revoked at {:?}", family.revoked)));
     }
-    let context = RotateContext::new(CLIENT).ip(&outside(0));
-    Ok(match tenant.rotate(&family.token, context, PATIENCE).await? {
-        Rotation::Refused(Refusal::Revoked(by)) if position_of(&by)? == revocation => None,
+    let context = RotateContext::new(CLIENT).ip(&outside_ip(0));
+    Ok(match tenant.rotate(&family.token, context, STEP_TIMEOUT).await? {
+        Rotation::Refused(Refusal::Revoked(by)) if predicate_position(&by)? == revocation => None,
         other => Some(format!("rotating {id} returned {other:?}")),
     })
 }
 
 /// Verifies that a family outside the revoked range is active. Returns an error message if it was
 /// ever revoked or rolled back.
-pub async fn killed(tenant: &Tenant, family: &Family) -> Result<Option<String>> {
+pub async fn verify_active(tenant: &Tenant, family: &Family) -> Result<Option<String>> {
     let id = family.token.family();
     if let Some(position) = family.revoked {
         return Ok(Some(format!("{id} was refused as revoked at {position}")));
     }
-    let read = tenant.get_family(id, Consistency::Linearizable, PATIENCE).await?;
+    let read = tenant.get_family(id, Consistency::Linearizable, STEP_TIMEOUT).await?;
     let FamilyView { generation, dead, .. } = read.value;
     if let Some(dead) = dead {
         return Ok(Some(format!("{id} is not active: {dead:?}")));
     }
     let rotations = family.rotations;
-    let as_reported = generation.0 == rotations;
-    Ok((!as_reported).then(|| format!("{id} is at {generation:?} after {rotations} rotations")))
+    let is_consistent = generation.0 == rotations;
+    Ok((!is_consistent).then(|| format!("{id} is at {generation:?} after {rotations} rotations")))
 }

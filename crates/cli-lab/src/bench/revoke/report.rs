@@ -7,22 +7,22 @@ use hdrhistogram::Histogram;
 
 use super::RunResult;
 use super::load::Sample;
-use crate::bench::report::{as_f64, per, rounded};
+use crate::bench::report::{as_f64, rounded, rounded_ratio};
 use jeton_cli_base::output::Printout;
-use jeton_cli_base::output::numbers::latency;
+use jeton_cli_base::output::numbers::format_latency;
 
 /// The maximum number of errors to print.
-const PRINTED_MAX: usize = 10;
+const PRINTED_ERRORS_MAX: usize = 10;
 
 /// When each step happened, since the run began.
 #[derive(Debug, Clone, Copy)]
 pub struct Timeline {
     /// The measurement began.
-    pub clock: Duration,
+    pub measurement_start: Duration,
     /// The revocation was sent.
-    pub asked: Duration,
+    pub requested: Duration,
     /// The revocation was acknowledged.
-    pub answered: Duration,
+    pub acknowledged: Duration,
     /// The sweep had ended.
     pub swept: Duration,
     /// The measurement ended.
@@ -37,42 +37,42 @@ pub struct Findings {
     /// Families that moved into the revoked range after the revocation.
     pub moved_in: u64,
     /// Matching families that were rotated or validated after the revocation.
-    wrongly_saved: u64,
+    wrongly_active: u64,
     /// Families outside the revoked range that were refused or revoked.
-    wrongly_killed: u64,
+    wrongly_revoked: u64,
     /// The messages of the first errors.
-    pub wrong: Vec<String>,
-    others: u64,
+    pub errors: Vec<String>,
+    other_errors: u64,
 }
 
 impl Findings {
     /// Records the result for a family that must be revoked.
-    pub fn saved(&mut self, wrong: Option<String>) {
-        self.wrongly_saved += u64::from(wrong.is_some());
-        self.keep(wrong);
+    pub fn record_inside(&mut self, error: Option<String>) {
+        self.wrongly_active += u64::from(error.is_some());
+        self.push_error(error);
     }
 
     /// Records the result for a family that must be active.
-    pub fn killed(&mut self, wrong: Option<String>) {
-        self.wrongly_killed += u64::from(wrong.is_some());
-        self.keep(wrong);
+    pub fn record_outside(&mut self, error: Option<String>) {
+        self.wrongly_revoked += u64::from(error.is_some());
+        self.push_error(error);
     }
 
     /// Records any other error.
     pub fn record_error(&mut self, error: String) {
-        self.others += 1;
-        self.keep(Some(error));
+        self.other_errors += 1;
+        self.push_error(Some(error));
     }
 
-    fn keep(&mut self, wrong: Option<String>) {
-        if self.wrong.len() < PRINTED_MAX {
-            self.wrong.extend(wrong);
+    fn push_error(&mut self, error: Option<String>) {
+        if self.errors.len() < PRINTED_ERRORS_MAX {
+            self.errors.extend(error);
         }
     }
 
     /// Returns whether there were no errors.
-    pub fn is_right(&self) -> bool {
-        self.wrongly_saved + self.wrongly_killed + self.others == 0
+    pub fn is_ok(&self) -> bool {
+        self.wrongly_active + self.wrongly_revoked + self.other_errors == 0
     }
 }
 
@@ -89,22 +89,22 @@ struct Window {
 
 impl Window {
     /// Summarises the window from `from` to `to`. `samples` must be sorted by completion time.
-    fn of(samples: &[Sample], from: Duration, to: Duration) -> Result<Self> {
-        let first = samples.partition_point(|sample| sample.at < from);
-        let last = samples.partition_point(|sample| sample.at < to);
+    fn new(samples: &[Sample], from: Duration, to: Duration) -> Result<Self> {
+        let first = samples.partition_point(|sample| sample.completed_at < from);
+        let last = samples.partition_point(|sample| sample.completed_at < to);
         let samples = &samples[first..last];
         let mut latencies = Histogram::<u64>::new(3)?;
         let mut gap = Duration::ZERO;
         let mut before = from;
         for sample in samples {
-            latencies.record(u64::try_from(sample.took.as_micros())?.max(1))?;
-            gap = gap.max(sample.at - before);
-            before = sample.at;
+            latencies.record(u64::try_from(sample.latency.as_micros())?.max(1))?;
+            gap = gap.max(sample.completed_at - before);
+            before = sample.completed_at;
         }
         let seconds = (to - from).as_secs_f64();
         Ok(Self {
             seconds: rounded(seconds),
-            rotations_per_s: per(as_f64(latencies.len()), seconds),
+            rotations_per_s: rounded_ratio(as_f64(latencies.len()), seconds),
             p50_us: latencies.value_at_quantile(0.5),
             p99_us: latencies.value_at_quantile(0.99),
             max_us: latencies.max(),
@@ -118,9 +118,9 @@ impl Window {
                 name.to_owned(),
                 format!("{:.1}", self.seconds),
                 format!("{:.0}", self.rotations_per_s),
-                latency(self.p50_us),
-                latency(self.p99_us),
-                latency(self.max_us),
+                format_latency(self.p50_us),
+                format_latency(self.p99_us),
+                format_latency(self.max_us),
                 format!("{:.1} ms", self.longest_gap_ms),
             ])
             .json("seconds", self.seconds)
@@ -135,24 +135,25 @@ impl Window {
 /// Formats the results of a run.
 pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> Result<Printout> {
     let mut samples = result.samples.clone();
-    samples.sort_unstable_by_key(|sample| sample.at);
-    let Timeline { clock, asked, answered, swept, end } = result.timeline;
-    let before = Window::of(&samples, clock, asked)?;
+    samples.sort_unstable_by_key(|sample| sample.completed_at);
+    let Timeline { measurement_start, requested, acknowledged, swept, end } = result.timeline;
+    let before = Window::new(&samples, measurement_start, requested)?;
     // From the request for the revocation until its sweep ended.
-    let during = Window::of(&samples, asked, swept)?;
-    let after = Window::of(&samples, swept, end)?;
-    let during_per_before = per(during.rotations_per_s, before.rotations_per_s);
-    let after_per_before = per(after.rotations_per_s, before.rotations_per_s);
+    let during = Window::new(&samples, requested, swept)?;
+    let after = Window::new(&samples, swept, end)?;
+    let during_per_before = rounded_ratio(during.rotations_per_s, before.rotations_per_s);
+    let after_per_before = rounded_ratio(after.rotations_per_s, before.rotations_per_s);
     let revoked = result.inside.len();
     let families = result.inside.len() + result.outside.len();
     // Duration of the call itself.
-    let revoke_ms = rounded((answered - asked).as_secs_f64() * 1_000.0);
+    let revoke_ms = rounded((acknowledged - requested).as_secs_f64() * 1_000.0);
     // The sweep is timed by the cluster's clock.
-    let sweep_s = rounded(result.swept_in.as_secs_f64());
-    let swept_per_s = per(as_f64(result.sweep.families), result.swept_in.as_secs_f64());
-    let Findings { refused, moved_in, wrongly_saved, wrongly_killed, .. } = findings;
+    let sweep_s = rounded(result.sweep_duration.as_secs_f64());
+    let swept_per_s =
+        rounded_ratio(as_f64(result.sweep.families), result.sweep_duration.as_secs_f64());
+    let Findings { refused, moved_in, wrongly_active, wrongly_revoked, .. } = findings;
     let headings = ["", "SECONDS", "ROTATIONS/S", "P50", "P99", "LONGEST", "GAP"];
-    Ok(Printout::under(headings)
+    Ok(Printout::with_headings(headings)
         .json("families", families)
         .json("revoked", revoked)
         .part("before", before.printout("before"))
@@ -173,11 +174,11 @@ pub fn printout(result: &RunResult, findings: &Findings, durability: String) -> 
         ))
         .json("refused", *refused)
         .json("moved_in", *moved_in)
-        .json("wrongly_saved", *wrongly_saved)
-        .json("wrongly_killed", *wrongly_killed)
+        .json("wrongly_saved", *wrongly_active)
+        .json("wrongly_killed", *wrongly_revoked)
         .note(format!(
             "{refused} refusals; {moved_in} families moved in later. Wrongly kept: \
-             {wrongly_saved}, wrongly revoked: {wrongly_killed}."
+             {wrongly_active}, wrongly revoked: {wrongly_revoked}."
         ))
         .note(format!("Durability: {durability}."))
         .json("durability", durability))
@@ -188,15 +189,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_counts_what_was_answered_in_it_and_its_silence() {
+    fn window_reports_its_samples_and_longest_gap() {
         let sample = |at, took| {
-            let at = Duration::from_millis(at);
-            let took = Duration::from_micros(took);
-            Sample { at, took }
+            let completed_at = Duration::from_millis(at);
+            let latency = Duration::from_micros(took);
+            Sample { completed_at, latency }
         };
         let samples = [sample(5, 9), sample(10, 1), sample(20, 3), sample(60, 2), sample(100, 9)];
         let window =
-            Window::of(&samples, Duration::from_millis(10), Duration::from_millis(100)).unwrap();
+            Window::new(&samples, Duration::from_millis(10), Duration::from_millis(100)).unwrap();
         assert_eq!(
             serde_json::to_string(&window.printout("before")).unwrap(),
             "{\"seconds\":0.09,\"rotations_per_s\":33.3333,\"p50_us\":2,\"p99_us\":3,\
@@ -205,22 +206,22 @@ mod tests {
         // A gap at the start or the end of the window counts too.
         let from = Duration::from_millis(61);
         let to = Duration::from_millis(200);
-        assert_eq!(Window::of(&samples, from, to).unwrap().longest_gap_ms, 100.0);
-        let empty = Window::of(&[], from, to).unwrap();
+        assert_eq!(Window::new(&samples, from, to).unwrap().longest_gap_ms, 100.0);
+        let empty = Window::new(&[], from, to).unwrap();
         assert_eq!((empty.rotations_per_s, empty.longest_gap_ms), (0.0, 139.0));
     }
 
     #[test]
     fn findings_count_all_errors_and_keep_the_first() {
         let mut findings = Findings::default();
-        findings.saved(None);
-        assert!(findings.is_right());
+        findings.record_inside(None);
+        assert!(findings.is_ok());
         for number in 0..20 {
-            findings.killed(Some(format!("{number}")));
+            findings.record_outside(Some(format!("{number}")));
         }
-        findings.saved(Some("saved".to_owned()));
-        assert!(!findings.is_right());
-        assert_eq!((findings.wrongly_saved, findings.wrongly_killed), (1, 20));
-        assert_eq!(findings.wrong.len(), PRINTED_MAX);
+        findings.record_inside(Some("saved".to_owned()));
+        assert!(!findings.is_ok());
+        assert_eq!((findings.wrongly_active, findings.wrongly_revoked), (1, 20));
+        assert_eq!(findings.errors.len(), PRINTED_ERRORS_MAX);
     }
 }

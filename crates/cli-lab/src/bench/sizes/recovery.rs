@@ -6,19 +6,19 @@ use anyhow::{Result, bail};
 use jeton_harness::cluster::Cluster;
 use tokio::time::{Instant, sleep};
 
-use crate::bench::nodes::PATIENCE;
-use jeton_cli_base::output::say;
+use crate::bench::nodes::STEP_TIMEOUT;
+use jeton_cli_base::output::print_stderr;
 
 /// Timeout for a restart or a join. A step that times out has no result.
-const WITHIN: Duration = Duration::from_secs(180);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
 /// Delay between attempts to add a node that may not be listening yet.
-const POLL: Duration = Duration::from_millis(25);
+const JOIN_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// The measurements of a new node's join.
 #[derive(Debug, Clone, Copy)]
 pub struct JoinReport {
     /// Time from the node's start until it had caught up.
-    pub took: Duration,
+    pub duration: Duration,
     /// The node's peak memory; `None` if the system doesn't report it.
     pub peak_bytes: Option<u64>,
 }
@@ -26,49 +26,49 @@ pub struct JoinReport {
 /// Kills a node with SIGKILL, preferably not the leader. Measures how long it takes until the node
 /// has caught up and serves again.
 pub async fn restart(cluster: &mut Cluster) -> Result<Option<Duration>> {
-    let node = (cluster.leader(PATIENCE).await? + 1) % cluster.len();
-    let began = Instant::now();
+    let node = (cluster.leader(STEP_TIMEOUT).await? + 1) % cluster.len();
+    let started_at = Instant::now();
     cluster.kill(node).await?;
     cluster.restart(node)?;
-    let back = is_ready(cluster, node, began + WITHIN).await?;
-    Ok(back.then(|| began.elapsed()))
+    let has_recovered = wait_until_ready(cluster, node, started_at + RECOVERY_TIMEOUT).await?;
+    Ok(has_recovered.then(|| started_at.elapsed()))
 }
 
 /// Adds a new, empty node: in place of a follower, if the cluster can lose one. Measures how long
 /// it takes until the node has caught up and serves.
 pub async fn join(cluster: &mut Cluster) -> Result<Option<JoinReport>> {
-    let leader = cluster.leader(PATIENCE).await?;
+    let leader = cluster.leader(STEP_TIMEOUT).await?;
     let node = if cluster.len() < 3 {
         cluster.grow()?
     } else {
         let lost = (leader + 1) % cluster.len();
         let id = cluster.status(lost).await?.node_id;
         cluster.kill(lost).await?;
-        cluster.forget(lost, id).await?;
+        cluster.remove_and_wipe(lost, id).await?;
         cluster.restart(lost)?;
         lost
     };
-    let began = Instant::now();
+    let started_at = Instant::now();
     let address = cluster.peer_address(node);
     let admin = cluster.client(leader)?.admin();
     loop {
-        match admin.add_member(&address, false, PATIENCE).await {
+        match admin.add_member(&address, false, STEP_TIMEOUT).await {
             Ok(_) => break,
-            Err(error) if began.elapsed() > PATIENCE => return Err(error.into()),
-            Err(_) => sleep(POLL).await,
+            Err(error) if started_at.elapsed() > STEP_TIMEOUT => return Err(error.into()),
+            Err(_) => sleep(JOIN_RETRY_DELAY).await,
         }
     }
-    let joined = is_ready(cluster, node, began + WITHIN).await?;
+    let joined = wait_until_ready(cluster, node, started_at + RECOVERY_TIMEOUT).await?;
     let peak_bytes = cluster.memory()[node].map(|memory| memory.peak_bytes);
-    Ok(joined.then(|| JoinReport { took: began.elapsed(), peak_bytes }))
+    Ok(joined.then(|| JoinReport { duration: started_at.elapsed(), peak_bytes }))
 }
 
 /// Waits for the node to be ready. Returns `false` at the deadline, and fails if the node exited.
-async fn is_ready(cluster: &mut Cluster, node: usize, deadline: Instant) -> Result<bool> {
+async fn wait_until_ready(cluster: &mut Cluster, node: usize, deadline: Instant) -> Result<bool> {
     match cluster.wait_node_ready(node, deadline).await {
         Ok(()) => Ok(true),
         Err(error) if cluster.process(node).is_running() => {
-            say(&format!("no answer within {} s: {error:#}", WITHIN.as_secs()));
+            print_stderr(&format!("no answer within {} s: {error:#}", RECOVERY_TIMEOUT.as_secs()));
             Ok(false)
         }
         Err(error) => bail!(error),

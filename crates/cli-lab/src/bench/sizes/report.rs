@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use crate::bench::footprint::Footprint;
 use crate::bench::plot::{Panel, Plot, Series};
-use crate::bench::report::{Figures, as_f64, per};
-use jeton_cli_base::output::numbers::grouped;
+use crate::bench::report::{LoadSummary, as_f64, rounded_ratio};
+use jeton_cli_base::output::numbers::format_number;
 use jeton_cli_base::output::{Json, Printout, or_dash};
 
 /// The results for all sizes.
@@ -23,13 +23,13 @@ pub struct SizeReport {
     /// How many families were created.
     pub families: u64,
     /// The measurement of creating all families.
-    pub created: Figures,
+    pub created: LoadSummary,
     /// The creation rate during the last tenth of the families.
     pub created_last_tenth_per_s: f64,
     /// The measurements of rotations, at least one.
-    pub turns: Vec<Figures>,
+    pub rounds: Vec<LoadSummary>,
     /// The measurements at a steady rate, if `--rate` was given.
-    pub steady_turns: Vec<Figures>,
+    pub steady_rounds: Vec<LoadSummary>,
     /// The nodes' memory and disk.
     pub footprint: Footprint,
     /// Time from SIGKILL to a node until it served again; `None` if it took too long.
@@ -45,54 +45,57 @@ fn mebibytes(bytes: u64) -> f64 {
 }
 
 /// Returns a metric's median over `rounds`. For an even count, returns the upper middle value.
-fn median<T: Copy + Default + PartialOrd>(turns: &[Figures], figure: fn(&Figures) -> T) -> T {
-    let mut sorted: Vec<T> = turns.iter().map(figure).collect();
-    sorted.sort_by(|one, other| one.partial_cmp(other).unwrap_or(Ordering::Equal));
+fn median<T: Copy + Default + PartialOrd>(
+    rounds: &[LoadSummary],
+    metric: fn(&LoadSummary) -> T,
+) -> T {
+    let mut sorted: Vec<T> = rounds.iter().map(metric).collect();
+    sorted.sort_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
     sorted.get(sorted.len() / 2).copied().unwrap_or_default()
 }
 
 impl SizeReport {
     /// Describes the latencies at the steady rate, if they were measured.
     fn steady_note(&self) -> Option<String> {
-        let worst = self.steady_turns.iter().max_by_key(|turn| turn.longest_us)?;
-        let p99 = median(&self.steady_turns, |turn| turn.p99_us);
-        let [p99, longest, standstill] =
-            [p99, worst.longest_us, worst.standstill_us.max(worst.disk_standstill_us.unwrap_or(0))]
+        let worst = self.steady_rounds.iter().max_by_key(|round| round.max_us)?;
+        let p99 = median(&self.steady_rounds, |round| round.p99_us);
+        let [p99, longest, stall] =
+            [p99, worst.max_us, worst.stall_us.max(worst.disk_stall_us.unwrap_or(0))]
                 .map(|us| as_f64(us) / 1_000.0);
         Some(format!(
             "At the steady rate, {} families had a p99 of {p99:.1} ms. The longest wait was \
-             {longest:.0} ms, in a turn in which machine or disk paused for {standstill:.0} ms.",
-            grouped(self.families)
+             {longest:.0} ms, in a turn in which machine or disk paused for {stall:.0} ms.",
+            format_number(self.families)
         ))
     }
 
     /// Sums each node's file count over all rounds, and returns the smallest sum.
-    fn fewest(&self, counts: fn(&Figures) -> &Vec<u32>) -> u32 {
-        let nodes = self.turns.first().map_or(0, |turn| counts(turn).len());
-        let of = |node: usize| self.turns.iter().map(|turn| counts(turn)[node]).sum();
-        (0..nodes).map(of).min().unwrap_or_default()
+    fn min_file_count(&self, counts: fn(&LoadSummary) -> &Vec<u32>) -> u32 {
+        let nodes = self.rounds.first().map_or(0, |round| counts(round).len());
+        let node_total = |node: usize| self.rounds.iter().map(|round| counts(round)[node]).sum();
+        (0..nodes).map(node_total).min().unwrap_or_default()
     }
 
     fn rotations_per_s(&self) -> f64 {
-        median(&self.turns, |turn| turn.ops_per_s)
+        median(&self.rounds, |round| round.ops_per_s)
     }
 
     fn printout(&self) -> Printout {
-        let steady = self.steady_turns.iter().map(|turn| turn.printout("rotations"));
-        let speeds = || self.turns.iter().map(|turn| turn.ops_per_s);
+        let steady = self.steady_rounds.iter().map(|round| round.printout("rotations"));
+        let rates = || self.rounds.iter().map(|round| round.ops_per_s);
         Printout::default()
             .json("families", self.families)
             .json("created_per_s", self.created.ops_per_s)
             .json("created_last_tenth_per_s", self.created_last_tenth_per_s)
             .json("created_cpu_s_per_1k", self.created.server_cpu_s_per_1k)
             .json("rotations_per_s", self.rotations_per_s())
-            .json("rotations_per_s_least", speeds().reduce(f64::min))
-            .json("rotations_per_s_most", speeds().reduce(f64::max))
-            .json("p50_us", median(&self.turns, |turn| turn.p50_us))
-            .json("p99_us", median(&self.turns, |turn| turn.p99_us))
-            .json("server_cpu_s_per_1k", median(&self.turns, |turn| turn.server_cpu_s_per_1k))
-            .json("checkpoints", self.fewest(|turn| &turn.checkpoints))
-            .json("bases", self.fewest(|turn| &turn.bases))
+            .json("rotations_per_s_least", rates().reduce(f64::min))
+            .json("rotations_per_s_most", rates().reduce(f64::max))
+            .json("p50_us", median(&self.rounds, |round| round.p50_us))
+            .json("p99_us", median(&self.rounds, |round| round.p99_us))
+            .json("server_cpu_s_per_1k", median(&self.rounds, |round| round.server_cpu_s_per_1k))
+            .json("checkpoints", self.min_file_count(|round| &round.checkpoints))
+            .json("bases", self.min_file_count(|round| &round.bases))
             .json("steady", steady.collect::<Json>())
             .and(self.footprint.printout())
             .json("restart_s", self.restart_s)
@@ -117,36 +120,36 @@ impl SizesReport {
             "NEW, CAUGHT UP",
             "ITS MEMORY",
         ];
-        let whole =
+        let format_mib =
             |bytes: Option<u64>| or_dash(bytes.map(|bytes| format!("{:.0} MiB", mebibytes(bytes))));
         let seconds = |time: Option<f64>| or_dash(time.map(|time| format!("{time:.1} s")));
-        let table = self.sizes.iter().fold(Printout::under(headings), |table, size| {
+        let table = self.sizes.iter().fold(Printout::with_headings(headings), |table, size| {
             let memory = size.footprint.memory_bytes_per_family;
             table.cells([
-                grouped(size.families),
+                format_number(size.families),
                 format!("{:.0}", size.created.ops_per_s),
                 format!("{:.0}", size.rotations_per_s()),
-                format!("{:.1} ms", as_f64(median(&size.turns, |turn| turn.p99_us)) / 1_000.0),
-                format!("{:.3} s", median(&size.turns, |turn| turn.server_cpu_s_per_1k)),
-                whole(size.footprint.memory_bytes()),
+                format!("{:.1} ms", as_f64(median(&size.rounds, |round| round.p99_us)) / 1_000.0),
+                format!("{:.3} s", median(&size.rounds, |round| round.server_cpu_s_per_1k)),
+                format_mib(size.footprint.memory_bytes()),
                 or_dash(memory.map(|bytes| format!("{bytes:.0} B"))),
                 format!("{:.0} B", size.footprint.disk_bytes_per_family),
                 seconds(size.restart_s),
                 seconds(size.join_s),
-                whole(size.join_peak_bytes),
+                format_mib(size.join_peak_bytes),
             ])
         });
-        let compared = match &self.sizes[..] {
+        let comparison = match &self.sizes[..] {
             [first, .., last] => Some(format!(
                 "Rotations with {} families: {:.2} of the speed with {}.",
-                grouped(last.families),
-                per(last.rotations_per_s(), first.rotations_per_s()),
-                grouped(first.families)
+                format_number(last.families),
+                rounded_ratio(last.rotations_per_s(), first.rotations_per_s()),
+                format_number(first.families)
             )),
             _ => None,
         };
         table
-            .notes(compared)
+            .notes(comparison)
             .notes(self.sizes.iter().filter_map(SizeReport::steady_note))
             .note(format!("Durability: {}.", self.durability))
             .json("sizes", self.sizes.iter().map(SizeReport::printout).collect::<Json>())
@@ -159,7 +162,7 @@ impl SizesReport {
             let points =
                 self.sizes.iter().filter_map(|size| Some((as_f64(size.families), value(size)?)));
             let mut points: Vec<_> = points.collect();
-            points.sort_by(|one, other| one.0.total_cmp(&other.0));
+            points.sort_by(|a, b| a.0.total_cmp(&b.0));
             Series { name, points }
         };
         let panel = |title: &str, y_log, lines| Panel {

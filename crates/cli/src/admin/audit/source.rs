@@ -19,13 +19,13 @@ use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::exit::Usage;
 
 /// The text that precedes a line's MAC.
-const CODE: &[u8] = b",\"jeton.code\":\"";
+const MAC_PREFIX: &[u8] = b",\"jeton.code\":\"";
 /// The beginning of an encrypted line.
-const SEALED: &[u8] = b"{\"jeton.sealed\":";
+const SEALED_PREFIX: &[u8] = b"{\"jeton.sealed\":";
 /// The first bytes of compressed files: gzip, zstd.
-const COMPRESSED: [&[u8]; 2] = [&[0x1f, 0x8b], &[0x28, 0xb5, 0x2f, 0xfd]];
+const COMPRESSION_MAGICS: [&[u8]; 2] = [&[0x1f, 0x8b], &[0x28, 0xb5, 0x2f, 0xfd]];
 /// The byte-order mark that some editors write.
-const MARK: &[u8] = &[0xef, 0xbb, 0xbf];
+const UTF8_BOM: &[u8] = &[0xef, 0xbb, 0xbf];
 
 /// An audit log, or a part of one.
 pub enum LogSource {
@@ -44,7 +44,7 @@ impl fmt::Display for LogSource {
 }
 
 /// Returns `files` as log sources, or all members if `files` is empty.
-pub async fn of(
+pub async fn resolve(
     connection: &Connection,
     admin: &Admin,
     files: Vec<PathBuf>,
@@ -54,31 +54,34 @@ pub async fn of(
     }
     let members = admin.status(connection.timeout).await?.members;
     anyhow::ensure!(!members.is_empty(), "the node has just started, and knows no members yet");
-    Ok(members.into_iter().map(|it| LogSource::Member(it.node_id, it.client_address)).collect())
+    Ok(members
+        .into_iter()
+        .map(|member| LogSource::Member(member.node_id, member.client_address))
+        .collect())
 }
 
 impl LogSource {
     /// Calls `on_line` with the 1-based number and the text of each non-empty line, without its
     /// line ending.
-    pub async fn lines(
+    pub async fn for_each_line(
         &self,
         connection: &Connection,
-        mut each: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
+        mut on_line: impl FnMut(u64, &[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut number = 0;
-        let mut take = |line: &[u8]| {
+        let mut handle_line = |line: &[u8]| {
             number += 1;
             let line = line.strip_suffix(b"\r").unwrap_or(line);
-            let line = if number == 1 { line.strip_prefix(MARK).unwrap_or(line) } else { line };
-            if number == 1 && COMPRESSED.iter().any(|magic| line.starts_with(magic)) {
-                let words = format!("{self} is compressed: unpack it first");
-                return Err(Usage::error(words));
+            let line = if number == 1 { line.strip_prefix(UTF8_BOM).unwrap_or(line) } else { line };
+            if number == 1 && COMPRESSION_MAGICS.iter().any(|magic| line.starts_with(magic)) {
+                let message = format!("{self} is compressed: unpack it first");
+                return Err(Usage::error(message));
             }
-            if line.starts_with(SEALED) && matches!(self, Self::File(_)) {
-                let words = format!("{self} is encrypted: leave it out to ask its node");
-                return Err(Usage::error(words));
+            if line.starts_with(SEALED_PREFIX) && matches!(self, Self::File(_)) {
+                let message = format!("{self} is encrypted: leave it out to ask its node");
+                return Err(Usage::error(message));
             }
-            if line.is_empty() { Ok(()) } else { each(number, line) }
+            if line.is_empty() { Ok(()) } else { on_line(number, line) }
         };
         match self {
             Self::File(file) => {
@@ -87,12 +90,12 @@ impl LogSource {
                     BufReader::new(opened.with_context(|| file.display().to_string())?);
                 let mut line = Vec::new();
                 while reader.read_until(b'\n', &mut line)? > 0 {
-                    take(line.strip_suffix(b"\n").unwrap_or(&line))?;
+                    handle_line(line.strip_suffix(b"\n").unwrap_or(&line))?;
                     line.clear();
                 }
             }
             Self::Member(_, address) => {
-                let admin = connect::client(&connection.only(address)).await?.admin();
+                let admin = connect::client(&connection.with_endpoint(address)).await?.admin();
                 let mut parts = match admin.audit_log(connection.timeout).await {
                     // Keep only the reason: the caller's message already names the node.
                     Err(Error::Unavailable { why }) => {
@@ -100,17 +103,20 @@ impl LogSource {
                     }
                     parts => parts?,
                 };
-                let mut rest: Vec<u8> = Vec::new();
+                let mut buffer: Vec<u8> = Vec::new();
                 while let Some(part) = parts.next().await? {
-                    rest.extend_from_slice(&part);
-                    let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-                    for line in rest[..whole].split_inclusive(|byte| *byte == b'\n') {
-                        take(line.strip_suffix(b"\n").unwrap_or(line))?;
+                    buffer.extend_from_slice(&part);
+                    let complete_len = buffer
+                        .iter()
+                        .rposition(|byte| *byte == b'\n')
+                        .map_or(0, |offset| offset + 1);
+                    for line in buffer[..complete_len].split_inclusive(|byte| *byte == b'\n') {
+                        handle_line(line.strip_suffix(b"\n").unwrap_or(line))?;
                     }
-                    rest.drain(..whole);
+                    buffer.drain(..complete_len);
                 }
-                if !rest.is_empty() {
-                    take(&rest)?;
+                if !buffer.is_empty() {
+                    handle_line(&buffer)?;
                 }
             }
         }
@@ -123,13 +129,13 @@ pub struct ParsedLine {
     pub line: AuditLine,
     pub sequence: Option<u64>,
     /// The MAC of the previous line.
-    pub after: Option<Mac>,
+    pub previous_mac: Option<Mac>,
     /// The last sequence number that retention has removed, if this line records a removal.
-    pub removed: Option<u64>,
+    pub removed_through: Option<u64>,
 }
 
 #[derive(Deserialize)]
-struct Ends {
+struct ChainFields {
     #[serde(rename = "event.sequence")]
     sequence: Option<u64>,
     #[serde(rename = "jeton.chain")]
@@ -146,18 +152,20 @@ struct Ends {
 
 impl ParsedLine {
     /// Parses an audit line. Returns `None` if it is malformed.
-    pub fn of(line: &[u8]) -> Option<Self> {
-        let at = line.windows(CODE.len()).rposition(|part| part == CODE)?;
-        let code = line[at + CODE.len()..].strip_suffix(b"\"}")?;
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let offset = line.windows(MAC_PREFIX.len()).rposition(|part| part == MAC_PREFIX)?;
+        let code = line[offset + MAC_PREFIX.len()..].strip_suffix(b"\"}")?;
         let code = hex::decode_array(std::str::from_utf8(code).ok()?).map(Mac)?;
-        let ends: Ends = serde_json::from_slice(line).ok()?;
-        let chain = hex::decode_array(&ends.chain).map(ChainId)?;
-        let line = AuditLine { chain, sha256: Sha256::digest(&line[..at]).into(), code };
-        let after = ends.after.and_then(|after| hex::decode_array(&after)).map(Mac);
+        let fields: ChainFields = serde_json::from_slice(line).ok()?;
+        let chain = hex::decode_array(&fields.chain).map(ChainId)?;
+        let line = AuditLine { chain, sha256: Sha256::digest(&line[..offset]).into(), code };
+        let previous_mac =
+            fields.after.and_then(|previous_mac| hex::decode_array(&previous_mac)).map(Mac);
         // Callers can't forge this line, because nodes refuse calls with this method name.
-        let removes = ends.action.as_deref() == Some("RemoveAuditLines")
-            && ends.outcome.as_deref() == Some("success");
-        let removed = ends.count.filter(|last| removes && Some(*last) < ends.sequence);
-        Some(Self { line, sequence: ends.sequence, after, removed })
+        let is_removal = fields.action.as_deref() == Some("RemoveAuditLines")
+            && fields.outcome.as_deref() == Some("success");
+        let removed_through =
+            fields.count.filter(|last| is_removal && Some(*last) < fields.sequence);
+        Some(Self { line, sequence: fields.sequence, previous_mac, removed_through })
     }
 }

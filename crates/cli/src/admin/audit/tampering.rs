@@ -21,8 +21,8 @@ pub struct LogLine {
     pub chain: Option<ChainId>,
     pub sequence: Option<u64>,
     /// The MAC of this line. `previous_mac` is the MAC that this line records for its predecessor.
-    pub code: Option<Mac>,
-    pub after: Option<Mac>,
+    pub mac: Option<Mac>,
+    pub previous_mac: Option<Mac>,
     /// The sequence number of the last removed line, if this line reports a removal.
     pub removed: Option<u64>,
     /// Whether a node wrote the line exactly like this.
@@ -30,20 +30,20 @@ pub struct LogLine {
 }
 
 /// The file index and line number of a line.
-pub type Place = (usize, u64);
+pub type Location = (usize, u64);
 
 /// Evidence of tampering with an audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The line with this sequence number was modified.
-    Changed { place: Place, sequence: u64 },
+    Changed { location: Location, sequence: u64 },
     /// No node wrote the line at this location.
-    Inserted { place: Place },
+    Inserted { location: Location },
     /// The line with this sequence number is duplicated or out of order.
-    Repeated { place: Place, sequence: u64 },
+    Repeated { location: Location, sequence: u64 },
     /// A node wrote this line and another one with the same number, and the log continued after the
     /// other one: the end of the log was once cut off.
-    Rewritten { place: Place, sequence: u64 },
+    Rewritten { location: Location, sequence: u64 },
     /// These lines are missing.
     Missing { node: u64, first: u64, last: u64 },
     /// These lines are missing at the end of the log.
@@ -62,12 +62,12 @@ impl Fault {
         }
     }
 
-    pub fn place(&self) -> Option<Place> {
+    pub fn location(&self) -> Option<Location> {
         match self {
-            Self::Changed { place, .. }
-            | Self::Inserted { place }
-            | Self::Rewritten { place, .. }
-            | Self::Repeated { place, .. } => Some(*place),
+            Self::Changed { location, .. }
+            | Self::Inserted { location }
+            | Self::Rewritten { location, .. }
+            | Self::Repeated { location, .. } => Some(*location),
             Self::Missing { .. } | Self::CutOff { .. } => None,
         }
     }
@@ -125,15 +125,15 @@ impl fmt::Display for Fault {
 
 /// A run of lines from one log and one file, with increasing sequence numbers.
 struct LineRun<'l> {
-    begin: u64,
+    first_sequence: u64,
     lines: Vec<&'l LogLine>,
 }
 
 impl<'l> LineRun<'l> {
-    fn of(lines: Vec<&'l LogLine>) -> Self {
+    fn new(lines: Vec<&'l LogLine>) -> Self {
         let genuine = lines.iter().find(|line| line.genuine).and_then(|line| line.sequence);
         let claimed = lines.iter().filter_map(|line| line.sequence).min();
-        Self { begin: genuine.or(claimed).unwrap_or(u64::MAX), lines }
+        Self { first_sequence: genuine.or(claimed).unwrap_or(u64::MAX), lines }
     }
 
     /// Splits lines into increasing runs, because files may have been concatenated out of order.
@@ -144,19 +144,23 @@ impl<'l> LineRun<'l> {
         for line in lines {
             if let Some(sequence) = line.sequence.filter(|_| line.genuine) {
                 if sequence < last {
-                    runs.push(Self::of(std::mem::take(&mut run)));
+                    runs.push(Self::new(std::mem::take(&mut run)));
                 }
                 last = sequence;
             }
             run.push(line);
         }
-        runs.push(Self::of(run));
+        runs.push(Self::new(run));
         runs
     }
 }
 
 /// Returns all evidence of tampering in the logs of `chains`.
-pub fn find_faults(lines: &[LogLine], chains: &[AuditChain], older_are_gone: bool) -> Vec<Fault> {
+pub fn find_faults(
+    lines: &[LogLine],
+    chains: &[AuditChain],
+    allow_missing_prefix: bool,
+) -> Vec<Fault> {
     let mut logs: BTreeMap<ChainId, Vec<LineRun<'_>>> = BTreeMap::new();
     let mut faults = Vec::new();
     for file in lines.chunk_by(|one, other| one.file == other.file) {
@@ -167,7 +171,7 @@ pub fn find_faults(lines: &[LogLine], chains: &[AuditChain], older_are_gone: boo
             current = if line.genuine { line.chain } else { current };
             match current {
                 Some(chain) => parts.entry(chain).or_default().push(line),
-                None => faults.push(Fault::Inserted { place: (line.file, line.number) }),
+                None => faults.push(Fault::Inserted { location: (line.file, line.number) }),
             }
         }
         for (chain, part) in parts {
@@ -176,25 +180,31 @@ pub fn find_faults(lines: &[LogLine], chains: &[AuditChain], older_are_gone: boo
     }
     for chain in chains {
         let mut runs = logs.remove(&chain.chain).unwrap_or_default();
-        if runs.is_empty() && older_are_gone {
+        if runs.is_empty() && allow_missing_prefix {
             continue;
         }
-        runs.sort_by_key(|run| run.begin);
-        let begin = runs.first().map_or(1, |run| run.begin);
+        runs.sort_by_key(|run| run.first_sequence);
+        let first_sequence = runs.first().map_or(1, |run| run.first_sequence);
         // Lines that the node removed, according to a genuine line, may be missing or still exist.
-        let own = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
-        let removed = own.filter_map(|line| line.removed).max().unwrap_or(0);
-        let next = if older_are_gone { begin } else { begin.min(removed + 1) };
-        let mut walk =
-            ChainCheck { chain, next, last: None, odd: VecDeque::new(), faults: &mut faults };
+        let genuine_lines = runs.iter().flat_map(|run| &run.lines).filter(|line| line.genuine);
+        let removed = genuine_lines.filter_map(|line| line.removed).max().unwrap_or(0);
+        let next =
+            if allow_missing_prefix { first_sequence } else { first_sequence.min(removed + 1) };
+        let mut checker = ChainCheck {
+            chain,
+            next,
+            last: None,
+            forged_lines: VecDeque::new(),
+            faults: &mut faults,
+        };
         for line in runs.into_iter().flat_map(|run| run.lines) {
-            walk.check_line(line);
+            checker.check_line(line);
         }
-        walk.report_gaps((chain.sequence + 1).max(walk.next), true);
+        checker.report_gaps((chain.sequence + 1).max(checker.next), true);
     }
     // In chains that the cluster doesn't know, no line is genuine.
     for line in logs.into_values().flatten().flat_map(|run| run.lines) {
-        faults.push(Fault::Inserted { place: (line.file, line.number) });
+        faults.push(Fault::Inserted { location: (line.file, line.number) });
     }
     faults
 }
@@ -207,43 +217,43 @@ struct ChainCheck<'f> {
     /// The last genuine line.
     last: Option<LogLine>,
     /// Lines since the last genuine one.
-    odd: VecDeque<LogLine>,
+    forged_lines: VecDeque<LogLine>,
     faults: &'f mut Vec<Fault>,
 }
 
 impl ChainCheck<'_> {
     fn check_line(&mut self, line: &LogLine) {
         let Some(sequence) = line.sequence.filter(|_| line.genuine) else {
-            self.odd.push_back(*line);
+            self.forged_lines.push_back(*line);
             return;
         };
         if sequence < self.next {
-            self.faults.push(Fault::Repeated { place: (line.file, line.number), sequence });
+            self.faults.push(Fault::Repeated { location: (line.file, line.number), sequence });
             return;
         }
         self.report_gaps(sequence, false);
         self.next = sequence + 1;
         let follows = |before: &LogLine| before.sequence == Some(sequence - 1);
         if let Some(before) = self.last.filter(follows)
-            && before.code != line.after
+            && before.mac != line.previous_mac
         {
-            self.rewritten(&before);
+            self.report_rewritten(&before);
         }
-        if sequence == self.chain.sequence && line.code != Some(self.chain.code) {
-            self.rewritten(line);
+        if sequence == self.chain.sequence && line.mac != Some(self.chain.code) {
+            self.report_rewritten(line);
         }
         self.last = Some(*line);
     }
 
-    fn rewritten(&mut self, line: &LogLine) {
-        let place = (line.file, line.number);
+    fn report_rewritten(&mut self, line: &LogLine) {
+        let location = (line.file, line.number);
         let sequence = line.sequence.unwrap_or_default();
-        self.faults.push(Fault::Rewritten { place, sequence });
+        self.faults.push(Fault::Rewritten { location, sequence });
     }
 
     /// Reports the sequence numbers before `end` as missing or changed, and surplus lines as
     /// inserted.
-    fn report_gaps(&mut self, until: u64, at_end: bool) {
+    fn report_gaps(&mut self, end: u64, at_end: bool) {
         let mut gap: Option<(u64, u64)> = None;
         let node = self.chain.node;
         let report = |faults: &mut Vec<Fault>, gap: Option<(u64, u64)>| {
@@ -255,31 +265,32 @@ impl ChainCheck<'_> {
                 }
             }));
         };
-        while self.next < until && !self.odd.is_empty() {
+        while self.next < end && !self.forged_lines.is_empty() {
             // A changed line usually still has its number. A line that claims another place was
             // inserted.
-            let own = self.odd.iter().position(|line| line.sequence == Some(self.next));
-            let vague = self.odd.iter().position(|line| {
-                line.sequence.is_none_or(|claimed| !(self.next..until).contains(&claimed))
+            let matching =
+                self.forged_lines.iter().position(|line| line.sequence == Some(self.next));
+            let unnumbered = self.forged_lines.iter().position(|line| {
+                line.sequence.is_none_or(|claimed| !(self.next..end).contains(&claimed))
             });
             let sequence = self.next;
             self.next += 1;
-            match own.or(vague).and_then(|at| self.odd.remove(at)) {
+            match matching.or(unnumbered).and_then(|index| self.forged_lines.remove(index)) {
                 Some(line) => {
                     report(self.faults, gap.take());
-                    let place = (line.file, line.number);
-                    self.faults.push(Fault::Changed { place, sequence });
+                    let location = (line.file, line.number);
+                    self.faults.push(Fault::Changed { location, sequence });
                 }
                 None => gap = Some((gap.map_or(sequence, |(first, _)| first), sequence)),
             }
         }
-        if self.next < until {
-            gap = Some((gap.map_or(self.next, |(first, _)| first), until - 1));
-            self.next = until;
+        if self.next < end {
+            gap = Some((gap.map_or(self.next, |(first, _)| first), end - 1));
+            self.next = end;
         }
         report(self.faults, gap);
-        for line in self.odd.drain(..) {
-            self.faults.push(Fault::Inserted { place: (line.file, line.number) });
+        for line in self.forged_lines.drain(..) {
+            self.faults.push(Fault::Inserted { location: (line.file, line.number) });
         }
     }
 }
@@ -292,12 +303,12 @@ mod tests {
 
     const CHAIN: ChainId = ChainId([7; 8]);
 
-    fn code(sequence: u64) -> Mac {
+    fn test_mac(sequence: u64) -> Mac {
         Mac([sequence as u8; 16])
     }
 
     fn chain(sequence: u64) -> AuditChain {
-        AuditChain { chain: CHAIN, node: 3, sequence, told_at: UnixMs(1), code: code(sequence) }
+        AuditChain { chain: CHAIN, node: 3, sequence, told_at: UnixMs(1), code: test_mac(sequence) }
     }
 
     /// Notation: `5` is line 5; `5!` is another genuine line with this number; `x5` claims to be
@@ -307,7 +318,7 @@ mod tests {
         faults_after_removal(log, known, false)
     }
 
-    fn faults_after_removal(log: &str, known: u64, older_are_gone: bool) -> Vec<String> {
+    fn faults_after_removal(log: &str, known: u64, allow_missing_prefix: bool) -> Vec<String> {
         let mut lines = Vec::new();
         let mut file = 0;
         let mut number = 0;
@@ -327,24 +338,35 @@ mod tests {
                 None => (true, word.parse().ok()),
             };
             let chain = (genuine || sequence.is_some()).then_some(CHAIN);
-            let code_of = |sequence: u64| code(if other { sequence + 100 } else { sequence });
-            let after = sequence.filter(|it| *it > 1).map(|sequence| code(sequence - 1));
-            let code = sequence.map(code_of);
-            lines.push(LogLine { file, number, chain, sequence, code, after, removed, genuine });
+            let line_mac = |sequence: u64| test_mac(if other { sequence + 100 } else { sequence });
+            let previous_mac =
+                sequence.filter(|sequence| *sequence > 1).map(|sequence| test_mac(sequence - 1));
+            let mac = sequence.map(line_mac);
+            lines.push(LogLine {
+                file,
+                number,
+                chain,
+                sequence,
+                mac,
+                previous_mac,
+                removed,
+                genuine,
+            });
         }
-        let faults = find_faults(&lines, &[chain(known)], older_are_gone);
-        let place = |fault: &Fault| fault.place().map(|(file, line)| format!(" {file}:{line}"));
+        let faults = find_faults(&lines, &[chain(known)], allow_missing_prefix);
+        let location =
+            |fault: &Fault| fault.location().map(|(file, line)| format!(" {file}:{line}"));
         let numbers = |fault: &Fault| fault.numbers().map(|(a, b)| format!(" {a}-{b}"));
-        let shown = |fault: &Fault| {
-            let place = place(fault);
+        let describe = |fault: &Fault| {
+            let location = location(fault);
             let numbers = numbers(fault);
-            fault.name().to_owned() + &place.unwrap_or_default() + &numbers.unwrap_or_default()
+            fault.name().to_owned() + &location.unwrap_or_default() + &numbers.unwrap_or_default()
         };
-        faults.iter().map(shown).collect()
+        faults.iter().map(describe).collect()
     }
 
     #[test]
-    fn a_whole_log_has_no_fault() {
+    fn intact_log_has_no_faults() {
         assert_eq!(faults_in("1 2 3", 3), [""; 0]);
         assert_eq!(faults_in("3 4 | 1 2", 4), [""; 0], "files come in any order");
         assert_eq!(faults_in("5 6 1 2 3 4", 6), [""; 0], "and joined in any order");
@@ -353,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_is_named() {
+    fn each_kind_of_tampering_is_identified() {
         for (log, fault) in [
             ("1 x2 3 4", "CHANGED 0:2 2-2"),
             ("1 x 3 4", "CHANGED 0:2 2-2"),
@@ -389,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn old_files_may_be_gone_if_that_is_said() {
+    fn missing_prefix_is_accepted_if_allowed_or_logged() {
         assert_eq!(faults_after_removal("7 8 9", 9, true), [""; 0]);
         assert_eq!(faults_after_removal("7 9", 9, true), ["MISSING 8-8"]);
         // Or if the node reports that it has removed them.

@@ -21,10 +21,10 @@ use jeton_cli_base::output::{Format, Printout};
 
 /// Writes the status and diagnostics of every node to the new directory `to`.
 pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::Result<Exit> {
-    let (_, checked) = check::check_endpoints(connection).await;
+    let (_, check_report) = check::check_endpoints(connection).await;
     let mut endpoints = connection.endpoints.clone();
     for endpoint in &connection.endpoints {
-        let Ok(status) = connect::status(&connection.only(endpoint)).await else {
+        let Ok(status) = connect::status(&connection.with_endpoint(endpoint)).await else {
             continue;
         };
         let members = status.members.into_iter().map(|member| member.client_address);
@@ -33,12 +33,13 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
     }
     let mut seen = BTreeSet::new();
     endpoints.retain(|endpoint| seen.insert(endpoint.clone()));
-    let nodes = join_all(endpoints.iter().map(|endpoint| diagnose(connection, endpoint))).await;
+    let nodes =
+        join_all(endpoints.iter().map(|endpoint| fetch_diagnostics(connection, endpoint))).await;
 
-    directory(to)?;
-    write(to, "check.json", &Format::Json.text(&checked)?)?;
-    let mut answered = Vec::new();
-    let mut silent = Vec::new();
+    create_private_dir(to)?;
+    write_private_file(to, "check.json", &Format::Json.text(&check_report)?)?;
+    let mut reachable = Vec::new();
+    let mut unreachable = Vec::new();
     for (endpoint, (status, diagnostics)) in endpoints.iter().zip(nodes) {
         let mut errors = Vec::new();
         let folder = match &status {
@@ -49,60 +50,68 @@ pub async fn run(connection: &Connection, to: &Path, format: Format) -> anyhow::
         if folder.exists() {
             continue;
         }
-        directory(&folder)?;
+        create_private_dir(&folder)?;
         match status {
             Ok(status) => {
-                write(&folder, "status.json", &Format::Json.text(&status::printout(status))?)?;
-                answered.push(endpoint.clone());
+                write_private_file(
+                    &folder,
+                    "status.json",
+                    &Format::Json.text(&status::printout(status))?,
+                )?;
+                reachable.push(endpoint.clone());
             }
             Err(error) => {
                 errors.push(full_message(&error));
-                silent.push(endpoint.clone());
+                unreachable.push(endpoint.clone());
             }
         }
         match diagnostics {
             Ok(Diagnostics { settings, metrics, log, machine, .. }) => {
-                write(&folder, "settings.toml", &settings)?;
-                write(&folder, "metrics.txt", &metrics)?;
-                write(&folder, "log.txt", &log)?;
-                write(&folder, "machine.txt", &machine)?;
+                write_private_file(&folder, "settings.toml", &settings)?;
+                write_private_file(&folder, "metrics.txt", &metrics)?;
+                write_private_file(&folder, "log.txt", &log)?;
+                write_private_file(&folder, "machine.txt", &machine)?;
             }
             Err(error) => errors.push(full_message(&error)),
         }
         if !errors.is_empty() {
-            write(&folder, "missing.txt", &format!("{endpoint}: {}\n", errors.join("\n")))?;
+            write_private_file(
+                &folder,
+                "missing.txt",
+                &format!("{endpoint}: {}\n", errors.join("\n")),
+            )?;
         }
     }
     let note = format!("To send it as one file: tar czf {0}.tar.gz {0}", to.display());
     let printout = Printout::result("COLLECTED")
-        .fact("directory", to.display().to_string())
-        .fact("nodes", answered)
-        .fact("unreachable", silent)
+        .field("directory", to.display().to_string())
+        .field("nodes", reachable)
+        .field("unreachable", unreachable)
         .note(note);
     format.print(&printout)?;
     Ok(Exit::Ok)
 }
 
 /// Fetches the status and diagnostics of one node.
-async fn diagnose(
+async fn fetch_diagnostics(
     connection: &Connection,
     endpoint: &str,
 ) -> (anyhow::Result<ClusterStatus>, anyhow::Result<Diagnostics>) {
-    let alone = connection.only(endpoint);
+    let node_connection = connection.with_endpoint(endpoint);
     let diagnostics = async {
-        let admin = connect::client(&alone).await?.admin();
-        anyhow::Ok(admin.diagnostics(alone.timeout).await?)
+        let admin = connect::client(&node_connection).await?.admin();
+        anyhow::Ok(admin.diagnostics(node_connection.timeout).await?)
     };
-    join(connect::status(&alone), diagnostics).await
+    join(connect::status(&node_connection), diagnostics).await
 }
 
 /// Creates a directory that other users can't read.
-fn directory(path: &Path) -> anyhow::Result<()> {
-    let made = DirBuilder::new().mode(0o700).create(path);
-    made.with_context(|| format!("can't create the directory {}", path.display()))
+fn create_private_dir(path: &Path) -> anyhow::Result<()> {
+    let created = DirBuilder::new().mode(0o700).create(path);
+    created.with_context(|| format!("can't create the directory {}", path.display()))
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> anyhow::Result<()> {
+fn write_private_file(folder: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let path: PathBuf = folder.join(name);
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
     let written = opened.and_then(|mut file| file.write_all(text.as_bytes()));

@@ -1,7 +1,7 @@
 //! Finds the part of the manual that explains a problem and its remedy.
 
 /// The page that lists all problems: the fallback for kinds that only a newer node knows.
-const ALL: &str = "docs/reference/health.md#problems";
+const PROBLEM_LIST_PAGE: &str = "docs/reference/health.md#problems";
 
 /// Returns the page for a kind of problem.
 pub fn page(kind: &str) -> &'static str {
@@ -36,7 +36,7 @@ pub fn page(kind: &str) -> &'static str {
         "backup_not_deleted" => "docs/reference/backup.md#old-backups",
         "receiver_fails" => "docs/reference/signals.md#delivery",
         "clock_jumped" => "docs/reference/clocks.md#after-a-full-stop",
-        _ => ALL,
+        _ => PROBLEM_LIST_PAGE,
     }
 }
 
@@ -46,7 +46,7 @@ mod tests {
 
     /// The list in the manual has a row for each problem, which a test of `jeton-raft` ensures.
     #[test]
-    fn each_problem_has_the_page_that_the_list_of_problems_links_to() {
+    fn problem_pages_match_links_in_manual() {
         let list = include_str!("../../../../../docs/reference/health.md");
         let rows = list.lines().filter(|line| line.contains("| critical |"));
         let rows = rows.chain(list.lines().filter(|line| line.contains("| warning |")));
@@ -57,7 +57,10 @@ mod tests {
                 .replace("docs/reference/health.md", "")
                 .replace("docs/reference/", "")
                 .replace("docs/", "../");
-            assert!(page(kind) != ALL && row.contains(&link), "{kind}: {link} is not in {row}");
+            assert!(
+                page(kind) != PROBLEM_LIST_PAGE && row.contains(&link),
+                "{kind}: {link} is not in {row}"
+            );
             checked += 1;
         }
         assert!(checked > 20, "only {checked} problems: has the list changed?");

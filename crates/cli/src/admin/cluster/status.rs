@@ -60,15 +60,16 @@ pub fn printout(status: ClusterStatus) -> Printout {
     let (state, printout) = match status.state {
         NodeState::Starting | NodeState::Waiting => {
             let state = if status.state == NodeState::Starting { "STARTING" } else { "WAITING" };
-            let why = why_not_ready.clone().unwrap_or_default();
-            (state, Printout::default().row("state", state).row("why", why))
+            let reason = why_not_ready.clone().unwrap_or_default();
+            (state, Printout::default().row("state", state).row("why", reason))
         }
         _ => ("RUNNING", member_table(&status)),
     };
-    let problems = status.problems.into_iter().map(|it| ProblemReport::from(it).printout());
+    let problems =
+        status.problems.into_iter().map(|problem| ProblemReport::from(problem).printout());
     let members = status.members.iter().map(|member| {
-        let round_trips = member.round_trips.iter().map(|(node, took)| {
-            Printout::default().json("node_id", *node).json("micros", took.as_micros() as u64)
+        let round_trips = member.round_trips.iter().map(|(node, round_trip)| {
+            Printout::default().json("node_id", *node).json("micros", round_trip.as_micros() as u64)
         });
         Printout::default()
             .json("node_id", member.node_id)
@@ -139,33 +140,41 @@ pub fn role(member: &Member) -> &'static str {
 }
 
 /// Formats the known round-trip times between reachable members.
-fn round_trips(members: &[Member]) -> Option<String> {
+fn round_trips_note(members: &[Member]) -> Option<String> {
     let mut pairs: BTreeMap<(u64, u64), Duration> = BTreeMap::new();
     for member in members {
-        for (other, took) in &member.round_trips {
+        for (other, round_trip) in &member.round_trips {
             let pair = (member.node_id.min(*other), member.node_id.max(*other));
-            pairs.entry(pair).and_modify(|known| *known = (*known).min(*took)).or_insert(*took);
+            pairs
+                .entry(pair)
+                .and_modify(|known| *known = (*known).min(*round_trip))
+                .or_insert(*round_trip);
         }
     }
-    let is_away = |id| members.iter().any(|it| it.node_id == id && it.reachable == Some(false));
-    pairs.retain(|&(a, b), _| !is_away(a) && !is_away(b));
-    let show = |((a, b), took): (&(u64, u64), &Duration)| {
-        format!("{a}–{b} {:.1} ms", took.as_secs_f64() * 1_000.0)
+    let is_unreachable =
+        |id| members.iter().any(|member| member.node_id == id && member.reachable == Some(false));
+    pairs.retain(|&(a, b), _| !is_unreachable(a) && !is_unreachable(b));
+    let show = |((a, b), round_trip): (&(u64, u64), &Duration)| {
+        format!("{a}–{b} {:.1} ms", round_trip.as_secs_f64() * 1_000.0)
     };
     let pairs: Vec<String> = pairs.iter().map(show).collect();
     (!pairs.is_empty()).then(|| format!("Round trips: {}", pairs.join(", ")))
 }
 
 /// Returns the members' priorities, if they differ.
-fn priorities(members: &[Member]) -> Option<String> {
-    let known = || members.iter().filter_map(|it| Some((it.node_id, it.leader_priority?)));
+fn priorities_note(members: &[Member]) -> Option<String> {
+    let known =
+        || members.iter().filter_map(|member| Some((member.node_id, member.leader_priority?)));
     let (_, first) = known().next()?;
-    let all: Vec<String> = known().map(|(node, it)| format!("node {node} has {it}")).collect();
-    known().any(|(_, it)| it != first).then(|| format!("Leader priorities: {}", all.join(", ")))
+    let all: Vec<String> =
+        known().map(|(node, priority)| format!("node {node} has {priority}")).collect();
+    known()
+        .any(|(_, priority)| priority != first)
+        .then(|| format!("Leader priorities: {}", all.join(", ")))
 }
 
 /// Returns the names in the members' certificates, if any member has presented one.
-fn names(members: &[Member]) -> Option<String> {
+fn certificate_names_note(members: &[Member]) -> Option<String> {
     if members.iter().all(|member| member.name.is_none()) {
         return None;
     }
@@ -179,7 +188,7 @@ fn names(members: &[Member]) -> Option<String> {
 
 /// Returns a note on the members that block the next level. Only the leader knows every member's
 /// level.
-fn level_waits(status: &ClusterStatus) -> Option<String> {
+fn pending_level_note(status: &ClusterStatus) -> Option<String> {
     let next = status.members.iter().filter_map(|member| member.level).max()?;
     if status.leader_id != Some(status.node_id) || next <= status.level {
         return None;
@@ -198,12 +207,12 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
     if let Some(silent) = member.silent {
         return format!("unreachable for {}", rounded_duration(silent));
     }
-    let here = member.node_id == status.node_id;
-    let wrong = status.problems.iter().find(|problem| match problem.node_id {
-        None => here && problem.critical,
+    let is_local = member.node_id == status.node_id;
+    let member_problem = status.problems.iter().find(|problem| match problem.node_id {
+        None => is_local && problem.critical,
         node => node == Some(member.node_id),
     });
-    match (wrong, member.reachable) {
+    match (member_problem, member.reachable) {
         (Some(problem), _) => problem.kind.replace('_', " "),
         (None, Some(true)) => "ok".to_owned(),
         (None, Some(false)) => "unreachable".to_owned(),
@@ -212,7 +221,7 @@ pub fn member_state(status: &ClusterStatus, member: &Member) -> String {
 }
 
 /// Returns whether a member's files are encrypted, and how many are still to be replaced.
-fn encryption(report: &MemberReport) -> Option<String> {
+fn describe_encryption(report: &MemberReport) -> Option<String> {
     let encrypted = if report.encrypted? { "yes" } else { "no" };
     Some(match report.files_to_replace {
         None | Some(0) => encrypted.to_owned(),
@@ -221,8 +230,8 @@ fn encryption(report: &MemberReport) -> Option<String> {
 }
 
 /// Begins a sentence with a capital letter.
-pub fn capitalized(words: &str) -> String {
-    let mut letters = words.chars();
+pub fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
@@ -241,26 +250,32 @@ fn member_table(status: &ClusterStatus) -> Printout {
         "UP",
         "ENCRYPTED",
     ];
-    let printout = status.members.iter().fold(Printout::under(headings), |printout, member| {
-        let here = if member.node_id == status.node_id { "*" } else { "" };
-        printout.cells([
-            format!("{}{here}", member.node_id),
-            role(member).to_owned(),
-            member_state(status, member),
-            member.client_address.clone(),
-            member.peer_address.clone(),
-            or_dash(member.lag_entries),
-            or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
-            or_dash(member.level),
-            or_dash(member.version.as_ref()),
-            or_dash(member.report.up_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
-            or_dash(encryption(&member.report)),
-        ])
-    });
-    let (own, others): (Vec<_>, Vec<_>) =
-        status.problems.iter().partition(|it| Some(&it.what) == status.not_ready.as_ref());
+    let printout =
+        status.members.iter().fold(Printout::with_headings(headings), |printout, member| {
+            let marker = if member.node_id == status.node_id { "*" } else { "" };
+            printout.cells([
+                format!("{}{marker}", member.node_id),
+                role(member).to_owned(),
+                member_state(status, member),
+                member.client_address.clone(),
+                member.peer_address.clone(),
+                or_dash(member.lag_entries),
+                or_dash(member.clock_skew_ms.map(|ms| format!("{ms:+} ms"))),
+                or_dash(member.level),
+                or_dash(member.version.as_ref()),
+                or_dash(member.report.up_ms.map(|ms| rounded_duration(Duration::from_millis(ms)))),
+                or_dash(describe_encryption(&member.report)),
+            ])
+        });
+    let (readiness_problems, others): (Vec<_>, Vec<_>) = status
+        .problems
+        .iter()
+        .partition(|problem| Some(&problem.what) == status.not_ready.as_ref());
     let sentence = |problem: &Problem| ProblemReport::from(problem.clone()).sentence();
-    let not_ready = own.first().map(|it| sentence(it)).or_else(|| status.not_ready.clone());
+    let not_ready = readiness_problems
+        .first()
+        .map(|problem| sentence(problem))
+        .or_else(|| status.not_ready.clone());
     printout
         .legend(&[
             ("BEHIND", "counts the log entries that a node lacks"),
@@ -279,12 +294,12 @@ fn member_table(status: &ClusterStatus) -> Printout {
             status.version,
             status.level,
         ))
-        .notes(round_trips(&status.members))
-        .notes(priorities(&status.members))
+        .notes(round_trips_note(&status.members))
+        .notes(priorities_note(&status.members))
         .notes(local_checks::notes(status))
-        .notes(level_waits(status))
-        .notes(not_ready.map(|why| format!("Not ready: {why}")))
-        .notes(others.into_iter().map(|it| capitalized(&sentence(it))))
-        .notes(names(&status.members))
-        .notes(status.unprotected.iter().map(|words| format!("Not protected: {words}")))
+        .notes(pending_level_note(status))
+        .notes(not_ready.map(|reason| format!("Not ready: {reason}")))
+        .notes(others.into_iter().map(|problem| capitalized(&sentence(problem))))
+        .notes(certificate_names_note(&status.members))
+        .notes(status.unprotected.iter().map(|text| format!("Not protected: {text}")))
 }

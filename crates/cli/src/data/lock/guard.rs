@@ -31,14 +31,14 @@ use jeton_cli_base::runtime::unix_signals::UnixSignals;
 
 /// The first argument of a guard process. `EXEC_MARKER` likewise marks a process that is about to
 /// exec the command. Neither is the name of a real subcommand.
-const GUARD: &str = "=guard";
-const BEGIN: &str = "=begin";
+const GUARD_MARKER: &str = "=guard";
+const EXEC_MARKER: &str = "=begin";
 /// Timeout for killed processes to exit.
-const GONE_WITHIN: Duration = Duration::from_secs(2);
-const GONE_POLL: Duration = Duration::from_millis(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns a `Command` for the running executable, even if its file was replaced.
-fn this_program() -> Result<Command> {
+fn current_exe_command() -> Result<Command> {
     let mut program = if cfg!(target_os = "linux") {
         Command::new("/proc/self/exe")
     } else {
@@ -50,7 +50,7 @@ fn this_program() -> Result<Command> {
 
 /// Returns the time that a command gets to exit if its lease can't be renewed. The command must
 /// exit before the lease expires, and part of the TTL may already have passed.
-pub fn time_to_end(kill_after: Duration, ttl: Duration) -> Duration {
+pub fn shutdown_timeout(kill_after: Duration, ttl: Duration) -> Duration {
     kill_after.min(ttl / 3)
 }
 
@@ -68,11 +68,11 @@ impl GuardedCommand {
         format: Format,
     ) -> Result<Self> {
         set_subreaper();
-        let guard = this_program()?
-            .arg(GUARD)
+        let guard = current_exe_command()?
+            .arg(GUARD_MARKER)
             .arg(std::process::id().to_string())
             .arg(kill_after.as_millis().to_string())
-            .arg(time_to_end(kill_after, ttl).as_millis().to_string())
+            .arg(shutdown_timeout(kill_after, ttl).as_millis().to_string())
             .arg(if format == Format::Json { "json" } else { "table" })
             .args(command)
             .envs(variables)
@@ -83,13 +83,13 @@ impl GuardedCommand {
 
     /// Waits until the command has ended, and returns its status.
     pub async fn wait(&mut self) -> Result<ExitStatus> {
-        let ended = self.0.wait().await?;
-        if ended.signal().is_some() {
+        let status = self.0.wait().await?;
+        if status.signal().is_some() {
             // The guard itself was killed. The system has killed the command, and the processes
             // that the command started are now children of this process.
-            gone_below(std::process::id()).await;
+            kill_descendants(std::process::id()).await;
         }
-        Ok(ended)
+        Ok(status)
     }
 
     /// Passes SIGTERM on to the command, which decides what to do.
@@ -98,7 +98,7 @@ impl GuardedCommand {
     }
 
     /// Stops the command with SIGTERM, followed by SIGKILL after the shutdown timeout.
-    pub fn end(&self) {
+    pub fn stop(&self) {
         self.signal(Signal::USR1);
     }
 
@@ -111,15 +111,15 @@ impl GuardedCommand {
 }
 
 /// Returns the exit code as shells report it: the code, or 128 plus the signal's number.
-pub fn code_of(ended: ExitStatus) -> i32 {
-    ended.code().unwrap_or_else(|| 128 + ended.signal().unwrap_or_default())
+pub fn shell_exit_code(status: ExitStatus) -> i32 {
+    status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
 }
 
 /// Kills the descendants of `root`, repeating until none is left or `KILL_TIMEOUT` passes.
-async fn gone_below(root: u32) {
-    let until = Instant::now() + GONE_WITHIN;
-    while process_tree::signal_below(root, Signal::KILL) > 0 && Instant::now() < until {
-        sleep_until(Instant::now() + GONE_POLL).await;
+async fn kill_descendants(root: u32) {
+    let deadline = Instant::now() + KILL_TIMEOUT;
+    while process_tree::signal_descendants(root, Signal::KILL) > 0 && Instant::now() < deadline {
+        sleep_until(Instant::now() + KILL_POLL_INTERVAL).await;
     }
 }
 
@@ -130,59 +130,59 @@ fn set_subreaper() {
 }
 
 /// Requests `signal` on the parent's death. Returns whether `parent` is still the parent.
-fn tie_to(parent: i32, signal: Signal) -> bool {
+fn set_parent_death_signal(parent: i32, signal: Signal) -> bool {
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_parent_process_death_signal(Some(signal));
     #[cfg(not(target_os = "linux"))]
     let _ = signal;
-    getppid().map(Pid::as_raw_nonzero).is_some_and(|it| it.get() == parent)
+    getppid().map(Pid::as_raw_nonzero).is_some_and(|pid| pid.get() == parent)
 }
 
 /// Runs the guard or execs the command, if the first argument is one of the internal markers.
 pub fn run_if_requested() -> Option<ExitCode> {
-    let mut words = std::env::args_os().skip(1);
-    let role = words.next()?;
-    let words: Vec<OsString> = words.collect();
-    if role == GUARD {
-        return Some(guard(&words));
+    let mut args = std::env::args_os().skip(1);
+    let role = args.next()?;
+    let args: Vec<OsString> = args.collect();
+    if role == GUARD_MARKER {
+        return Some(run_guard(&args));
     }
-    (role == BEGIN).then(|| exec_command(&words))
+    (role == EXEC_MARKER).then(|| exec_command(&args))
 }
 
-fn number<T: std::str::FromStr>(words: &[OsString], place: usize) -> Option<T> {
-    words.get(place)?.to_str()?.parse().ok()
+fn parse_arg<T: std::str::FromStr>(args: &[OsString], index: usize) -> Option<T> {
+    args.get(index)?.to_str()?.parse().ok()
 }
 
 /// Replaces this process by the command.
-fn exec_command(words: &[OsString]) -> ExitCode {
-    let Some(guard) = number(words, 0) else { return Exit::Usage.into() };
-    let Some(format) = words.get(1) else { return Exit::Usage.into() };
-    let Some((program, arguments)) = words.get(2..).and_then(|command| command.split_first())
-    else {
+fn exec_command(args: &[OsString]) -> ExitCode {
+    let Some(guard) = parse_arg(args, 0) else { return Exit::Usage.into() };
+    let Some(format) = args.get(1) else { return Exit::Usage.into() };
+    let Some((program, arguments)) = args.get(2..).and_then(|command| command.split_first()) else {
         return Exit::Usage.into();
     };
-    if !tie_to(guard, Signal::KILL) {
+    if !set_parent_death_signal(guard, Signal::KILL) {
         return Exit::Failed.into();
     }
-    let failed = std::process::Command::new(program).args(arguments).exec();
-    let failed = anyhow::Error::new(failed);
+    let error = std::process::Command::new(program).args(arguments).exec();
+    let error = anyhow::Error::new(error);
     let format = if format == "json" { Format::Json } else { Format::Table };
-    print_error(&failed.context(format!("can't run {}", program.to_string_lossy())), format)
+    print_error(&error.context(format!("can't run {}", program.to_string_lossy())), format)
 }
 
-fn guard(words: &[OsString]) -> ExitCode {
-    let times = number(words, 1).zip(number(words, 2)).map(|(kill_after, left)| KillDelays {
-        kill_after: Duration::from_millis(kill_after),
-        without_holder: Duration::from_millis(left),
-    });
-    let Some(holder) = number(words, 0) else { return Exit::Usage.into() };
-    let Some(times) = times else { return Exit::Usage.into() };
+fn run_guard(args: &[OsString]) -> ExitCode {
+    let delays =
+        parse_arg(args, 1).zip(parse_arg(args, 2)).map(|(kill_after, remaining)| KillDelays {
+            kill_after: Duration::from_millis(kill_after),
+            without_holder: Duration::from_millis(remaining),
+        });
+    let Some(holder) = parse_arg(args, 0) else { return Exit::Usage.into() };
+    let Some(delays) = delays else { return Exit::Usage.into() };
     // A single thread, the main one: see `GuardedCommand::start`.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let watched = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
-        runtime.block_on(watch(holder, &times, words.get(3..).unwrap_or_default()))
+    let result = runtime.map_err(anyhow::Error::from).and_then(|runtime| {
+        runtime.block_on(supervise(holder, &delays, args.get(3..).unwrap_or_default()))
     });
-    match watched {
+    match result {
         Ok(code) => u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
         Err(error) => print_error(&error, Format::Table),
     }
@@ -195,67 +195,68 @@ struct KillDelays {
     without_holder: Duration,
 }
 
-async fn watch(holder: i32, times: &KillDelays, command: &[OsString]) -> Result<i32> {
-    let mut signals = UnixSignals::ending()?;
+async fn supervise(holder: i32, delays: &KillDelays, command: &[OsString]) -> Result<i32> {
+    let mut signals = UnixSignals::termination()?;
     let mut children = signal(SignalKind::child())?;
     set_subreaper();
-    if !tie_to(holder, Signal::TERM) {
+    if !set_parent_death_signal(holder, Signal::TERM) {
         return Ok(i32::from(Exit::Failed.code()));
     }
-    let this = std::process::id();
-    let mut child = this_program()?
-        .arg(BEGIN)
-        .arg(this.to_string())
+    let guard_pid = std::process::id();
+    let mut child = current_exe_command()?
+        .arg(EXEC_MARKER)
+        .arg(guard_pid.to_string())
         .args(command)
         .kill_on_drop(true)
         .spawn()
         .context("can't start the command")?;
     let mut terminated = false;
-    let mut kill_at = None;
-    let ended = loop {
-        let late = async {
-            match kill_at {
-                Some(at) => sleep_until(at).await,
+    let mut kill_deadline = None;
+    let status = loop {
+        let kill_timer = async {
+            match kill_deadline {
+                Some(deadline) => sleep_until(deadline).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             biased;
-            ended = child.wait() => break ended?,
+            status = child.wait() => break status?,
             signal = signals.next() => {
-                let alone = getppid().map(|it| it.as_raw_nonzero().get()) != Some(holder);
-                let within = match signal {
-                    "SIGTERM" if alone => Some(times.without_holder),
+                let holder_exited = getppid().map(|pid| pid.as_raw_nonzero().get()) != Some(holder);
+                let delay = match signal {
+                    "SIGTERM" if holder_exited => Some(delays.without_holder),
                     "SIGTERM" => None,
-                    "SIGUSR1" => Some(times.without_holder),
+                    "SIGUSR1" => Some(delays.without_holder),
                     // The terminal has sent this signal to the command itself.
                     _ => continue,
                 };
                 terminated = true;
-                process_tree::signal_below(this, Signal::TERM);
-                kill_at = within.map(|within| Instant::now() + within).or(kill_at);
+                process_tree::signal_descendants(guard_pid, Signal::TERM);
+                kill_deadline = delay.map(|delay| Instant::now() + delay).or(kill_deadline);
             }
-            () = late => {
-                kill_at = None;
-                gone_below(this).await;
+            () = kill_timer => {
+                kill_deadline = None;
+                kill_descendants(guard_pid).await;
             }
             _ = children.recv() => process_tree::reap_orphans(child.id()),
         }
     };
     if terminated {
         // Processes that the command started and left behind must not outlive the lock.
-        let left =
-            kill_at.map_or(times.kill_after, |at| at.saturating_duration_since(Instant::now()));
-        let quiet = async {
-            while process_tree::signal_below(this, Signal::TERM) > 0 {
-                sleep_until(Instant::now() + GONE_POLL * 10).await;
+        let remaining = kill_deadline.map_or(delays.kill_after, |deadline| {
+            deadline.saturating_duration_since(Instant::now())
+        });
+        let all_exited = async {
+            while process_tree::signal_descendants(guard_pid, Signal::TERM) > 0 {
+                sleep_until(Instant::now() + KILL_POLL_INTERVAL * 10).await;
             }
         };
-        if timeout(left, quiet).await.is_err() {
-            gone_below(this).await;
+        if timeout(remaining, all_exited).await.is_err() {
+            kill_descendants(guard_pid).await;
         }
     }
-    Ok(code_of(ended))
+    Ok(shell_exit_code(status))
 }
 
 #[cfg(test)]
@@ -263,9 +264,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_was_killed_ends_as_shells_say_it() {
-        assert_eq!(code_of(ExitStatus::from_raw(7 << 8)), 7);
-        assert_eq!(code_of(ExitStatus::from_raw(0)), 0);
-        assert_eq!(code_of(ExitStatus::from_raw(15)), 143);
+    fn exit_code_follows_shell_convention() {
+        assert_eq!(shell_exit_code(ExitStatus::from_raw(7 << 8)), 7);
+        assert_eq!(shell_exit_code(ExitStatus::from_raw(0)), 0);
+        assert_eq!(shell_exit_code(ExitStatus::from_raw(15)), 143);
     }
 }

@@ -7,20 +7,20 @@ use jeton_cli_base::output::{Printout, duration};
 pub(super) async fn list(connection: &Connection, flag: &TenantFlag) -> anyhow::Result<Printout> {
     let admin = connect::client(connection).await?.admin();
     let mut locks = Vec::new();
-    let mut next = String::new();
+    let mut page_token = String::new();
     loop {
-        let page = admin.list_locks(&flag.tenant, &next, connection.timeout).await?;
-        locks.extend(page.locks.into_iter().map(|it| {
+        let page = admin.list_locks(&flag.tenant, &page_token, connection.timeout).await?;
+        locks.extend(page.locks.into_iter().map(|lock| {
             Printout::default()
-                .fact("lock", it.lock)
-                .fact("holder", Some(it.holder).filter(|holder| !holder.is_empty()))
-                .fact("fence", it.fence.to_string())
-                .json("remaining_ms", it.remaining_ms)
-                .row("ends in", duration::show_rounded(it.remaining_ms))
-                .fact("waiters", it.waiters)
+                .field("lock", lock.lock)
+                .field("holder", Some(lock.holder).filter(|holder| !holder.is_empty()))
+                .field("fence", lock.fence.to_string())
+                .json("remaining_ms", lock.remaining_ms)
+                .row("ends in", duration::format_rounded(lock.remaining_ms))
+                .field("waiters", lock.waiters)
         }));
-        next = page.next_page_token;
-        if next.is_empty() {
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
             let headings = ["LOCK", "HOLDER", "ENDS IN", "WAITERS", "FENCE"];
             return Ok(Printout::listing("locks", headings, locks)
                 .legend(&[("FENCE", "is a number that grows with each new holder")]));

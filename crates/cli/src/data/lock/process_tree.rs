@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 /// Sends a signal to all descendants of `root`, and returns their number.
-pub fn signal_below(root: u32, signal: Signal) -> usize {
-    let found = below(root, &parents());
+pub fn signal_descendants(root: u32, signal: Signal) -> usize {
+    let found = descendants(root, &read_process_table());
     for pid in found.iter().filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
         // The process may have ended just now.
         let _ = kill_process(pid, signal);
@@ -15,10 +15,12 @@ pub fn signal_below(root: u32, signal: Signal) -> usize {
 }
 
 /// Reaps this process's zombie children, except `awaited_child`, which the caller waits for.
-pub fn reap_orphans(own: Option<u32>) {
-    let this = std::process::id();
-    let children = parents().into_iter().filter(|(pid, it)| it.parent == this && Some(*pid) != own);
-    for (pid, _) in children.filter(|(_, it)| it.ended) {
+pub fn reap_orphans(awaited_child: Option<u32>) {
+    let current_pid = std::process::id();
+    let children = read_process_table()
+        .into_iter()
+        .filter(|(pid, info)| info.parent == current_pid && Some(*pid) != awaited_child);
+    for (pid, _) in children.filter(|(_, info)| info.is_zombie) {
         let _ = waitpid(Pid::from_raw(pid.cast_signed()), WaitOptions::NOHANG);
     }
 }
@@ -28,32 +30,33 @@ pub fn reap_orphans(own: Option<u32>) {
 struct Process {
     parent: u32,
     /// Whether the process has exited and is waiting to be reaped.
-    ended: bool,
+    is_zombie: bool,
 }
 
-fn parents() -> BTreeMap<u32, Process> {
+fn read_process_table() -> BTreeMap<u32, Process> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let processes = entries.filter_map(|entry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        Some((pid, process(&std::fs::read_to_string(entry.path().join("stat")).ok()?)?))
+        Some((pid, parse_stat(&std::fs::read_to_string(entry.path().join("stat")).ok()?)?))
     });
     processes.collect()
 }
 
 /// Parses fields 3 and 4 of proc_pid_stat(5). The second field is the program's name in
 /// parentheses, and may contain anything.
-fn process(stat: &str) -> Option<Process> {
+fn parse_stat(stat: &str) -> Option<Process> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
     let state = fields.next()?;
-    Some(Process { parent: fields.next()?.parse().ok()?, ended: state == "Z" || state == "X" })
+    Some(Process { parent: fields.next()?.parse().ok()?, is_zombie: state == "Z" || state == "X" })
 }
 
 /// Returns the descendants of `root`, parents first, so that a killed parent can't respawn a child.
-fn below(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
+fn descendants(root: u32, processes: &BTreeMap<u32, Process>) -> Vec<u32> {
     let mut found = vec![root];
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {
-        let children = processes.iter().filter(|(_, it)| it.parent == parent && !it.ended);
+        let children =
+            processes.iter().filter(|(_, info)| info.parent == parent && !info.is_zombie);
         found.extend(children.map(|(pid, _)| *pid));
         next += 1;
     }
@@ -65,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_generations_are_found_parents_first() {
+    fn descendants_are_listed_parents_first() {
         let lines = [
             (2, "2 (sh) S 1 2 2 0"),
             (3, "3 (a) b) R 2 2 2 0"),
@@ -73,10 +76,10 @@ mod tests {
             (5, "5 (gone) Z 2 2 2 0"),
             (6, "6 (other) S 1 6 6 0"),
         ];
-        let processes = BTreeMap::from(lines.map(|(pid, stat)| (pid, process(stat).unwrap())));
-        assert_eq!(below(2, &processes), [3, 4]);
-        assert_eq!(below(1, &processes), [2, 6, 3, 4]);
-        assert!(below(4, &processes).is_empty());
-        assert_eq!(process("nonsense"), None);
+        let processes = BTreeMap::from(lines.map(|(pid, stat)| (pid, parse_stat(stat).unwrap())));
+        assert_eq!(descendants(2, &processes), [3, 4]);
+        assert_eq!(descendants(1, &processes), [2, 6, 3, 4]);
+        assert!(descendants(4, &processes).is_empty());
+        assert_eq!(parse_stat("nonsense"), None);
     }
 }

@@ -70,15 +70,19 @@ pub async fn run(
 }
 
 fn printout(kind: &RecordKind, settings: &RecordKindSettings, logins: Option<bool>) -> Printout {
-    let kept = settings.on_expiry == OnExpiry::Keep;
+    let keep_expired = settings.on_expiry == OnExpiry::Keep;
     let attempts = settings.attempts.as_ref();
     Printout::default()
-        .fact("kind", kind.as_str())
-        .json("keep_expired", kept)
-        .row("expired", if kept { "kept" } else { "hidden" })
-        .labelled("misses_per_guesser", "misses", attempts.map(|it| it.misses_per_guesser))
-        .labelled("misses_per_tenant", "per tenant", attempts.map(|it| it.misses_per_tenant))
-        .duration("window_ms", "window", attempts.map(|it| it.window.0))
+        .field("kind", kind.as_str())
+        .json("keep_expired", keep_expired)
+        .row("expired", if keep_expired { "kept" } else { "hidden" })
+        .labelled("misses_per_guesser", "misses", attempts.map(|limits| limits.misses_per_guesser))
+        .labelled(
+            "misses_per_tenant",
+            "per tenant",
+            attempts.map(|limits| limits.misses_per_tenant),
+        )
+        .duration("window_ms", "window", attempts.map(|limits| limits.window.0))
         .json_if("logins", logins)
         .row("logins", logins.map_or("default", |logins| if logins { "yes" } else { "no" }))
 }

@@ -6,7 +6,7 @@ use jeton_core::text::hex;
 use jeton_cli_base::output::Printout;
 
 /// Formats bytes as text, or as hexadecimal digits if they aren't text.
-pub fn text_of(value: &[u8]) -> String {
+pub fn format_value(value: &[u8]) -> String {
     match std::str::from_utf8(value) {
         Ok(text) => text.to_owned(),
         Err(_) => format!("hex:{}", hex::encode(value)),
@@ -14,32 +14,32 @@ pub fn text_of(value: &[u8]) -> String {
 }
 
 /// Formats a record, with its digests as hexadecimal digits.
-pub fn record(view: RecordView) -> Printout {
+pub fn format_record(view: RecordView) -> Printout {
     let state = match (view.consumed_at, view.expired) {
         (Some(_), _) => "consumed",
         (None, true) => "expired",
         (None, false) => "live",
     };
     Printout::default()
-        .fact("kind", view.kind.as_str())
-        .fact("key_digest", hex::encode(&view.key.0))
+        .field("kind", view.kind.as_str())
+        .field("key_digest", hex::encode(&view.key.0))
         .row("state", state)
-        .fact("value", text_of(&view.value))
-        .fact("version", view.version)
-        .fact("created_position", view.created.to_string())
+        .field("value", format_value(&view.value))
+        .field("version", view.version)
+        .field("created_position", view.created.to_string())
         .json("created_at_unix_ms", view.created_at.0)
         .time("expires_at_unix_ms", "expires at", view.expires_at.map(|at| at.0))
         .json("expired", view.expired)
         .json("consumed_at_unix_ms", view.consumed_at.map(|at| at.0))
-        .fact("family", view.family.map(|family| family.to_string()))
-        .fact("grant", view.roots.grant.map(|grant| grant.to_string()))
+        .field("family", view.family.map(|family| family.to_string()))
+        .field("grant", view.roots.grant.map(|grant| grant.to_string()))
         .json("idle_ms", view.idle.map(|idle| idle.0))
 }
 
 /// Formats a page of records, with the token of the next page.
 pub fn page(page: RecordPage) -> Printout {
     let headings = ["KEY DIGEST", "STATE", "VERSION", "VALUE"];
-    Printout::listing("records", headings, page.records.into_iter().map(record))
+    Printout::listing("records", headings, page.records.into_iter().map(format_record))
         .notes(page.next.as_ref().map(|next| format!("More: --page {next}")))
         .json("next_page", page.next)
 }

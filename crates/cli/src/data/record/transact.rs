@@ -13,7 +13,7 @@ use jeton_client::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::report::text_of;
+use super::report::format_value;
 use crate::data::token::opaque::{TokenArgument, mint};
 use jeton_cli_base::input::parse::family_id;
 use jeton_cli_base::input::secret_args::KeyArg;
@@ -23,7 +23,7 @@ use jeton_cli_base::output::{Format, Printout};
 use jeton_cli_base::with;
 
 /// The description of the document, for `--help`.
-const DOCUMENT: &str = r#"The document has conditions (`when`), and steps for when all
+const DOCUMENT_HELP: &str = r#"The document has conditions (`when`), and steps for when all
 of them hold (`then`) and for when one doesn't (`otherwise`), named and made as in
 docs/reference/transactions.md:
 
@@ -46,7 +46,7 @@ not hold and there is no `otherwise`."#;
 
 /// The arguments of `jeton record transact`.
 #[derive(Debug, Args)]
-#[command(after_help = DOCUMENT)]
+#[command(after_help = DOCUMENT_HELP)]
 pub struct TransactArgs {
     /// The document, or `-` to read it from standard input.
     #[arg(value_name = "FILE")]
@@ -69,9 +69,9 @@ struct Document {
 enum Condition {
     RecordExists { kind: String, key: Key },
     RecordAbsent { kind: String, key: Key },
-    RecordVersion { kind: String, key: Key, version: u64, created: Option<Number> },
+    RecordVersion { kind: String, key: Key, version: u64, created: Option<QuotedNumber> },
     FamilyAlive { family: Family },
-    LockHeld { lock: String, fence: Number },
+    LockHeld { lock: String, fence: QuotedNumber },
 }
 
 #[derive(Deserialize)]
@@ -79,21 +79,54 @@ enum Condition {
 enum Operation {
     PutRecord(Box<Put>),
     UpdateRecord(Box<Update>),
-    DeleteRecord { kind: String, key: Key, version: Option<u64>, created: Option<Number> },
-    DeleteRecords { kind: String, index_key: Key },
+    DeleteRecord {
+        kind: String,
+        key: Key,
+        version: Option<u64>,
+        created: Option<QuotedNumber>,
+    },
+    DeleteRecords {
+        kind: String,
+        index_key: Key,
+    },
     Consume(Consume),
     SeenOnce(PresentedProof),
     CreateFamily(Box<Create>),
-    Rotate { token: String, client: String, jkt: Option<String>, x5t_s256: Option<String> },
-    Touch { token: String },
-    UpdateFamily { family: Family, version: u64, attributes: Option<Texts>, grace: Option<Span> },
-    RevokeFamily { family: Family, reason: Option<String> },
-    CreateSession { session: String, subject: String, device: Option<String> },
-    TouchSession { session: String, client: Option<String> },
-    EndSession { session: String, reason: Option<String> },
+    Rotate {
+        token: String,
+        client: String,
+        jkt: Option<String>,
+        x5t_s256: Option<String>,
+    },
+    Touch {
+        token: String,
+    },
+    UpdateFamily {
+        family: Family,
+        version: u64,
+        attributes: Option<StringMap>,
+        grace: Option<DurationString>,
+    },
+    RevokeFamily {
+        family: Family,
+        reason: Option<String>,
+    },
+    CreateSession {
+        session: String,
+        subject: String,
+        device: Option<String>,
+    },
+    TouchSession {
+        session: String,
+        client: Option<String>,
+    },
+    EndSession {
+        session: String,
+        reason: Option<String>,
+    },
 }
 
-type Texts = BTreeMap<String, String>;
+type StringMap = BTreeMap<String, String>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -105,8 +138,8 @@ struct Put {
     #[serde(default)]
     absent: bool,
     version: Option<u64>,
-    created: Option<Number>,
-    lifetime: Option<Span>,
+    created: Option<QuotedNumber>,
+    lifetime: Option<DurationString>,
     #[serde(default)]
     index: Vec<Key>,
     subject: Option<String>,
@@ -116,7 +149,7 @@ struct Put {
     grant: Option<String>,
     family: Option<Family>,
     #[serde(default, rename = "if")]
-    preconditions: Texts,
+    preconditions: StringMap,
 }
 
 #[derive(Deserialize)]
@@ -135,7 +168,7 @@ struct Consume {
     kind: String,
     key: Key,
     #[serde(default, rename = "if")]
-    preconditions: Texts,
+    preconditions: StringMap,
     family: Option<Family>,
     #[serde(default)]
     revoke_on_replay: bool,
@@ -150,9 +183,9 @@ struct Update {
     kind: String,
     key: Key,
     version: Option<u64>,
-    created: Option<Number>,
+    created: Option<QuotedNumber>,
     value: Option<String>,
-    lifetime: Option<Span>,
+    lifetime: Option<DurationString>,
     index: Option<Vec<Key>>,
 }
 
@@ -166,13 +199,13 @@ struct Create {
     session: Option<String>,
     grant: Option<String>,
     parent: Option<Family>,
-    lifetime: Option<Span>,
-    idle: Option<Span>,
-    grace: Option<Span>,
+    lifetime: Option<DurationString>,
+    idle: Option<DurationString>,
+    grace: Option<DurationString>,
     #[serde(default)]
     grace_until_used: bool,
     #[serde(default)]
-    attributes: Texts,
+    attributes: StringMap,
     #[serde(default)]
     opaque: bool,
 }
@@ -187,19 +220,19 @@ struct Family(FamilyId);
 
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-struct Span(Duration);
+struct DurationString(Duration);
 
 /// A number that not every JSON reader can represent, so it is written as text.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-struct Number(u64);
+struct QuotedNumber(u64);
 
 impl TryFrom<String> for Key {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         match KeyArg::parse(&text)? {
             KeyArg::Digest(digest) => Ok(Self(digest)),
-            KeyArg::Piped => {
+            KeyArg::Stdin => {
                 Err("write the key in the document: it is not read from standard input".to_owned())
             }
         }
@@ -213,14 +246,14 @@ impl TryFrom<String> for Family {
     }
 }
 
-impl TryFrom<String> for Span {
+impl TryFrom<String> for DurationString {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         jeton_cli_base::output::duration::parse(&text).map(Self)
     }
 }
 
-impl TryFrom<String> for Number {
+impl TryFrom<String> for QuotedNumber {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         text.parse().map(Self).map_err(|_| "write the number between quotes".to_owned())
@@ -228,13 +261,13 @@ impl TryFrom<String> for Number {
 }
 
 impl Condition {
-    fn when(self) -> When {
+    fn into_when(self) -> When {
         match self {
             Self::RecordExists { kind, key } => When::record_exists(kind, key.0),
             Self::RecordAbsent { kind, key } => When::record_absent(kind, key.0),
             Self::RecordVersion { kind, key, version, created } => with!(
                 When::record_version(kind, key.0, version),
-                created_at = created.map(|it| Position(it.0))
+                created_at = created.map(|position| Position(position.0))
             ),
             Self::FamilyAlive { family } => When::family_alive(family.0),
             Self::LockHeld { lock, fence } => When::lock_held(lock, Fence(fence.0)),
@@ -243,31 +276,35 @@ impl Condition {
 }
 
 impl Operation {
-    fn step(self) -> anyhow::Result<Step> {
+    fn into_step(self) -> anyhow::Result<Step> {
         Ok(match self {
-            Self::PutRecord(put) => Step::put_record(put.record()?),
-            Self::UpdateRecord(update) => Step::update_record(update.change()),
+            Self::PutRecord(put) => Step::put_record(put.into_record()?),
+            Self::UpdateRecord(update) => Step::update_record(update.into_update()),
             Self::DeleteRecord { kind, key, version, created } => match (version, created) {
                 (version, None) => Step::delete_record(kind, key.0, version),
-                (None, Some(it)) => Step::delete_record_created_at(kind, key.0, Position(it.0)),
+                (None, Some(position)) => {
+                    Step::delete_record_created_at(kind, key.0, Position(position.0))
+                }
                 _ => return Err(Usage::error("delete_record: set version or created, not both")),
             },
             Self::DeleteRecords { kind, index_key } => Step::delete_records(kind, index_key.0),
-            Self::Consume(it) => {
-                let new = Consumption::new(it.kind, it.key.0);
-                let family = it.family.map(|family| family.0);
-                let new = with!(new, family = family, guesser = it.guesser);
-                let new = if it.revoke_on_replay { new.revoke_on_replay() } else { new };
-                let new = if it.keep_value { new.keep_value() } else { new };
-                let shown = it.preconditions.iter();
-                Step::consume(shown.fold(new, |new, (name, value)| new.precondition(name, value)))
+            Self::Consume(consume) => {
+                let new = Consumption::new(consume.kind, consume.key.0);
+                let family = consume.family.map(|family| family.0);
+                let new = with!(new, family = family, guesser = consume.guesser);
+                let new = if consume.revoke_on_replay { new.revoke_on_replay() } else { new };
+                let new = if consume.keep_value { new.keep_value() } else { new };
+                let preconditions = consume.preconditions.iter();
+                Step::consume(
+                    preconditions.fold(new, |new, (name, value)| new.precondition(name, value)),
+                )
             }
             Self::SeenOnce(proof) => {
                 let issued_at = UnixMs(proof.issued_at_unix_ms.unwrap_or_default());
                 let expires_at = UnixMs(proof.expires_at_unix_ms);
                 Step::seen_once_issued(proof.kind, proof.issuer, proof.id, issued_at, expires_at)
             }
-            Self::CreateFamily(create) => create.step()?,
+            Self::CreateFamily(create) => create.into_step()?,
             Self::Rotate { token, client, jkt, x5t_s256 } => {
                 let context = RotateContext::new(client);
                 let context = with!(context, jkt = jkt.as_deref(), x5t_s256 = x5t_s256.as_deref());
@@ -281,7 +318,7 @@ impl Operation {
                 TokenArgument::Opaque(token) => Step::touch(&token),
             },
             Self::UpdateFamily { family, version, attributes, grace } => {
-                let grace = grace.map(|it| it.0);
+                let grace = grace.map(|grace| grace.0);
                 let attributes = attributes.as_ref().map(pairs);
                 let update =
                     with!(FamilyUpdate::new(version), grace = grace, attributes = attributes);
@@ -303,12 +340,12 @@ impl Operation {
     }
 }
 
-fn pairs(texts: &Texts) -> impl Iterator<Item = (&str, &str)> {
+fn pairs(texts: &StringMap) -> impl Iterator<Item = (&str, &str)> {
     texts.iter().map(|(name, value)| (name.as_str(), value.as_str()))
 }
 
 impl Put {
-    fn record(self) -> anyhow::Result<NewRecord> {
+    fn into_record(self) -> anyhow::Result<NewRecord> {
         let mut new = NewRecord::new(self.kind, self.key.0).value(self.value);
         new = match (self.absent, self.version) {
             (true, None) => new.create_only(),
@@ -320,46 +357,46 @@ impl Put {
         };
         new = with!(
             new,
-            created_at = self.created.map(|it| Position(it.0)),
-            lifetime = self.lifetime.map(|it| it.0),
+            created_at = self.created.map(|position| Position(position.0)),
+            lifetime = self.lifetime.map(|lifetime| lifetime.0),
             subject = self.subject,
             client = self.client,
             session = self.session,
             device = self.device,
             grant = self.grant,
-            family = self.family.map(|it| it.0)
+            family = self.family.map(|family| family.0)
         );
         new = self.index.iter().fold(new, |new, key| new.index_key(key.0));
-        let asked = self.preconditions.iter();
-        Ok(asked.fold(new, |new, (name, value)| new.precondition(name, value)))
+        let preconditions = self.preconditions.iter();
+        Ok(preconditions.fold(new, |new, (name, value)| new.precondition(name, value)))
     }
 }
 
 impl Update {
-    fn change(self) -> RecordUpdate {
+    fn into_update(self) -> RecordUpdate {
         with!(
             RecordUpdate::new(self.kind, self.key.0),
             at_version = self.version,
-            created_at = self.created.map(|it| Position(it.0)),
+            created_at = self.created.map(|position| Position(position.0)),
             value = self.value,
-            lifetime = self.lifetime.map(|it| it.0),
+            lifetime = self.lifetime.map(|lifetime| lifetime.0),
             index_keys = self.index.map(|keys| keys.into_iter().map(|key| key.0))
         )
     }
 }
 
 impl Create {
-    fn step(self) -> anyhow::Result<Step> {
+    fn into_step(self) -> anyhow::Result<Step> {
         let new = with!(
             NewFamily::new(self.subject, self.client),
-            family = self.family.map(|it| it.0),
+            family = self.family.map(|family| family.0),
             device = self.device,
             session = self.session,
             grant = self.grant,
-            parent = self.parent.map(|it| it.0),
-            lifetime = self.lifetime.map(|it| it.0),
-            idle = self.idle.map(|it| it.0),
-            grace = self.grace.map(|it| it.0)
+            parent = self.parent.map(|family| family.0),
+            lifetime = self.lifetime.map(|duration| duration.0),
+            idle = self.idle.map(|duration| duration.0),
+            grace = self.grace.map(|duration| duration.0)
         );
         let new = if self.grace_until_used { new.grace_until_used() } else { new };
         let attributes = pairs(&self.attributes);
@@ -372,64 +409,65 @@ impl Create {
     }
 }
 
-fn transaction(tenant: &Tenant, document: Document) -> anyhow::Result<Transaction> {
+fn build_transaction(tenant: &Tenant, document: Document) -> anyhow::Result<Transaction> {
     let Document { when, then, otherwise } = document;
-    let mut asked = tenant.transact();
+    let mut builder = tenant.transact();
     for condition in when {
-        asked = asked.when(condition.when());
+        builder = builder.when(condition.into_when());
     }
     for operation in then {
-        asked = asked.then(operation.step()?);
+        builder = builder.then(operation.into_step()?);
     }
     for operation in otherwise {
-        asked = asked.otherwise(operation.step()?);
+        builder = builder.otherwise(operation.into_step()?);
     }
-    Ok(asked)
+    Ok(builder)
 }
 
 /// Formats the result.
-fn printout(done: Transacted) -> anyhow::Result<Printout> {
-    let position = done.position.to_string();
-    let table = Printout::under(["OPERATION", "RESULT", "MORE"])
-        .notes(done.unmet.map(|unmet| format!("Condition {unmet} was not met.")));
-    let said = |printout: Printout, result: &str| {
-        printout.json("result", result).json("position", &*position).json("unmet", done.unmet)
+fn printout(response: Transacted) -> anyhow::Result<Printout> {
+    let position = response.position.to_string();
+    let table = Printout::with_headings(["OPERATION", "RESULT", "MORE"])
+        .notes(response.unmet.map(|unmet| format!("Condition {unmet} was not met.")));
+    let with_result = |printout: Printout, result: &str| {
+        printout.json("result", result).json("position", &*position).json("unmet", response.unmet)
     };
-    Ok(match done.outcome {
+    Ok(match response.outcome {
         Ok(performed) => {
-            let performed: Vec<Value> = performed.into_iter().map(result_of).collect();
+            let performed: Vec<Value> = performed.into_iter().map(performed_to_json).collect();
             let rows = performed.iter().enumerate();
-            let table = rows.fold(table, |table, (at, it)| table.cells(row(at, it)));
-            said(table, "DONE")
+            let table =
+                rows.fold(table, |table, (index, outcome)| table.cells(format_row(index, outcome)));
+            with_result(table, "DONE")
                 .json_if("performed", (!performed.is_empty()).then_some(performed))
                 .note(format!("Done at position {position}."))
         }
         Err(stopped) => {
-            let why = match stopped.why {
+            let reason = match stopped.why {
                 StoppedBy::Refused(refusal) => serde_json::to_value(refused(refusal))?,
                 StoppedBy::Superseded { head } => {
                     json!({ "result": "SUPERSEDED", "head_generation": head.0 })
                 }
                 _ => json!({ "result": "OTHER" }),
             };
-            said(table.cells(row(stopped.operation, &why)), "STOPPED")
+            with_result(table.cells(format_row(stopped.operation, &reason)), "STOPPED")
                 .json("operation", stopped.operation)
-                .json("why", why)
+                .json("why", reason)
                 .note("Nothing was done.")
         }
     })
 }
 
 /// Formats the result of one operation as a table row.
-fn row(at: usize, it: &Value) -> [String; 3] {
-    let text = |name: &str| it[name].as_str().map(str::to_owned);
+fn format_row(index: usize, outcome: &Value) -> [String; 3] {
+    let text = |name: &str| outcome[name].as_str().map(str::to_owned);
     let result = match text("reason") {
         Some(reason) => format!("REFUSED ({reason})"),
         None => text("result").unwrap_or_default(),
     };
-    let version = || it["version"].as_u64().map(|version| format!("version {version}"));
+    let version = || outcome["version"].as_u64().map(|version| format!("version {version}"));
     let more = text("token").or_else(|| text("value")).or_else(|| text("message"));
-    [at.to_string(), result, more.or_else(version).unwrap_or_default()]
+    [index.to_string(), result, more.or_else(version).unwrap_or_default()]
 }
 
 fn issued<T>(result: &str, token: &str, issued: &Issued<T>) -> Value {
@@ -443,50 +481,52 @@ fn issued<T>(result: &str, token: &str, issued: &Issued<T>) -> Value {
     })
 }
 
-fn native(result: &str, it: &Issued) -> Value {
-    issued(result, it.token.expose().expose(), it)
+fn native_to_json(result: &str, issuance: &Issued) -> Value {
+    issued(result, issuance.token.expose().expose(), issuance)
 }
 
-fn opaque(result: &str, it: &Issued<OpaqueToken>) -> Value {
-    issued(result, it.token.expose(), it)
+fn opaque_to_json(result: &str, issuance: &Issued<OpaqueToken>) -> Value {
+    issued(result, issuance.token.expose(), issuance)
 }
 
-fn result_of(performed: Performed) -> Value {
+fn performed_to_json(performed: Performed) -> Value {
     match performed {
         Performed::RecordPut { version } => json!({ "result": "PUT", "version": version }),
         Performed::RecordDeleted { existed } => {
             json!({ "result": if existed { "DELETED" } else { "UNKNOWN" } })
         }
         Performed::RecordsDeleted => json!({ "result": "DELETED" }),
-        Performed::Consumed(it) => json!({ "result": "FIRST", "value": text_of(&it.value) }),
+        Performed::Consumed(record) => {
+            json!({ "result": "FIRST", "value": format_value(&record.value) })
+        }
         Performed::Fresh => json!({ "result": "FRESH" }),
-        Performed::FamilyCreated(it) => native("CREATED", &it),
-        Performed::OpaqueFamilyCreated(it) => opaque("CREATED", &it),
-        Performed::Rotated(it) => match &*it {
-            Rotation::Rotated(it) => native("ROTATED", it),
-            Rotation::Replayed(it) => native("REPLAYED", it),
+        Performed::FamilyCreated(issuance) => native_to_json("CREATED", &issuance),
+        Performed::OpaqueFamilyCreated(issuance) => opaque_to_json("CREATED", &issuance),
+        Performed::Rotated(rotation) => match &*rotation {
+            Rotation::Rotated(issuance) => native_to_json("ROTATED", issuance),
+            Rotation::Replayed(issuance) => native_to_json("REPLAYED", issuance),
             Rotation::Superseded { .. } | Rotation::Refused(_) => json!({ "result": "OTHER" }),
         },
-        Performed::OpaqueRotated(it) => match &*it {
-            OpaqueRotation::Rotated(it) => opaque("ROTATED", it),
-            OpaqueRotation::Replayed(it) => opaque("REPLAYED", it),
-            OpaqueRotation::Adopted(it) => opaque("ADOPTED", it),
+        Performed::OpaqueRotated(rotation) => match &*rotation {
+            OpaqueRotation::Rotated(issuance) => opaque_to_json("ROTATED", issuance),
+            OpaqueRotation::Replayed(issuance) => opaque_to_json("REPLAYED", issuance),
+            OpaqueRotation::Adopted(issuance) => opaque_to_json("ADOPTED", issuance),
             OpaqueRotation::Superseded { .. } | OpaqueRotation::Refused(_) => {
                 json!({ "result": "OTHER" })
             }
         },
         Performed::Touched | Performed::SessionTouched(_) => json!({ "result": "TOUCHED" }),
         Performed::FamilyUpdated { version } => json!({ "result": "UPDATED", "version": version }),
-        Performed::FamilyRevoked(revocation) => revoked(revocation),
-        Performed::SessionCreated(it) => {
-            json!({ "result": "CREATED", "expires_at_unix_ms": it.expires_at.0 })
+        Performed::FamilyRevoked(revocation) => revocation_to_json(revocation),
+        Performed::SessionCreated(session) => {
+            json!({ "result": "CREATED", "expires_at_unix_ms": session.expires_at.0 })
         }
-        Performed::SessionEnded(it) => revoked(it.outcome),
+        Performed::SessionEnded(session) => revocation_to_json(session.outcome),
         _ => json!({ "result": "OTHER" }),
     }
 }
 
-fn revoked(revocation: Revocation) -> Value {
+fn revocation_to_json(revocation: Revocation) -> Value {
     json!({ "result": match revocation {
         Revocation::Revoked => "REVOKED",
         Revocation::Already => "ALREADY",
@@ -501,14 +541,14 @@ pub async fn run(
     timeout: Duration,
     format: Format,
 ) -> anyhow::Result<Exit> {
-    let text = jeton_cli_base::input::secret_args::file(&args.file)?;
+    let text = jeton_cli_base::input::secret_args::read_file(&args.file)?;
     let document: Document = serde_json::from_str(&text)
         .map_err(|error| Usage::error(format!("the document: {error}")))?;
-    let nothing = document.otherwise.is_empty();
-    let done = transaction(tenant, document)?.send(timeout).await?;
-    let fails = done.outcome.is_err() || (done.unmet.is_some() && nothing);
-    format.print(&printout(done)?)?;
-    Ok(if fails { Exit::Refused } else { Exit::Ok })
+    let has_no_fallback = document.otherwise.is_empty();
+    let response = build_transaction(tenant, document)?.send(timeout).await?;
+    let failed = response.outcome.is_err() || (response.unmet.is_some() && has_no_fallback);
+    format.print(&printout(response)?)?;
+    Ok(if failed { Exit::Refused } else { Exit::Ok })
 }
 
 #[cfg(test)]
@@ -516,25 +556,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_document_of_the_help_is_one() {
-        let from = DOCUMENT.find("  {").unwrap();
-        let to = DOCUMENT.find("Conditions:").unwrap();
-        let document: Document = serde_json::from_str(&DOCUMENT[from..to]).unwrap();
+    fn example_document_in_help_is_valid() {
+        let from = DOCUMENT_HELP.find("  {").unwrap();
+        let to = DOCUMENT_HELP.find("Conditions:").unwrap();
+        let document: Document = serde_json::from_str(&DOCUMENT_HELP[from..to]).unwrap();
         assert_eq!((document.when.len(), document.then.len()), (2, 3));
         for operation in document.then {
-            operation.step().unwrap();
+            operation.into_step().unwrap();
         }
     }
 
     #[test]
-    fn what_is_unknown_in_a_document_is_reported() {
-        for wrong in [
+    fn malformed_document_is_rejected() {
+        for invalid in [
             r#"{"if": []}"#,
             r#"{"then": [{"get_record": {}}]}"#,
             r#"{"then": [{"put_record": {"kind": "k", "key": "a", "values": "b"}}]}"#,
             r#"{"when": [{"lock_held": {"lock": "l", "fence": 5}}]}"#,
         ] {
-            assert!(serde_json::from_str::<Document>(wrong).is_err(), "{wrong}");
+            assert!(serde_json::from_str::<Document>(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -38,20 +38,20 @@ pub(super) async fn list(
     };
     let admin = connect::client(connection).await?.admin();
     let mut events = Vec::new();
-    let mut next = String::new();
+    let mut page_token = String::new();
     let limit = args.limit as usize;
     let gap = loop {
-        let page = admin.list_events(tenant, kind, &next, connection.timeout).await?;
+        let page = admin.list_events(tenant, kind, &page_token, connection.timeout).await?;
         events.extend(page.events);
-        next = page.next_page_token;
-        if next.is_empty() || events.len() > limit {
-            break known(page.gap);
+        page_token = page.next_page_token;
+        if page_token.is_empty() || events.len() > limit {
+            break non_empty(page.gap);
         }
     };
     let has_more = events.len() > limit;
     let unmatched = (kind == EventKind::Revocation && !events.is_empty())
         .then_some("A logout is listed even if it found no login to end.");
-    let others = (kind == EventKind::Revocation)
+    let other_lists_note = (kind == EventKind::Revocation)
         .then_some("--suspensions and --thefts show the other lists.");
     let addresses = (kind == EventKind::Theft && !events.is_empty())
         .then_some("jeton why SUBJECT shows the addresses.");
@@ -61,7 +61,7 @@ pub(super) async fn list(
         .json("more", has_more)
         .json("gap", gap.clone())
         .notes(unmatched)
-        .notes(others)
+        .notes(other_lists_note)
         .notes(addresses)
         .notes(has_more.then_some("There are more: raise --limit."))
         .notes(gap))
@@ -71,45 +71,54 @@ pub(super) async fn list(
 pub(super) async fn find(
     admin: &Admin,
     tenant: &str,
-    at: Position,
+    position: Position,
     timeout: Duration,
 ) -> anyhow::Result<Option<Printout>> {
     // The lists can be long, so all pages share one deadline.
     let deadline = Instant::now() + timeout;
     for kind in [EventKind::Revocation, EventKind::Suspension, EventKind::Theft] {
-        let mut next = Some(String::new());
-        while let Some(token) = next {
+        let mut page_token = Some(String::new());
+        while let Some(token) = page_token {
             let page = admin.list_events(tenant, kind, &token, deadline).await?;
-            let is_past =
-                kind == EventKind::Revocation && page.events.iter().any(|it| it.position < at.0);
-            if let Some(event) = page.events.into_iter().find(|it| it.position == at.0) {
+            let is_past = kind == EventKind::Revocation
+                && page.events.iter().any(|event| event.position < position.0);
+            if let Some(event) = page.events.into_iter().find(|event| event.position == position.0)
+            {
                 return Ok(Some(printout(event).ordered(["position"])));
             }
-            next = known(page.next_page_token).filter(|_| !is_past);
+            page_token = non_empty(page.next_page_token).filter(|_| !is_past);
         }
     }
     Ok(None)
 }
 
-fn known(text: String) -> Option<String> {
+fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-fn printout(it: EventSummary) -> Printout {
-    let named =
-        [("client", it.client), ("device", it.device), ("ip", it.ip), ("reason", it.reason)];
-    let details = it.details.iter().map(|(name, value)| (name.as_str(), value));
-    let details = details.chain(named.iter().map(|(name, value)| (*name, value)));
-    let details = details.filter(|it| !it.1.is_empty()).map(|it| format!("{}: {}", it.0, it.1));
-    let details = known(details.collect::<Vec<_>>().join(", ")).map(|all| format!(" ({all})"));
+fn printout(event: EventSummary) -> Printout {
+    let fields = [
+        ("client", event.client),
+        ("device", event.device),
+        ("ip", event.ip),
+        ("reason", event.reason),
+    ];
+    let details = event.details.iter().map(|(name, value)| (name.as_str(), value));
+    let details = details.chain(fields.iter().map(|(name, value)| (*name, value)));
+    let details = details
+        .filter(|detail| !detail.1.is_empty())
+        .map(|detail| format!("{}: {}", detail.0, detail.1));
+    let details = non_empty(details.collect::<Vec<_>>().join(", ")).map(|all| format!(" ({all})"));
     let printout = Printout::default()
-        .time("at_unix_ms", "time", it.at_unix_ms)
-        .fact("position", it.position.to_string())
-        .row("subject", or_dash(known(it.subject.clone())))
-        .row("what", format!("{}{}", it.what, details.unwrap_or_default()))
-        .json("what", it.what)
-        .json("subject", known(it.subject))
-        .json("family", known(it.family))
-        .json("details", serde_json::json!(it.details));
-    named.into_iter().fold(printout, |printout, (name, value)| printout.json(name, known(value)))
+        .time("at_unix_ms", "time", event.at_unix_ms)
+        .field("position", event.position.to_string())
+        .row("subject", or_dash(non_empty(event.subject.clone())))
+        .row("what", format!("{}{}", event.what, details.unwrap_or_default()))
+        .json("what", event.what)
+        .json("subject", non_empty(event.subject))
+        .json("family", non_empty(event.family))
+        .json("details", serde_json::json!(event.details));
+    fields
+        .into_iter()
+        .fold(printout, |printout, (name, value)| printout.json(name, non_empty(value)))
 }

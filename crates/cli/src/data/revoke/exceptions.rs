@@ -6,55 +6,56 @@ use super::RevokeArgs;
 
 /// Returns a warning for each exception that may be ineffective. A failed read produces no warning,
 /// because it must not block the logout.
-pub async fn doubts(tenant: &Tenant, args: &RevokeArgs) -> Vec<String> {
-    let newest = Consistency::Linearizable;
+pub async fn collect_warnings(tenant: &Tenant, args: &RevokeArgs) -> Vec<String> {
+    let consistency = Consistency::Linearizable;
     let timeout = args.connection.timeout;
-    let mut doubts = Vec::new();
+    let mut warnings = Vec::new();
     for session in &args.except_session {
         let name = format!("session {session}");
-        doubts.extend(
-            match tenant.get_session(session, newest, timeout).await.map(|it| it.value) {
-                Ok(it) => of_state(args, &name, &it.subject, it.dead.as_ref()),
-                Err(error) => matches!(error, Error::Refused(_)).then(|| missing(&name)),
+        warnings.extend(
+            match tenant.get_session(session, consistency, timeout).await.map(|read| read.value) {
+                Ok(view) => state_warning(args, &name, &view.subject, view.dead.as_ref()),
+                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&name)),
             },
         );
     }
     for family in &args.except_family {
         let name = format!("login {family}");
-        doubts.extend(match tenant.get_family(*family, newest, timeout).await.map(|it| it.value) {
-            Ok(it) => {
-                of_state(args, &name, &it.subject, it.dead.as_ref()).or_else(|| of_roots(args, &it))
-            }
-            Err(error) => matches!(error, Error::Refused(_)).then(|| missing(&name)),
-        });
+        warnings.extend(
+            match tenant.get_family(*family, consistency, timeout).await.map(|read| read.value) {
+                Ok(view) => state_warning(args, &name, &view.subject, view.dead.as_ref())
+                    .or_else(|| root_warning(args, &view)),
+                Err(error) => matches!(error, Error::Refused(_)).then(|| missing_warning(&name)),
+            },
+        );
     }
-    doubts
+    warnings
 }
 
-fn missing(name: &str) -> String {
+fn missing_warning(name: &str) -> String {
     format!("There is no active {name} to keep.")
 }
 
-fn of_state(
+fn state_warning(
     args: &RevokeArgs,
     name: &str,
     owner: &SubjectId,
-    dead: Option<&Refusal>,
+    refusal: Option<&Refusal>,
 ) -> Option<String> {
     let is_suspended =
-        matches!(dead, Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension);
-    if dead.is_some() && !is_suspended {
-        return Some(missing(name));
+        matches!(refusal, Some(Refusal::Revoked(by)) if by.cause == RevocationCause::Suspension);
+    if refusal.is_some() && !is_suspended {
+        return Some(missing_warning(name));
     }
-    let subject = args.what.subject.as_ref().filter(|it| *it != owner.as_str())?;
+    let subject = args.what.subject.as_ref().filter(|subject| *subject != owner.as_str())?;
     Some(format!("The {name} belongs to {owner}, not to {subject}."))
 }
 
 /// Warns if an excepted family would still end with its session or its parent.
-fn of_roots(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
-    let is_kept = |id: &str| args.except_session.iter().any(|it| it == id);
-    let session = view.session.as_ref().filter(|it| !is_kept(it.as_str()));
-    let parent = view.parent.filter(|it| !args.except_family.contains(it));
+fn root_warning(args: &RevokeArgs, view: &FamilyView) -> Option<String> {
+    let is_kept = |id: &str| args.except_session.iter().any(|session| session == id);
+    let session = view.session.as_ref().filter(|session| !is_kept(session.as_str()));
+    let parent = view.parent.filter(|parent| !args.except_family.contains(parent));
     let (root, flag) = match session {
         Some(session) => ("session", format!("--except-session {session}")),
         None => ("parent", format!("--except-family {}", parent?)),

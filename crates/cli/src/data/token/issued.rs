@@ -7,22 +7,22 @@ use jeton_cli_base::output::Printout;
 /// Formats an issued token. This deliberately prints the token in plain text.
 pub fn issued<T>(result: &'static str, token: &str, issued: &Issued<T>) -> Printout {
     let evicted: Vec<String> = issued.evicted.iter().map(ToString::to_string).collect();
-    let over = "The tenant keeps more families than its soft quota.";
+    let quota_note = "The tenant keeps more families than its soft quota.";
     Printout::result(result)
-        .fact("token", token)
-        .fact("family", issued.family.to_string())
-        .fact("generation", issued.generation.0)
-        .fact("position", issued.position.to_string())
+        .field("token", token)
+        .field("family", issued.family.to_string())
+        .field("generation", issued.generation.0)
+        .field("position", issued.position.to_string())
         .json("expires_at_unix_ms", issued.expires_at.0)
         .json("idle_expires_at_unix_ms", issued.idle_expires_at.0)
         .notes(evicted.iter().map(|family| format!("Revoked to make room: {family}")))
         .json_if("evicted", (!evicted.is_empty()).then_some(evicted))
         .json_if("over_soft_quota", issued.over_soft_quota.then_some(true))
-        .notes(issued.over_soft_quota.then_some(over))
+        .notes(issued.over_soft_quota.then_some(quota_note))
 }
 
 /// Formats the response to a token that generation `head` has superseded.
-pub fn superseded(head: Generation, position: Position) -> Printout {
+pub fn superseded_printout(head: Generation, position: Position) -> Printout {
     Printout::result("SUPERSEDED")
         .labelled("head_generation", "head", head.0)
         .json("position", position.to_string())

@@ -56,7 +56,7 @@ pub struct ListArgs {
 }
 
 impl FilterArgs {
-    fn families(&self) -> anyhow::Result<Families> {
+    fn to_query(&self) -> anyhow::Result<Families> {
         let subject = self.subject.as_ref().or(self.user.as_ref());
         let mut families = match (subject, &self.client, &self.device, &self.session) {
             (Some(subject), ..) => Families::of_subject(subject),
@@ -92,24 +92,24 @@ pub async fn list(
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
 ) -> anyhow::Result<Printout> {
-    let wanted = args.limit;
-    let families = args.filter.families()?;
+    let limit = args.limit;
+    let families = args.filter.to_query()?;
     let tenant = tenant().await?;
-    let mut listed = Vec::new();
+    let mut rows = Vec::new();
     let mut next = args.page.clone();
     loop {
-        let left = wanted - u32::try_from(listed.len()).unwrap_or(wanted);
-        let asked = families.clone().page_size(left);
-        let read = tenant.list_families(&asked, next.as_deref(), timeout).await?;
-        let Read { value: FamilyPage { families, next: behind }, position, .. } = read;
-        listed.extend(families.into_iter().map(printout));
-        next = behind;
-        if next.is_none() || listed.len() >= wanted as usize {
+        let remaining = limit - u32::try_from(rows.len()).unwrap_or(limit);
+        let query = families.clone().page_size(remaining);
+        let read = tenant.list_families(&query, next.as_deref(), timeout).await?;
+        let Read { value: FamilyPage { families, next: cursor }, position, .. } = read;
+        rows.extend(families.into_iter().map(printout));
+        next = cursor;
+        if next.is_none() || rows.len() >= limit as usize {
             let headings = ["FAMILY", "SUBJECT", "CLIENT", "DEVICE", "STATE", "GENERATION", "IDLE"];
-            let hint = (listed.is_empty() && !args.filter.ended).then_some(
+            let hint = (rows.is_empty() && !args.filter.ended).then_some(
                 "This list has only active logins: --ended adds ended and suspended ones.",
             );
-            let page = Printout::listing("families", headings, listed).notes(hint).legend(&[
+            let page = Printout::listing("families", headings, rows).notes(hint).legend(&[
                 ("GENERATION", "counts the refreshes"),
                 ("IDLE", "is how long the login may stay unused"),
             ]);
@@ -121,7 +121,7 @@ pub async fn list(
 /// Formats a family with its idle lifetime.
 fn printout(view: FamilyView) -> Printout {
     let idle_ms = view.idle_expires_at.0.saturating_sub(view.rotated_at.0);
-    let idle = view.dead.is_none().then(|| duration::show(idle_ms));
+    let idle = view.dead.is_none().then(|| duration::format(idle_ms));
     family::printout(view).row("idle", or_dash(idle))
 }
 
@@ -131,13 +131,13 @@ pub async fn count(
     tenant: impl AsyncFnOnce() -> anyhow::Result<Tenant>,
     timeout: std::time::Duration,
 ) -> anyhow::Result<Printout> {
-    let families = args.families()?;
+    let families = args.to_query()?;
     let read = tenant().await?.count_families(&families, timeout).await?;
     let FamilyCount { families, at_least } = read.value;
-    let least = if at_least { "at least " } else { "" };
+    let prefix = if at_least { "at least " } else { "" };
     Ok(Printout::default()
         .json("families", families)
-        .row(if args.ended { "families" } else { "active families" }, format!("{least}{families}"))
+        .row(if args.ended { "families" } else { "active families" }, format!("{prefix}{families}"))
         .json("at_least", at_least)
         .json("position", read.position.to_string()))
 }

@@ -8,7 +8,7 @@ use jeton_client::{
 use jeton_core::text::hex;
 use jeton_core::token::OPAQUE_BYTES_MIN;
 
-use super::issued::{issued, superseded};
+use super::issued::{issued, superseded_printout};
 use jeton_cli_base::input::secret_args;
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::exit::{Exit, Usage};
@@ -28,26 +28,29 @@ pub enum TokenArgument {
 impl TokenArgument {
     /// Reads a token from the command line, or with `-` from standard input.
     pub fn read(argument: &str) -> anyhow::Result<Self> {
-        Self::parse(&secret_args::text(argument)?)
+        Self::parse(&secret_args::read_argument(argument)?)
     }
 
     /// Parses a token, ignoring pasted quotes, whitespace and a `Bearer` prefix. Errors never
     /// contain the token.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let text = secret_args::bare_token(text);
-        let wrong = |error: &dyn std::fmt::Display| Usage::error(format!("the token: {error}"));
+        let usage_error =
+            |error: &dyn std::fmt::Display| Usage::error(format!("the token: {error}"));
         if text.starts_with(jeton_core::token::PREFIX) {
-            return RefreshToken::parse(text).map(Self::Native).map_err(|error| wrong(&error));
+            return RefreshToken::parse(text)
+                .map(Self::Native)
+                .map_err(|error| usage_error(&error));
         }
         if text.contains(char::is_whitespace) || text.contains(char::is_control) {
-            return Err(wrong(&"it contains a space or a line break: copy it in one piece"));
+            return Err(usage_error(&"it contains a space or a line break: copy it in one piece"));
         }
         OpaqueToken::new(text).map(Self::Opaque).map_err(|error| match error {
-            OpaqueTokenError::Short { .. } => wrong(&format!(
+            OpaqueTokenError::Short { .. } => usage_error(&format!(
                 "it is too short: copy all of it. Jeton's own refresh tokens begin with jrt_, and \
                  others have at least {OPAQUE_BYTES_MIN} bytes"
             )),
-            _ => wrong(&error),
+            _ => usage_error(&error),
         })
     }
 }
@@ -60,8 +63,8 @@ pub fn mint() -> anyhow::Result<OpaqueToken> {
 }
 
 /// Formats an opaque token that was issued.
-pub fn opaque(result: &'static str, it: &Issued<OpaqueToken>) -> Printout {
-    issued(result, it.token.expose(), it)
+pub fn opaque_printout(result: &'static str, issuance: &Issued<OpaqueToken>) -> Printout {
+    issued(result, issuance.token.expose(), issuance)
 }
 
 /// Exchanges an opaque token for a newly minted one, and formats the result.
@@ -73,11 +76,13 @@ pub async fn rotate(
 ) -> anyhow::Result<(Printout, Exit)> {
     let successor = mint()?;
     Ok(match tenant.rotate_opaque(token, &successor, context, timeout).await? {
-        OpaqueRotation::Rotated(it) => (opaque("ROTATED", &it), Exit::Ok),
-        OpaqueRotation::Replayed(it) => (opaque("REPLAYED", &it).legend(super::REPLAYED), Exit::Ok),
-        OpaqueRotation::Adopted(it) => (opaque("ADOPTED", &it), Exit::Ok),
+        OpaqueRotation::Rotated(issuance) => (opaque_printout("ROTATED", &issuance), Exit::Ok),
+        OpaqueRotation::Replayed(issuance) => {
+            (opaque_printout("REPLAYED", &issuance).legend(super::REPLAYED_LEGEND), Exit::Ok)
+        }
+        OpaqueRotation::Adopted(issuance) => (opaque_printout("ADOPTED", &issuance), Exit::Ok),
         OpaqueRotation::Superseded { head, position } => {
-            (superseded(head, position), Exit::Refused)
+            (superseded_printout(head, position), Exit::Refused)
         }
         OpaqueRotation::Refused(refusal) => (refused(refusal), Exit::Refused),
     })
@@ -88,16 +93,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_broken_token_is_a_usage_error_that_does_not_repeat_it() {
+    fn malformed_token_is_not_echoed_in_usage_error() {
         for broken in ["jrt_c29tZXRoaW5nIHNlY3JldA", "c29tZXRoaW5n"] {
             let error = TokenArgument::read(broken).err().unwrap();
-            assert_eq!(Exit::of(&error), Exit::Usage);
+            assert_eq!(Exit::from_error(&error), Exit::Usage);
             assert!(!error.to_string().contains("c29tZ"), "{error}");
         }
     }
 
     #[test]
-    fn a_pasted_token_is_the_token() {
+    fn pasted_token_is_stripped_of_surrounding_text() {
         let token = mint().unwrap();
         let text = token.expose();
         for pasted in [format!("{text}\r\n"), format!("\"{text}\""), format!("Bearer {text}")] {
@@ -111,9 +116,9 @@ mod tests {
 
     #[test]
     fn minted_tokens_are_opaque_and_differ() {
-        let one = mint().unwrap();
-        let other = mint().unwrap();
-        assert!(one != other && one.expose().len() == 64);
-        assert!(matches!(TokenArgument::read(one.expose()), Ok(TokenArgument::Opaque(_))));
+        let first = mint().unwrap();
+        let second = mint().unwrap();
+        assert!(first != second && first.expose().len() == 64);
+        assert!(matches!(TokenArgument::read(first.expose()), Ok(TokenArgument::Opaque(_))));
     }
 }

@@ -19,62 +19,68 @@ pub async fn notes(
     logins: &[FamilyView],
     timeout: Duration,
 ) -> Vec<String> {
-    let all = match in_force(admin, tenant, timeout).await {
-        Ok(all) => all,
+    let suspensions = match list_suspensions(admin, tenant, timeout).await {
+        Ok(suspensions) => suspensions,
         Err(error) => {
             return vec![format!("It is unknown whether the user is suspended: {error}.")];
         }
     };
     let subject = subject.or(logins.first().map(|login| login.subject.as_str()));
-    let of_roots = all.iter().filter_map(|it| {
-        let (what, flag) = match (&*it.subject, &*it.client) {
+    let root_notes = suspensions.iter().filter_map(|suspension| {
+        let (description, flag) = match (&*suspension.subject, &*suspension.client) {
             ("", "") => ("the whole tenant".to_owned(), "--tenant-wide".to_owned()),
             ("", app) if logins.iter().any(|login| login.client.as_str() == app) => {
-                (format!("the app {app}"), format!("--client{}", value(app)))
+                (format!("the app {app}"), format!("--client{}", quote_flag_value(app)))
             }
             (user, _) if subject == Some(user) => {
-                (format!("the user {user}"), format!("--subject{}", value(user)))
+                (format!("the user {user}"), format!("--subject{}", quote_flag_value(user)))
             }
             _ => return None,
         };
-        let since = time::show(it.at_unix_ms);
-        let reason = if it.reason.is_empty() { "none was given" } else { &it.reason };
-        let what = format!("Logins of {what} have been suspended since {since}. Reason: {reason}");
-        Some((what, flag))
+        let since = time::format(suspension.at_unix_ms);
+        let reason =
+            if suspension.reason.is_empty() { "none was given" } else { &suspension.reason };
+        let description =
+            format!("Logins of {description} have been suspended since {since}. Reason: {reason}");
+        Some((description, flag))
     });
-    let of_logins = logins.iter().filter_map(|login| {
+    let login_notes = logins.iter().filter_map(|login| {
         let Some(Refusal::Revoked(by) | Refusal::Suspended(by)) = &login.dead else { return None };
-        let is_own = by.cause == RevocationCause::Suspension
+        let is_family_suspension = by.cause == RevocationCause::Suspension
             && login.parent.is_none()
-            && all.iter().all(|it| it.position != by.position.0);
-        is_own.then(|| {
+            && suspensions.iter().all(|suspension| suspension.position != by.position.0);
+        is_family_suspension.then(|| {
             ("A single login is suspended".to_owned(), format!("--family {}", login.family))
         })
     });
-    let sentence = |(what, flag)| {
-        let command = format!("  jeton resume --tenant{} {flag}", value(tenant));
-        [format!("{what}. To lift that, run:"), command, String::new()]
+    let sentence = |(description, flag)| {
+        let command = format!("  jeton resume --tenant{} {flag}", quote_flag_value(tenant));
+        [format!("{description}. To lift that, run:"), command, String::new()]
     };
-    of_roots.chain(of_logins).flat_map(sentence).collect()
+    root_notes.chain(login_notes).flat_map(sentence).collect()
 }
 
-async fn in_force(admin: &Admin, tenant: &str, timeout: Duration) -> Result<Vec<EventSummary>> {
-    let mut all = Vec::new();
-    let mut next = String::new();
+async fn list_suspensions(
+    admin: &Admin,
+    tenant: &str,
+    timeout: Duration,
+) -> Result<Vec<EventSummary>> {
+    let mut suspensions = Vec::new();
+    let mut page_token = String::new();
     for _ in 0..PAGES_MAX {
-        let page = admin.list_events(tenant, EventKind::Suspension, &next, timeout).await?;
-        all.extend(page.events);
-        next = page.next_page_token;
-        if next.is_empty() {
-            return Ok(all);
+        let page = admin.list_events(tenant, EventKind::Suspension, &page_token, timeout).await?;
+        suspensions.extend(page.events);
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(suspensions);
         }
     }
     bail!("the tenant has too many suspensions to search")
 }
 
 /// Formats `name` as a flag's value, including the separator, and shell-quotes it if necessary.
-fn value(name: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "@._-".contains(it);
+fn quote_flag_value(name: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@._-".contains(c);
     if name.chars().all(is_plain) && !name.starts_with('-') {
         format!(" {name}")
     } else {

@@ -7,7 +7,7 @@ use clap::Args;
 use jeton_server::passphrase::{FILE_BYTES_MAX, TypedPassphrase};
 use jeton_server::waiting::Wait;
 
-use super::source::STANDARD;
+use super::source::STDIO_PATH;
 use jeton_cli_base::output::exit::Usage;
 
 /// The option with the backup's passphrase.
@@ -25,18 +25,19 @@ impl PassphraseArgs {
         let Some(path) = &self.passphrase_file else {
             return Ok(TypedPassphrase::default());
         };
-        let what = format!("--passphrase-file {}", path.display());
+        let context = format!("--passphrase-file {}", path.display());
         let _wait = Wait::for_file(path);
         let mut bytes = Vec::with_capacity(FILE_BYTES_MAX);
-        let mut read =
-            |from: &mut dyn std::io::Read| from.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes);
-        if path == Path::new(STANDARD) {
+        let mut read = |reader: &mut dyn std::io::Read| {
+            reader.take(FILE_BYTES_MAX as u64).read_to_end(&mut bytes)
+        };
+        if path == Path::new(STDIO_PATH) {
             read(&mut std::io::stdin())?;
         } else {
             let opened = std::fs::OpenOptions::new().read(true).open(path);
-            let mut file = opened.map_err(|error| Usage::error(format!("{what}: {error}")))?;
+            let mut file = opened.map_err(|error| Usage::error(format!("{context}: {error}")))?;
             read(&mut file)?;
         }
-        TypedPassphrase::parse(&bytes).map_err(|wrong| Usage::error(format!("{what}: {wrong}")))
+        TypedPassphrase::parse(&bytes).map_err(|error| Usage::error(format!("{context}: {error}")))
     }
 }

@@ -12,41 +12,42 @@ use super::passphrase::PassphraseArgs;
 use jeton_cli_base::output::exit::Usage;
 
 /// The path that denotes standard input or output.
-pub const STANDARD: &str = "-";
+pub const STDIO_PATH: &str = "-";
 
 /// A backup that can be read more than once, even if it came from a pipe.
 pub struct BackupSource {
     path: PathBuf,
     /// The temporary copy of piped data, deleted on drop.
-    _kept: Option<File>,
+    _spool: Option<File>,
 }
 
 impl BackupSource {
     /// Opens the backup.
-    pub fn open(path: &Path, under: &PassphraseArgs) -> anyhow::Result<Self> {
-        let standard = path == Path::new(STANDARD);
-        if standard && under.passphrase_file.as_deref() == Some(path) {
+    pub fn open(path: &Path, passphrase_args: &PassphraseArgs) -> anyhow::Result<Self> {
+        let is_stdin = path == Path::new(STDIO_PATH);
+        if is_stdin && passphrase_args.passphrase_file.as_deref() == Some(path) {
             return Err(Usage::error(
                 "backup and passphrase can't both come from standard input: name a file for one",
             ));
         }
-        let is_pipe = || path.metadata().is_ok_and(|it| !it.is_file() && !it.is_dir());
-        if !standard && !is_pipe() {
-            return Ok(Self { path: path.to_owned(), _kept: None });
+        let is_pipe =
+            || path.metadata().is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir());
+        if !is_stdin && !is_pipe() {
+            return Ok(Self { path: path.to_owned(), _spool: None });
         }
-        let mut kept = tempfile::tempfile().context("can't store the data from standard input")?;
-        let copied = if standard {
-            io::copy(&mut io::stdin(), &mut kept)
+        let mut spool = tempfile::tempfile().context("can't store the data from standard input")?;
+        let copied = if is_stdin {
+            io::copy(&mut io::stdin(), &mut spool)
         } else {
             let opened = std::fs::OpenOptions::new().read(true).open(path);
-            opened.and_then(|mut pipe| io::copy(&mut pipe, &mut kept))
+            opened.and_then(|mut pipe| io::copy(&mut pipe, &mut spool))
         };
-        let within = std::env::temp_dir();
+        let temp_dir = std::env::temp_dir();
         copied.with_context(|| {
-            format!("can't copy {} to {} (TMPDIR)", path.display(), within.display())
+            format!("can't copy {} to {} (TMPDIR)", path.display(), temp_dir.display())
         })?;
-        let path = PathBuf::from(format!("/dev/fd/{}", kept.as_raw_fd()));
-        Ok(Self { path, _kept: Some(kept) })
+        let path = PathBuf::from(format!("/dev/fd/{}", spool.as_raw_fd()));
+        Ok(Self { path, _spool: Some(spool) })
     }
 
     /// Returns the path under which the backup can be opened.

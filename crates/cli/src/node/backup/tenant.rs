@@ -10,15 +10,15 @@ use clap::Args;
 use futures::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use jeton_client::admin::Admin;
 use jeton_client::{Consistency, Error, NewRecord, RecordUpdate, Refusal, Tenant};
-use jeton_core::backup::LastingRecord;
+use jeton_core::backup::RestorableRecord;
 use jeton_server::offline::TenantRecords;
 
-use crate::node::returning;
+use crate::node::restore_report;
 use jeton_cli_base::output::Printout;
 use jeton_cli_base::output::exit::Usage;
 
 /// The maximum number of concurrent record writes.
-const AT_ONCE: usize = 64;
+const RESTORE_CONCURRENCY: usize = 64;
 
 const REVOKED_HINT: &str = "To return records after jeton revoke --tenant-wide or jeton tenant \
     delete, name their kinds with --kind, and add --revoked.";
@@ -46,7 +46,7 @@ pub struct Selection {
 enum Outcome {
     Restored,
     Replaced,
-    There,
+    AlreadyExists,
     Ended,
 }
 
@@ -64,22 +64,22 @@ pub async fn restore(
     let holds_logins = |name: &str| {
         declared.iter().any(|(kind, _, logins)| kind.as_str() == name && *logins == Some(true))
     };
-    if let Some(named) = selection.kinds.iter().find(|named| holds_logins(named)) {
+    if let Some(requested) = selection.kinds.iter().find(|requested| holds_logins(requested)) {
         return Err(Usage::error(format!(
-            "--kind {named}: this kind is declared to hold logins, which never return"
+            "--kind {requested}: this kind is declared to hold logins, which never return"
         )));
     }
     let mut counts = [0_u64; 4];
     let mut kinds = BTreeMap::<String, u64>::new();
     while let Some(mut page) = records.next_records()? {
         page.retain(|record| {
-            selection.has(record.kind.as_str()) && !holds_logins(record.kind.as_str())
+            selection.includes_kind(record.kind.as_str()) && !holds_logins(record.kind.as_str())
         });
         let puts = stream::iter(page).map(|record| {
             let kind = record.kind.to_string();
             selection.restore(tenant, record, timeout).map_ok(|outcome| (kind, outcome))
         });
-        let mut puts = puts.buffer_unordered(AT_ONCE);
+        let mut puts = puts.buffer_unordered(RESTORE_CONCURRENCY);
         while let Some((kind, outcome)) = puts.try_next().await.map_err(with_advice)? {
             counts[outcome as usize] += 1;
             if outcome == Outcome::Restored {
@@ -94,18 +94,18 @@ pub async fn restore(
          erased since the backup:"
     );
     let kinds = kinds.into_iter().map(|(kind, records)| (tenant.id().to_string(), kind, records));
-    let [restored, replaced, there, ended] = counts;
+    let [restored, replaced, existing, ended] = counts;
     Ok(Printout::result(result)
-        .fact("restored", restored)
-        .fact("replaced", replaced)
-        .labelled("there_before", "there before", there)
+        .field("restored", restored)
+        .field("replaced", replaced)
+        .labelled("there_before", "there before", existing)
         .labelled("ended_since", "consumed or revoked since", ended)
         .note(
             "This counts only records that never expire, and that belong to no user or login. \
              Other records, logins and sessions never return this way.",
         )
         .notes((ended > 0 && !selection.revoked).then_some(REVOKED_HINT))
-        .and(returning::records(&heading, kinds))
+        .and(restore_report::records_printout(&heading, kinds))
         .notes(selection.dry_run.then_some("\nNothing was changed.")))
 }
 
@@ -119,18 +119,19 @@ fn with_advice(error: Error) -> anyhow::Error {
 }
 
 impl Selection {
-    fn has(&self, kind: &str) -> bool {
-        self.kinds.is_empty() || self.kinds.iter().any(|named| named == kind)
+    fn includes_kind(&self, kind: &str) -> bool {
+        self.kinds.is_empty() || self.kinds.iter().any(|requested| requested == kind)
     }
 
     /// Rejects a `--kind` that has no restorable records, since it is probably misspelt.
     fn check(&self, records: &TenantRecords, tenant: &Tenant) -> anyhow::Result<()> {
-        let kinds = records.backup.survey.lasting_kinds().filter(|(of, ..)| *of == tenant.id());
+        let kinds =
+            records.backup.survey.restorable_kinds().filter(|(owner, ..)| *owner == tenant.id());
         let kinds: Vec<&str> = kinds.map(|(_, kind, _)| kind.as_str()).collect();
-        match self.kinds.iter().find(|named| !kinds.contains(&named.as_str())) {
+        match self.kinds.iter().find(|requested| !kinds.contains(&requested.as_str())) {
             None => Ok(()),
-            Some(named) => Err(Usage::error(format!(
-                "--kind {named}: the backup has no records of this kind that can return. The \
+            Some(requested) => Err(Usage::error(format!(
+                "--kind {requested}: the backup has no records of this kind that can return. The \
                  kinds that can: {}",
                 if kinds.is_empty() { "none".to_owned() } else { kinds.join(", ") }
             ))),
@@ -140,33 +141,33 @@ impl Selection {
     async fn restore(
         &self,
         tenant: &Tenant,
-        record: LastingRecord,
+        record: RestorableRecord,
         timeout: Duration,
     ) -> Result<Outcome, Error> {
-        let LastingRecord { kind, key, value, index, origin } = record;
+        let RestorableRecord { kind, key, value, index, origin } = record;
         if self.dry_run {
             return match tenant.get_record(kind, key, Consistency::Linearizable, timeout).await {
                 Ok(found) if found.value.consumed_at.is_some() => Ok(Outcome::Ended),
                 Ok(_) if self.replace => Ok(Outcome::Replaced),
-                Ok(_) => Ok(Outcome::There),
+                Ok(_) => Ok(Outcome::AlreadyExists),
                 Err(error @ Error::Refused(Refusal::TenantUnknown)) => Err(error),
                 // It is missing or has ended. Kinds that count misses refuse the read itself.
                 Err(Error::Refused(_) | Error::InvalidArgument { .. }) => Ok(Outcome::Restored),
                 Err(error) => Err(error),
             };
         }
-        let new = NewRecord::new(kind.clone(), key).value(value.clone());
+        let request = NewRecord::new(kind.clone(), key).value(value.clone());
         // Without its origin, the record is a new one, which no earlier revocation covers.
-        let new = if self.revoked { new } else { new.authenticated_at(origin) };
-        let new = index.iter().copied().fold(new.create_only(), NewRecord::index_key);
-        let mut outcome = tenant.put_record(new, timeout).await.map(|_| Outcome::Restored);
+        let request = if self.revoked { request } else { request.authenticated_at(origin) };
+        let request = index.iter().copied().fold(request.create_only(), NewRecord::index_key);
+        let mut outcome = tenant.put_record(request, timeout).await.map(|_| Outcome::Restored);
         if self.replace && matches!(outcome, Err(Error::Refused(Refusal::AlreadyExists))) {
             // Update in place, to preserve any expiry or roots that were added after the backup.
             let update = RecordUpdate::new(kind, key).value(value).index_keys(index);
             outcome = tenant.update_record(update, timeout).await.map(|_| Outcome::Replaced);
         }
         outcome.or_else(|error| match error {
-            Error::Refused(Refusal::AlreadyExists) => Ok(Outcome::There),
+            Error::Refused(Refusal::AlreadyExists) => Ok(Outcome::AlreadyExists),
             Error::Refused(
                 Refusal::Already { .. }
                 | Refusal::Revoked(_)

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use jeton_cli_base::output::exit::{Exit, Usage};
 use jeton_cli_base::output::{Format, Json, Printout};
 use jeton_harness::cluster::Cluster;
-use jeton_server::waiting::aside;
+use jeton_server::waiting::run_detached;
 
 use super::NODE_READY_TIMEOUT;
 
@@ -63,7 +63,7 @@ pub(super) async fn run_commands(cluster: &mut Cluster, secret: &str) -> Result<
 
 /// Reads a line on another thread, so that a signal can stop the nodes during the read.
 async fn read_line() -> Result<Option<String>> {
-    let line = aside("control", || std::io::stdin().lines().next()).await?;
+    let line = run_detached("control", || std::io::stdin().lines().next()).await?;
     line.transpose().context("can't read a command from standard input")
 }
 

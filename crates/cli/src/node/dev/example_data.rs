@@ -7,7 +7,7 @@ use jeton_client::{
     Cut, NewFamily, NewRecord, NewSession, RotateContext, SubjectId, Suspendable, Tenant, digest,
 };
 
-use jeton_cli_base::output::say;
+use jeton_cli_base::output::print_stderr;
 
 const USERS: [&str; 8] = ["alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi"];
 const APPS: [(&str, &str); 3] = [("web", "laptop"), ("mobile", "phone"), ("tv", "living room")];
@@ -20,14 +20,14 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
     if found.families + found.sessions + found.records + found.redis_keys > 0 {
         return Ok(());
     }
-    for (nth, user) in USERS.into_iter().enumerate() {
+    for (index, user) in USERS.into_iter().enumerate() {
         let session = format!("sid-{user}");
-        let ip = format!("198.51.100.{}", 11 + nth);
+        let ip = format!("198.51.100.{}", 11 + index);
         let browser = NewSession::new(&session, user).device("laptop").attribute("ip", &ip);
         tenant.create_session(browser, CALL_TIMEOUT).await?;
         let web = NewRecord::new("web_session", digest(&session)).subject(user).lifetime(DAY);
         tenant.put_record(web, CALL_TIMEOUT).await?;
-        for (app, device) in APPS.into_iter().take(3 - nth % 3) {
+        for (app, device) in APPS.into_iter().take(3 - index % 3) {
             let login = NewFamily::new(user, app).device(device).ip(&ip).grace(Duration::ZERO);
             let login = if app == "web" { login.session(&session) } else { login };
             let first =
@@ -42,7 +42,9 @@ pub(super) async fn create(tenant: &Tenant) -> Result<()> {
     tenant.revoke_matching(Cut::of_subject("bob").reason("password changed"), CALL_TIMEOUT).await?;
     let carol = Suspendable::Subject(SubjectId::new("carol")?);
     tenant.suspend(carol, Some("suspected fraud"), CALL_TIMEOUT).await?;
-    say("The example data has eight users. Tokens of alice and erin were stolen, bob was logged \
-         out, and carol is suspended.");
+    print_stderr(
+        "The example data has eight users. Tokens of alice and erin were stolen, bob was logged \
+         out, and carol is suspended.",
+    );
     Ok(())
 }

@@ -22,11 +22,11 @@ use tokio::time::sleep;
 use tracing::warn;
 
 /// The variable with the address of the manager's socket.
-const SOCKET: &str = "NOTIFY_SOCKET";
+const SOCKET_ENV_VAR: &str = "NOTIFY_SOCKET";
 /// The time after which the node is reported as started even if it is not ready.
-const START_TIME: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for sending a notification while the manager's socket is full.
-const SEND_TIME: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The socket on which the service manager receives notifications, if there is one.
 #[derive(Debug)]
@@ -34,58 +34,64 @@ pub struct ServiceManager {
     socket: Option<UnixDatagram>,
     /// Whether the node has been reported as started. Reload notifications are suppressed until
     /// then, because they would imply readiness.
-    knows: AtomicBool,
+    ready_sent: AtomicBool,
 }
 
 impl ServiceManager {
     /// Connects to the socket in `NOTIFY_SOCKET`, if that variable is set.
-    pub fn of_environment() -> Self {
-        let socket = std::env::var_os(SOCKET).filter(|name| !name.is_empty()).and_then(|name| {
-            let connected = connect(&name);
-            connected.inspect_err(|error| warn!(%error, ?name, "can't use {SOCKET}")).ok()
-        });
-        Self { socket, knows: AtomicBool::new(false) }
+    pub fn from_env() -> Self {
+        let socket =
+            std::env::var_os(SOCKET_ENV_VAR).filter(|name| !name.is_empty()).and_then(|name| {
+                let connected = connect(&name);
+                connected
+                    .inspect_err(|error| warn!(%error, ?name, "can't use {SOCKET_ENV_VAR}"))
+                    .ok()
+            });
+        Self { socket, ready_sent: AtomicBool::new(false) }
     }
 
     /// Reports why the node is not ready until it becomes ready. Sends `READY=1` at that point, or
     /// after [`STARTUP_TIMEOUT`] at the latest.
-    pub async fn follow(&self, mut why_not: watch::Receiver<Option<String>>) -> Infallible {
-        let started = sleep(START_TIME);
-        tokio::pin!(started);
+    pub async fn report_readiness(
+        &self,
+        mut not_ready_reason: watch::Receiver<Option<String>>,
+    ) -> Infallible {
+        let startup_timer = sleep(STARTUP_TIMEOUT);
+        tokio::pin!(startup_timer);
         loop {
-            let Some(why) = why_not.borrow_and_update().clone() else { break };
-            self.notify(&format!("STATUS={why}"));
+            let Some(reason) = not_ready_reason.borrow_and_update().clone() else { break };
+            self.notify(&format!("STATUS={reason}"));
             tokio::select! {
-                changed = why_not.changed() => if changed.is_err() {
+                changed = not_ready_reason.changed() => if changed.is_err() {
                     return pending().await;
                 },
-                () = &mut started, if !self.knows.load(Ordering::Relaxed) => {
-                    self.knows.store(true, Ordering::Relaxed);
+                () = &mut startup_timer, if !self.ready_sent.load(Ordering::Relaxed) => {
+                    self.ready_sent.store(true, Ordering::Relaxed);
                     self.notify("READY=1");
                 }
             }
         }
-        self.knows.store(true, Ordering::Relaxed);
+        self.ready_sent.store(true, Ordering::Relaxed);
         self.notify("READY=1\nSTATUS=");
         pending().await
     }
 
     /// Calls `reload`, and notifies the manager before and after.
-    pub fn reloading(&self, reload: impl FnOnce()) {
+    pub fn notify_reload(&self, reload: impl FnOnce()) {
         let now = clock_gettime(ClockId::Monotonic);
         let now_us = now.tv_sec * 1_000_000 + now.tv_nsec / 1_000;
-        if self.knows.load(Ordering::Relaxed) {
+        if self.ready_sent.load(Ordering::Relaxed) {
             self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={now_us}"));
         }
         reload();
-        if self.knows.load(Ordering::Relaxed) {
+        if self.ready_sent.load(Ordering::Relaxed) {
             self.notify("READY=1");
         }
     }
 
     /// Reports that the node is stopping.
-    pub fn stopping(&self) {
-        self.knows.store(false, Ordering::Relaxed);
+    pub fn notify_stopping(&self) {
+        self.ready_sent.store(false, Ordering::Relaxed);
         self.notify("STOPPING=1");
     }
 
@@ -100,7 +106,7 @@ impl ServiceManager {
 
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
-    socket.set_write_timeout(Some(SEND_TIME))?;
+    socket.set_write_timeout(Some(SEND_TIMEOUT))?;
     #[cfg(target_os = "linux")]
     if let Some(name) = name.as_encoded_bytes().strip_prefix(b"@") {
         use std::os::linux::net::SocketAddrExt as _;
@@ -118,7 +124,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_waits_for_others_counts_as_started_after_a_while() {
+    async fn waiting_node_is_reported_ready_after_startup_timeout() {
         let (socket, manager) = UnixDatagram::pair().unwrap();
         manager.set_nonblocking(true).unwrap();
         let received = || {
@@ -126,16 +132,16 @@ mod tests {
             let length = manager.recv(&mut message).ok()?;
             Some(String::from_utf8_lossy(&message[..length]).into_owned())
         };
-        let node = ServiceManager { socket: Some(socket), knows: AtomicBool::new(false) };
-        let (why_not, followed) = watch::channel(Some("waits".to_owned()));
-        let mut following = std::pin::pin!(node.follow(followed));
-        assert!(timeout(START_TIME / 2, &mut following).await.is_err());
+        let node = ServiceManager { socket: Some(socket), ready_sent: AtomicBool::new(false) };
+        let (not_ready_reason, receiver) = watch::channel(Some("waits".to_owned()));
+        let mut reporter = std::pin::pin!(node.report_readiness(receiver));
+        assert!(timeout(STARTUP_TIMEOUT / 2, &mut reporter).await.is_err());
         assert_eq!([received(), received()], [Some("STATUS=waits".to_owned()), None]);
-        assert!(timeout(START_TIME, &mut following).await.is_err());
+        assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
         assert_eq!(received().as_deref(), Some("READY=1"));
         assert_eq!(received().as_deref(), Some("STATUS=waits"));
-        why_not.send(None).unwrap();
-        assert!(timeout(START_TIME, &mut following).await.is_err());
+        not_ready_reason.send(None).unwrap();
+        assert!(timeout(STARTUP_TIMEOUT, &mut reporter).await.is_err());
         assert_eq!([received(), received()], [Some("READY=1\nSTATUS=".to_owned()), None]);
     }
 }

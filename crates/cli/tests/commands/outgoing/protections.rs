@@ -3,8 +3,8 @@
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::{Node, log};
-use crate::{errors, jeton};
+use super::{Node, read_log};
+use crate::{jeton, stderr_text};
 
 /// Creates a directory with a CA, the certificate `node`, and the revoked certificate `stolen`.
 pub async fn certificates() -> TempDir {
@@ -17,24 +17,26 @@ pub async fn certificates() -> TempDir {
     ];
     for step in steps {
         let mut pki = Command::new(env!("CARGO_BIN_EXE_jeton"));
-        let done = pki.arg("pki").args(step.split(' ')).current_dir(&dir).output().await.unwrap();
-        assert!(done.status.success(), "{step}: {}", errors(&done));
+        let output = pki.arg("pki").args(step.split(' ')).current_dir(&dir).output().await.unwrap();
+        assert!(output.status.success(), "{step}: {}", stderr_text(&output));
     }
     dir
 }
 
 #[tokio::test]
-async fn a_caller_learns_that_its_certificate_was_revoked() {
+async fn revoked_certificate_is_reported_to_caller() {
     let dir = certificates().await;
     let flags = "--client-tls require --client-tls-certificate node/cert.pem \
                  --client-tls-key node/key.pem --client-tls-authorities node/ca.pem";
     let node = Node::start(dir.path(), flags, "").await;
-    let at = dir.path().display();
+    let root = dir.path().display();
     let tls = format!(
-        "--tls-ca {at}/stolen/ca.pem --tls-cert {at}/stolen/cert.pem --tls-key {at}/stolen/key.pem"
+        "--tls-ca {root}/stolen/ca.pem --tls-cert {root}/stolen/cert.pem --tls-key \
+         {root}/stolen/key.pem"
     );
     for command in ["cluster status", "token count --subject alice"] {
-        let refused = errors(&jeton(&format!("{command} {tls} --timeout 3s"), &node.address).await);
+        let refused =
+            stderr_text(&jeton(&format!("{command} {tls} --timeout 3s"), &node.address).await);
         assert!(refused.contains("certificate, which was revoked"), "{command}: {refused}");
     }
 }
@@ -43,18 +45,23 @@ async fn a_caller_learns_that_its_certificate_was_revoked() {
 async fn an_unchecked_redis_password_and_a_misspelt_redis_user_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(dir.path(), "", "").await;
-    assert_eq!(node.reports(&[]).await["unprotected"], serde_json::json!([]));
+    assert_eq!(node.wait_for_problems(&[]).await["unprotected"], serde_json::json!([]));
     let responses = node.send("*2\r\n$4\r\nAUTH\r\n$4\r\nhush\r\n*1\r\n$4\r\nQUIT\r\n").await;
     assert_eq!(responses, "+OK\r\n+OK\r\n");
-    let report = node.reports(&[]).await;
+    let report = node.wait_for_problems(&[]).await;
     assert!(report["unprotected"][0].as_str().unwrap().contains("any password"), "{report}");
-    node.shows_metric("jeton_unprotected{what=\"redis_password\"} 1").await;
-    assert!(log(dir.path()).contains("any password") && !log(dir.path()).contains("hush"));
+    node.wait_for_metric("jeton_unprotected{what=\"redis_password\"} 1").await;
+    assert!(
+        read_log(dir.path()).contains("any password") && !read_log(dir.path()).contains("hush")
+    );
 
     for (user, findings) in [("default", 1), ("defualt", 2)] {
         let auth = format!("*3\r\n$4\r\nAUTH\r\n$7\r\n{user}\r\n$1\r\nx\r\n*1\r\n$4\r\nQUIT\r\n");
         assert_eq!(node.send(&auth).await, "+OK\r\n+OK\r\n");
-        assert_eq!(node.reports(&[]).await["unprotected"].as_array().unwrap().len(), findings);
+        assert_eq!(
+            node.wait_for_problems(&[]).await["unprotected"].as_array().unwrap().len(),
+            findings
+        );
     }
-    node.shows_metric("jeton_unprotected{what=\"redis_user\"} 1").await;
+    node.wait_for_metric("jeton_unprotected{what=\"redis_user\"} 1").await;
 }

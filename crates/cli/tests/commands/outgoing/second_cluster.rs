@@ -1,12 +1,12 @@
 //! Tests that a cluster rejects requests that are meant for another cluster.
 
-use super::{Node, until};
-use crate::{errors, jeton, json};
+use super::{Node, wait_until};
+use crate::{jeton, json, stderr_text};
 
-const GET: &str = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
+const REDIS_GET_REQUEST: &str = "*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nQUIT\r\n";
 
 #[tokio::test]
-async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() {
+async fn younger_cluster_yields_callers_to_older_cluster() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let older = Node::start(dirs[0].path(), "", "").await;
     let younger = Node::start(dirs[1].path(), "", "").await;
@@ -19,9 +19,12 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
     younger.kill().await;
     let flags = format!("--bootstrap-expect 0 --join {}", older.peer);
     let younger = Node::start(dirs[1].path(), &flags, "").await;
-    until("it yields", async || younger.send(GET).await.starts_with("-CLUSTERDOWN")).await;
+    wait_until("it yields", async || {
+        younger.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
+    })
+    .await;
 
-    let refused = errors(&jeton("revoke --subject ann --timeout 3s", &younger.address).await);
+    let refused = stderr_text(&jeton("revoke --subject ann --timeout 3s", &younger.address).await);
     assert!(refused.contains("an older cluster"), "{refused}");
     let (status, _) = json("cluster status", &younger.address).await;
     assert!(status.to_string().contains(&younger.peer), "{status}");
@@ -33,7 +36,7 @@ async fn a_cluster_that_has_formed_beside_another_one_sends_its_callers_there() 
 }
 
 #[tokio::test]
-async fn a_cluster_with_logins_refuses_all_calls_once_an_older_one_has_logins_too() {
+async fn cluster_with_logins_yields_once_older_cluster_has_logins() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let stray = Node::start(dirs[0].path(), "", "").await;
     let real = Node::start(dirs[1].path(), "", "").await;
@@ -47,13 +50,13 @@ async fn a_cluster_with_logins_refuses_all_calls_once_an_older_one_has_logins_to
     real.kill().await;
     let flags = format!("--bootstrap-expect 0 --join {}", stray.peer);
     let real = Node::start(dirs[1].path(), &flags, "").await;
-    real.reports(&["older_cluster"]).await;
+    real.wait_for_problems(&["older_cluster"]).await;
     assert_eq!(json("token count --subject ann", &real.address).await.0["families"], 1);
     // While both clusters exist, the node must not acknowledge any write that could be a logout.
     for command in ["DEL a", "GETDEL a", "EXPIRE a 0", "FLUSHDB", "SET a out"] {
-        let words: Vec<_> =
-            command.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
-        let request = format!("*{}\r\n{}*1\r\n$4\r\nQUIT\r\n", words.len(), words.concat());
+        let args: Vec<_> =
+            command.split(' ').map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
+        let request = format!("*{}\r\n{}*1\r\n$4\r\nQUIT\r\n", args.len(), args.concat());
         let reply = real.send(&request).await;
         assert!(reply.starts_with('-') && reply.contains("an older cluster"), "{command}: {reply}");
     }
@@ -70,19 +73,22 @@ async fn a_cluster_with_logins_refuses_all_calls_once_an_older_one_has_logins_to
         "oauth-client set web --tenant default --public",
         "tenant compromise-key default 1",
     ] {
-        let refused = errors(&jeton(command, &real.address).await);
+        let refused = stderr_text(&jeton(command, &real.address).await);
         assert!(refused.contains("only one of two clusters"), "{command}: {refused}");
     }
     json("token create --subject bob --client web", &stray.address).await;
-    until("it yields", async || real.send(GET).await.starts_with("-CLUSTERDOWN")).await;
+    wait_until("it yields", async || {
+        real.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN")
+    })
+    .await;
     let file = dirs[1].path().join("data/YIELDED");
-    until("it has stored that", async || file.exists()).await;
+    wait_until("it has stored that", async || file.exists()).await;
 
     stray.kill().await;
     real.kill().await;
     let real = Node::start(dirs[1].path(), "", "").await;
-    let report = real.reports(&["older_cluster"]).await;
-    assert!(real.send(GET).await.starts_with("-CLUSTERDOWN"));
+    let report = real.wait_for_problems(&["older_cluster"]).await;
+    assert!(real.send(REDIS_GET_REQUEST).await.starts_with("-CLUSTERDOWN"));
     let older = std::fs::read_to_string(&file).unwrap();
     assert!(report.to_string().contains(older.trim()), "{report}");
 

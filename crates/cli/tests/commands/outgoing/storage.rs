@@ -21,13 +21,13 @@ use tokio::net::TcpListener;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Fault {
     /// Corrupts one byte of an upload after verifying its checksum.
-    DamagesUploads,
-    CutsUploads,
+    CorruptsUploads,
+    TruncatesUploads,
     /// Acknowledges uploads without storing them.
     LosesUploads,
     /// Stores an older object under the new name.
-    MixesUp,
-    DamagesDownloads,
+    StoresStaleObject,
+    CorruptsDownloads,
     Delays,
     HasNoBucket,
     /// Every other request gets 503.
@@ -36,7 +36,7 @@ pub enum Fault {
 }
 
 #[derive(Default)]
-pub struct Storage {
+pub struct MockS3 {
     pub objects: BTreeMap<String, Vec<u8>>,
     pub fault: Option<Fault>,
     /// The method, the target and the header `Authorization` of each request.
@@ -44,7 +44,7 @@ pub struct Storage {
     parts: Vec<u8>,
 }
 
-impl Storage {
+impl MockS3 {
     /// Starts the mock, and returns its state and URL. The mock also serves credentials at `/sts`.
     pub async fn start() -> (Arc<Mutex<Self>>, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -62,25 +62,28 @@ impl Storage {
     }
 
     /// Returns the number of received requests that contain `text`.
-    pub fn count(&self, text: &str) -> usize {
+    pub fn count_requests(&self, text: &str) -> usize {
         self.requests.iter().filter(|request| request.contains(text)).count()
     }
 
     fn respond(&mut self, head: &Parts, body: Vec<u8>) -> (u16, Vec<u8>) {
-        let header = |name| head.headers.get(name).map_or("", |it| it.to_str().unwrap());
+        let header = |name| head.headers.get(name).map_or("", |value| value.to_str().unwrap());
         self.requests.push(format!("{} {} {}", head.method, head.uri, header("authorization")));
         let query = percent_decode_str(head.uri.query().unwrap_or_default()).decode_utf8_lossy();
-        let query: BTreeMap<_, _> = query.split('&').filter_map(|it| it.split_once('=')).collect();
+        let query: BTreeMap<_, _> =
+            query.split('&').filter_map(|pair| pair.split_once('=')).collect();
         let key = head.uri.path().strip_prefix("/bucket/").unwrap_or_default().to_owned();
         let error = |status, code| (status, format!("<Error><Code>{code}</Code></Error>").into());
         match (head.method.as_str(), self.fault) {
             _ if head.uri.path() == "/sts" => (200, credentials(query["WebIdentityToken"])),
-            (method, Some(Fault::Refuses(it))) if it == method => error(403, "AccessDenied"),
+            (method, Some(Fault::Refuses(refused))) if refused == method => {
+                error(403, "AccessDenied")
+            }
             (_, Some(Fault::HasNoBucket)) => error(404, "NoSuchBucket"),
             (_, Some(Fault::IsBusy)) if self.requests.len() % 2 == 1 => error(503, "SlowDown"),
             ("GET", _) if key.is_empty() => (200, self.list(&query).into()),
             ("GET", fault) => match self.objects.get(&key).cloned() {
-                Some(object) if fault == Some(Fault::DamagesDownloads) => (200, damaged(object)),
+                Some(object) if fault == Some(Fault::CorruptsDownloads) => (200, corrupt(object)),
                 Some(object) => (200, object),
                 None => error(404, "NoSuchKey"),
             },
@@ -95,8 +98,8 @@ impl Storage {
             }
             ("PUT", _) => self.store(key, body),
             ("POST", _) if query.contains_key("uploadId") => {
-                let whole = std::mem::take(&mut self.parts);
-                self.store(key, whole)
+                let assembled = std::mem::take(&mut self.parts);
+                self.store(key, assembled)
             }
             ("POST", _) => (200, "<Result><UploadId>1</UploadId></Result>".into()),
             _ => {
@@ -108,10 +111,10 @@ impl Storage {
 
     fn store(&mut self, key: String, object: Vec<u8>) -> (u16, Vec<u8>) {
         let stored = match self.fault {
-            Some(Fault::DamagesUploads) => Some(damaged(object)),
-            Some(Fault::CutsUploads) => Some(object[..object.len() / 2].to_vec()),
+            Some(Fault::CorruptsUploads) => Some(corrupt(object)),
+            Some(Fault::TruncatesUploads) => Some(object[..object.len() / 2].to_vec()),
             Some(Fault::LosesUploads) => None,
-            Some(Fault::MixesUp) => self.objects.values().next().cloned(),
+            Some(Fault::StoresStaleObject) => self.objects.values().next().cloned(),
             _ => Some(object),
         };
         self.objects.extend(stored.map(|object| (key, object)));
@@ -120,18 +123,18 @@ impl Storage {
 
     fn list(&self, query: &BTreeMap<&str, &str>) -> String {
         let after = query.get("continuation-token").copied().unwrap_or_default();
-        let named = self.objects.keys().filter(|key| key.starts_with(query["prefix"]));
-        let rest: Vec<_> = named.filter(|key| key.as_str() > after).collect();
+        let matching = self.objects.keys().filter(|key| key.starts_with(query["prefix"]));
+        let remaining: Vec<_> = matching.filter(|key| key.as_str() > after).collect();
         let mut page = String::new();
-        for key in rest.iter().take(2) {
+        for key in remaining.iter().take(2) {
             page += &format!(
                 "<Contents><Key>{key}</Key><Size>{}</Size>\
                  <LastModified>2020-01-02T03:04:05Z</LastModified></Contents>",
                 self.objects[*key].len()
             );
         }
-        if rest.len() > 2 {
-            page += &format!("<NextContinuationToken>{}</NextContinuationToken>", rest[1]);
+        if remaining.len() > 2 {
+            page += &format!("<NextContinuationToken>{}</NextContinuationToken>", remaining[1]);
         }
         let namespace = "http://doc.s3.amazonaws.com/2006-03-01";
         format!("<ListBucketResult xmlns='{namespace}'>{page}</ListBucketResult>")
@@ -139,7 +142,7 @@ impl Storage {
 }
 
 async fn serve(
-    storage: Arc<Mutex<Storage>>,
+    storage: Arc<Mutex<MockS3>>,
     request: Request<hyper::body::Incoming>,
 ) -> Result<Response<Body>, axum::Error> {
     let (head, body) = request.into_parts();
@@ -154,16 +157,16 @@ async fn serve(
 
 /// Returns already expired credentials whose key id is `token`, which forces a refresh.
 fn credentials(token: &str) -> Vec<u8> {
-    let words = format!(
+    let xml = format!(
         "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{token}</AccessKeyId>\
          <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\
          <Expiration>2020-01-02T03:04:05Z</Expiration></Credentials>\
          </AssumeRoleWithWebIdentityResult></Response>"
     );
-    words.into()
+    xml.into()
 }
 
-pub fn damaged(mut object: Vec<u8>) -> Vec<u8> {
+pub fn corrupt(mut object: Vec<u8>) -> Vec<u8> {
     let middle = object.len() / 2;
     object[middle] = object[middle].wrapping_add(1);
     object

@@ -8,12 +8,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::protections::certificates;
-use super::{Node, log, until};
-use crate::{PATIENCE, code, jeton};
+use super::{Node, read_log, wait_until};
+use crate::{TEST_TIMEOUT, code, jeton};
 
 /// Acts as a proxy that requires a password, and accepts a tunnel to `collector`.
-async fn tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
-    let (mut stream, _) = timeout(PATIENCE, proxy.accept()).await.unwrap().unwrap();
+async fn accept_tunnel(proxy: &TcpListener, collector: &str) -> TcpStream {
+    let (mut stream, _) = timeout(TEST_TIMEOUT, proxy.accept()).await.unwrap().unwrap();
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap().into());
@@ -40,7 +40,7 @@ async fn make_spans(node: &Node) {
 }
 
 #[tokio::test]
-async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() {
+async fn span_export_uses_otel_variables_retries_and_counts_lost_spans() {
     let dir = certificates().await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let [certificate, key] = ["node/cert.pem", "node/key.pem"].map(|file| dir.path().join(file));
@@ -56,9 +56,13 @@ async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() 
     let node = Node::start(dir.path(), "", &variables).await;
     make_spans(&node).await;
 
-    let partly = r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"hush1, hush3: old"}}"#;
-    for (status, response) in [(503, ""), (200, partly)] {
-        let call = Call::take(tls.accept(tunnel(&proxy, &collector).await)).await.unwrap().unwrap();
+    let partial_success =
+        r#"{"partialSuccess":{"rejectedSpans":"2","errorMessage":"hush1, hush3: old"}}"#;
+    for (status, response) in [(503, ""), (200, partial_success)] {
+        let call = Call::receive(tls.accept(accept_tunnel(&proxy, &collector).await))
+            .await
+            .unwrap()
+            .unwrap();
         let host = format!("host: {collector}");
         let basic = "authorization: basic bwu6ahvzade=";
         for line in ["post /hush2/v1/traces ", &host, basic, "x-key: hush3"] {
@@ -67,15 +71,15 @@ async fn spans_follow_the_usual_variables_and_are_repeated_or_counted_as_lost() 
         for value in ["logins", "a test", "CreateSession"] {
             assert!(call.body.contains(&format!(r#""stringValue":"{value}""#)), "{}", call.body);
         }
-        call.answer(status, response).await.unwrap();
+        call.respond(status, response).await.unwrap();
     }
-    node.shows_metric("jeton_trace_spans_lost_total 2").await;
-    let log = log(dir.path());
+    node.wait_for_metric("jeton_trace_spans_lost_total 2").await;
+    let log = read_log(dir.path());
     assert!(log.contains(&format!("https://{collector}")) && !log.contains("hush"), "{log}");
 }
 
 #[tokio::test]
-async fn a_proxy_that_wants_credentials_is_named() {
+async fn proxy_authentication_failure_is_logged() {
     let dir = tempfile::tempdir().unwrap();
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = proxy.local_addr().unwrap();
@@ -85,9 +89,9 @@ async fn a_proxy_that_wants_credentials_is_named() {
     make_spans(&node).await;
     tokio::spawn(async move {
         while let Ok((stream, _)) = proxy.accept().await {
-            Call::take(stream).await.unwrap().unwrap().answer(407, "").await.unwrap();
+            Call::receive(stream).await.unwrap().unwrap().respond(407, "").await.unwrap();
         }
     });
-    let named = format!("the proxy http://{address} needs other credentials");
-    until("the log names the proxy", async || log(dir.path()).contains(&named)).await;
+    let expected = format!("the proxy http://{address} needs other credentials");
+    wait_until("the log names the proxy", async || read_log(dir.path()).contains(&expected)).await;
 }

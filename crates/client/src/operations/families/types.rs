@@ -14,7 +14,10 @@ use jeton_types::ids::{
 };
 use jeton_wire::decode::Consistency;
 
-use crate::builder::{Checks, carries, millis, proves_keys, replaces, request_id, setters};
+use crate::builder::{
+    Validator, binding_setters, create_data_setters, millis, request_id_setter, setters,
+    update_data_setters,
+};
 use crate::error::Error;
 use crate::id::IntoId;
 use crate::operations::records::types::Consumption;
@@ -22,7 +25,7 @@ use crate::operations::records::types::Consumption;
 /// A family to create: the refresh tokens of one authorization.
 #[derive(Debug, Clone)]
 pub struct NewFamily {
-    checks: Checks,
+    checks: Validator,
     create: CreateFamily,
     family: Option<FamilyId>,
     code: Option<Consumption>,
@@ -31,7 +34,7 @@ pub struct NewFamily {
 impl NewFamily {
     /// Describes a family for the authorization that `subject` gave to `client`.
     pub fn new(subject: impl IntoId<SubjectId>, client: impl IntoId<ClientId>) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let subject = checks.required("subject", subject);
         let client = checks.required("client", client);
         let family = FamilyId([0; 16]);
@@ -41,15 +44,15 @@ impl NewFamily {
     }
 
     /// Builds the command. The family gets `generated_id` unless the caller has set an id.
-    pub(crate) fn command(
+    pub(crate) fn into_command(
         self,
-        drawn: FamilyId,
+        generated_id: FamilyId,
         digest: SecretDigest,
         opaque: bool,
     ) -> Result<CreateFamily, Error> {
-        self.checks.done()?;
-        let code = self.code.map(Consumption::checked).transpose()?.map(Box::new);
-        let family = self.family.unwrap_or(drawn);
+        self.checks.finish()?;
+        let code = self.code.map(Consumption::into_command).transpose()?.map(Box::new);
+        let family = self.family.unwrap_or(generated_id);
         Ok(CreateFamily { family, digest, opaque, code, ..self.create })
     }
 }
@@ -88,7 +91,7 @@ setters!(self: NewFamily {
     /// Sets the grace period in which a spent token still returns its successor, at most one hour.
     /// Within it, theft can't be distinguished from a concurrent refresh. Defaults to the tenant's
     /// setting.
-    pub fn grace(grace: Duration) => self.create.grace = Grace::of(
+    pub fn grace(grace: Duration) => self.create.grace = Grace::from_fields(
         Some(millis(grace)),
         self.create.grace.is_some_and(Grace::is_until_used),
     );
@@ -98,7 +101,7 @@ setters!(self: NewFamily {
     /// refreshes in step with the owner goes undetected, so bind such families to a key.
     /// [`Self::grace`] applies as well, here with a default of 30 seconds.
     pub fn grace_until_used() =>
-        self.create.grace = Grace::of(self.create.grace.map(Grace::time), true);
+        self.create.grace = Grace::from_fields(self.create.grace.map(Grace::time), true);
 
     /// Sets the position that was read when the user's credentials were checked. Revocations since
     /// then apply to the family.
@@ -126,12 +129,12 @@ setters!(self: NewFamily {
     pub fn code(code: Consumption) => self.code = Some(code);
 });
 
-carries!(NewFamily);
+create_data_setters!(NewFamily);
 
 /// The OAuth client that requests a rotation, and the origin of its request.
 #[derive(Debug, Clone)]
 pub struct RotateContext {
-    checks: Checks,
+    checks: Validator,
     client: ClientId,
     pub(crate) binding: Binding,
     pub(crate) origin: Origin,
@@ -142,7 +145,7 @@ pub struct RotateContext {
 impl RotateContext {
     /// Creates the context for the OAuth client that presents the token.
     pub fn new(client: impl IntoId<ClientId>) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let client = checks.required("client", client);
         Self {
             checks,
@@ -154,8 +157,8 @@ impl RotateContext {
         }
     }
 
-    pub(crate) fn checked(&self) -> Result<&ClientId, Error> {
-        self.checks.done().map(|()| &self.client)
+    pub(crate) fn validate(&self) -> Result<&ClientId, Error> {
+        self.checks.finish().map(|()| &self.client)
     }
 }
 
@@ -178,12 +181,12 @@ setters!(self: RotateContext {
     pub fn request_id(id: RequestId) => self.request = Some(id);
 });
 
-proves_keys!(RotateContext);
+binding_setters!(RotateContext);
 
 /// The options of a token validation: the expected client and keys, and the read consistency.
 #[derive(Debug, Clone, Default)]
 pub struct Check {
-    pub(crate) checks: Checks,
+    pub(crate) checks: Validator,
     pub(crate) client: Option<ClientId>,
     pub(crate) binding: Binding,
     pub(crate) consistency: Consistency,
@@ -206,7 +209,7 @@ setters!(self: Check {
     pub fn consistency(consistency: Consistency) => self.consistency = consistency;
 });
 
-proves_keys!(Check);
+binding_setters!(Check);
 
 /// A change to a family that was read at `version`. Fields that are not set stay unchanged.
 #[derive(Debug, Clone)]
@@ -231,9 +234,9 @@ impl FamilyUpdate {
     }
 
     /// Builds the command.
-    pub(crate) fn of(self, family: FamilyId) -> UpdateFamily {
+    pub(crate) fn into_command(self, family: FamilyId) -> UpdateFamily {
         let Self { version, attributes, payload, grace, grace_until_used, .. } = self;
-        let grace = Grace::of(grace, grace_until_used);
+        let grace = Grace::from_fields(grace, grace_until_used);
         UpdateFamily { family, version, attributes, payload, grace }
     }
 }
@@ -247,5 +250,5 @@ setters!(self: FamilyUpdate {
     pub fn grace_until_used() => self.grace_until_used = true;
 });
 
-replaces!(FamilyUpdate);
-request_id!(FamilyUpdate, "change");
+update_data_setters!(FamilyUpdate);
+request_id_setter!(FamilyUpdate, "change");

@@ -19,17 +19,17 @@ use jeton_types::reply::{ConsumedRecord, RecordView, Refusal};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use crate::builder::{Checks, millis, request_id, setters};
+use crate::builder::{Validator, millis, request_id_setter, setters};
 use crate::error::Error;
 use crate::id::IntoId;
 
 /// Returns the digest of a key that nobody can guess: the first 16 bytes of its SHA-256.
 #[must_use]
 pub fn digest(key: impl AsRef<[u8]>) -> KeyDigest {
-    first_half(&Sha256::digest(key))
+    truncate_digest(&Sha256::digest(key))
 }
 
-fn first_half(bytes: &[u8]) -> KeyDigest {
+fn truncate_digest(bytes: &[u8]) -> KeyDigest {
     let half = bytes.first_chunk::<16>().expect("a SHA-256 has 32 bytes");
     KeyDigest(*half)
 }
@@ -56,7 +56,7 @@ impl Pepper {
     /// Returns the digest of a key that could be guessed: the first 16 bytes of its HMAC-SHA-256.
     #[must_use]
     pub fn digest(&self, key: impl AsRef<[u8]>) -> KeyDigest {
-        first_half(&self.mac(key.as_ref())[..])
+        truncate_digest(&self.mac(key.as_ref())[..])
     }
 
     /// Returns the HMAC-SHA-256 of `key`, which is what HKDF-Extract computes (RFC 5869 §2.2).
@@ -66,13 +66,13 @@ impl Pepper {
     }
 }
 
-crate::debug::debug_shows!(Pepper: nothing);
+crate::debug::redacted_debug!(Pepper: nothing);
 
 /// A record to put. It replaces an existing record under the same key, unless
 /// [`NewRecord::create_only`] or [`NewRecord::at_version`] is set.
 #[derive(Debug, Clone)]
 pub struct NewRecord {
-    checks: Checks,
+    checks: Validator,
     put: PutRecord,
     pub(crate) request: Option<RequestId>,
 }
@@ -80,7 +80,7 @@ pub struct NewRecord {
 impl NewRecord {
     /// Describes a record of `kind` with the key `key`.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let put = PutRecord {
             kind: checks.required("kind", kind),
             key,
@@ -100,8 +100,8 @@ impl NewRecord {
         Self { checks, put, request: None }
     }
 
-    pub(crate) fn checked(mut self) -> Result<PutRecord, Error> {
-        self.checks.done()?;
+    pub(crate) fn into_command(mut self) -> Result<PutRecord, Error> {
+        self.checks.finish()?;
         self.put.index.sort();
         sort(&mut self.put.preconditions);
         Ok(self.put)
@@ -183,13 +183,13 @@ setters!(self: NewRecord {
     };
 });
 
-request_id!(NewRecord, "change");
+request_id_setter!(NewRecord, "change");
 
 /// A change to a record. Fields that are not set stay unchanged, including the expiry, the index
 /// keys and the roots.
 #[derive(Debug, Clone)]
 pub struct RecordUpdate {
-    checks: Checks,
+    checks: Validator,
     update: UpdateRecord,
     pub(crate) request: Option<RequestId>,
 }
@@ -198,13 +198,13 @@ impl RecordUpdate {
     /// Creates an update of the record of `kind` with the key `key`. An update without changes only
     /// restarts the record's idle lifetime.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let update = UpdateRecord::touch(checks.required("kind", kind), key);
         Self { checks, update, request: None }
     }
 
-    pub(crate) fn checked(mut self) -> Result<UpdateRecord, Error> {
-        self.checks.done()?;
+    pub(crate) fn into_command(mut self) -> Result<UpdateRecord, Error> {
+        self.checks.finish()?;
         if let Some(index) = &mut self.update.index {
             index.sort();
         }
@@ -235,7 +235,7 @@ setters!(self: RecordUpdate {
         self.update.index = Some(keys.into_iter().collect());
 });
 
-request_id!(RecordUpdate, "change");
+request_id_setter!(RecordUpdate, "change");
 
 fn precondition(name: &str, value: &[u8]) -> Precondition {
     Precondition { name: name.into(), digest: digest(value) }
@@ -248,7 +248,7 @@ fn sort(preconditions: &mut [Precondition]) {
 /// A request to consume a record, with the preconditions that the caller presents.
 #[derive(Debug, Clone)]
 pub struct Consumption {
-    checks: Checks,
+    checks: Validator,
     consume: Consume,
     pub(crate) request: Option<RequestId>,
 }
@@ -256,7 +256,7 @@ pub struct Consumption {
 impl Consumption {
     /// Creates a request to consume the record of `kind` with the key `key`.
     pub fn new(kind: impl IntoId<RecordKind>, key: KeyDigest) -> Self {
-        let mut checks = Checks::default();
+        let mut checks = Validator::default();
         let consume = Consume {
             kind: checks.required("kind", kind),
             key,
@@ -269,8 +269,8 @@ impl Consumption {
         Self { checks, consume, request: None }
     }
 
-    pub(crate) fn checked(mut self) -> Result<Consume, Error> {
-        self.checks.done()?;
+    pub(crate) fn into_command(mut self) -> Result<Consume, Error> {
+        self.checks.finish()?;
         sort(&mut self.consume.preconditions);
         Ok(self.consume)
     }

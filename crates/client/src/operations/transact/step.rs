@@ -10,7 +10,7 @@ use jeton_types::token::Secret;
 
 use crate::client::tenant::Tenant;
 use crate::error::Error;
-use crate::id::{IntoId, checked};
+use crate::id::{IntoId, validate_id};
 use crate::operations::families::NativeRotationParts;
 use crate::operations::families::types::{FamilyUpdate, NewFamily, RotateContext};
 use crate::operations::opaque::{OpaqueRotationParts, OpaqueToken, Token};
@@ -51,11 +51,11 @@ pub(super) struct PreparedStep {
     pub(super) part: Part,
     /// The MAC of the native token that the step presents.
     pub(super) mac: Option<Mac>,
-    pub(super) expected: AnswerContext,
+    pub(super) response_context: ResponseContext,
 }
 
 /// The state that the client needs to build a step's result from its response.
-pub(super) enum AnswerContext {
+pub(super) enum ResponseContext {
     /// The step minted no secret, so the response alone is enough.
     Plain,
     Family(FamilyId, Secret),
@@ -72,14 +72,14 @@ impl Step {
     /// Creates or replaces a record.
     #[must_use]
     pub fn put_record(new: NewRecord) -> Self {
-        let put = unnamed(new.request).and_then(|()| new.checked());
+        let put = reject_request_id(new.request).and_then(|()| new.into_command());
         Self::plain(put.map(Part::from))
     }
 
     /// Updates a record. Fields that `update` doesn't set stay unchanged.
     #[must_use]
     pub fn update_record(update: RecordUpdate) -> Self {
-        let update = unnamed(update.request).and_then(|()| update.checked());
+        let update = reject_request_id(update.request).and_then(|()| update.into_command());
         Self::plain(update.map(|update| Part::UpdateRecord(Box::new(update))))
     }
 
@@ -90,7 +90,7 @@ impl Step {
         version: Option<u64>,
     ) -> Self {
         let delete = |kind| DeleteRecord { kind, key, version, created: None };
-        Self::plain(checked("kind", kind).map(delete).map(Part::DeleteRecord))
+        Self::plain(validate_id("kind", kind).map(delete).map(Part::DeleteRecord))
     }
 
     /// Deletes the record that was created at this position. A later record under the same key
@@ -101,20 +101,21 @@ impl Step {
         created: Position,
     ) -> Self {
         let delete = |kind| DeleteRecord { kind, key, version: None, created: Some(created) };
-        Self::plain(checked("kind", kind).map(delete).map(Part::DeleteRecord))
+        Self::plain(validate_id("kind", kind).map(delete).map(Part::DeleteRecord))
     }
 
     /// Deletes all records that had an index key before the transaction. Must come before steps
     /// that put a record with this key.
     pub fn delete_records(kind: impl IntoId<RecordKind>, index: KeyDigest) -> Self {
-        let kind = checked("kind", kind);
+        let kind = validate_id("kind", kind);
         Self::plain(kind.map(|kind| Part::DeleteRecords(DeleteRecords { kind, index })))
     }
 
     /// Consumes a record and returns its value.
     #[must_use]
     pub fn consume(consumption: Consumption) -> Self {
-        let consume = unnamed(consumption.request).and_then(|()| consumption.checked());
+        let consume =
+            reject_request_id(consumption.request).and_then(|()| consumption.into_command());
         Self::plain(consume.map(Part::from))
     }
 
@@ -148,8 +149,9 @@ impl Step {
         expires_at: UnixMs,
     ) -> Self {
         let key = digest(proof);
-        let named = checked("kind", kind).and_then(|kind| Ok((kind, checked("issuer", issuer)?)));
-        Self::plain(named.map(|(kind, issuer)| {
+        let ids =
+            validate_id("kind", kind).and_then(|kind| Ok((kind, validate_id("issuer", issuer)?)));
+        Self::plain(ids.map(|(kind, issuer)| {
             Part::SeenOnce(SeenOnce { kind, issuer, key, expires_at, issued_at })
         }))
     }
@@ -169,8 +171,8 @@ impl Step {
     /// Exchanges a token for its successor. At most once for each family.
     #[must_use]
     pub fn rotate(token: &RefreshToken, context: RotateContext) -> Self {
-        let asked = unnamed(context.request);
-        Self(asked.map(|()| Kind::Rotate(token.clone(), Box::new(context))))
+        let validation = reject_request_id(context.request);
+        Self(validation.map(|()| Kind::Rotate(token.clone(), Box::new(context))))
     }
 
     /// Exchanges an opaque token for `successor`. At most once for each family.
@@ -182,22 +184,22 @@ impl Step {
     ) -> Self {
         let token = token.clone();
         let successor = successor.clone();
-        let asked = unnamed(context.request);
-        Self(asked.map(|()| Kind::RotateOpaque(token, successor, Box::new(context))))
+        let validation = reject_request_id(context.request);
+        Self(validation.map(|()| Kind::RotateOpaque(token, successor, Box::new(context))))
     }
 
     /// Confirms that the OAuth client received a token.
     pub fn touch(token: &impl Token) -> Self {
-        let (token, mac) = token.shown();
+        let (token, mac) = token.to_presented();
         Self(Ok(Kind::Plain(Part::Touch(Touch { token }), mac)))
     }
 
     /// Changes a family if it is still at the version that was read.
     #[must_use]
     pub fn update_family(family: FamilyId, update: FamilyUpdate) -> Self {
-        let asked = unnamed(update.request);
-        let update = update.of(family);
-        Self::plain(asked.map(|()| Part::UpdateFamily(Box::new(update))))
+        let validation = reject_request_id(update.request);
+        let update = update.into_command(family);
+        Self::plain(validation.map(|()| Part::UpdateFamily(Box::new(update))))
     }
 
     /// Revokes one family. Events and refusals contain the reason, at most 256 bytes.
@@ -210,54 +212,61 @@ impl Step {
     /// Creates a session.
     #[must_use]
     pub fn create_session(new: NewSession) -> Self {
-        let create = unnamed(new.request).and_then(|()| new.checked());
+        let create = reject_request_id(new.request).and_then(|()| new.into_command());
         Self::plain(create.map(Part::from))
     }
 
     /// Reports that a session was used. May also change its data.
     pub fn touch_session(session: impl IntoId<SessionId>, change: SessionChange) -> Self {
-        let session = unnamed(change.request).and_then(|()| checked("session", session));
-        Self::plain(session.map(|session| change.of(session).into()))
+        let session =
+            reject_request_id(change.request).and_then(|()| validate_id("session", session));
+        Self::plain(session.map(|session| change.into_command(session).into()))
     }
 
     /// Ends a session and everything bound to it.
     pub fn end_session(session: impl IntoId<SessionId>, reason: Option<&str>) -> Self {
         let end = |session| EndSession { session, reason: reason.map(Into::into) };
-        Self::plain(checked("session", session).map(end).map(Part::EndSession))
+        Self::plain(validate_id("session", session).map(end).map(Part::EndSession))
     }
 
     /// Mints the secrets of the step.
     pub(super) fn prepare(self, tenant: &Tenant) -> Result<PreparedStep, Error> {
         Ok(match self.0? {
-            Kind::Plain(part, mac) => PreparedStep { part, mac, expected: AnswerContext::Plain },
+            Kind::Plain(part, mac) => {
+                PreparedStep { part, mac, response_context: ResponseContext::Plain }
+            }
             Kind::CreateFamily(new) => {
-                let (create, secret) = tenant.native_family(*new)?;
-                let expected = AnswerContext::Family(create.family, secret);
-                PreparedStep { part: create.into(), mac: None, expected }
+                let (create, secret) = tenant.prepare_native_family(*new)?;
+                let response_context = ResponseContext::Family(create.family, secret);
+                PreparedStep { part: create.into(), mac: None, response_context }
             }
             Kind::CreateOpaqueFamily(new, first) => {
-                let create = tenant.opaque_family(*new, (&first).into())?;
-                let expected = AnswerContext::OpaqueFamily(create.family, first);
-                PreparedStep { part: create.into(), mac: None, expected }
+                let create = tenant.prepare_opaque_family(*new, (&first).into())?;
+                let response_context = ResponseContext::OpaqueFamily(create.family, first);
+                PreparedStep { part: create.into(), mac: None, response_context }
             }
             Kind::Rotate(token, context) => {
-                let asked = tenant.native_rotation(&token, *context)?;
-                let part = Part::Rotate(Box::new(asked.rotate));
-                let mac = Some(asked.mac);
-                PreparedStep { part, mac, expected: AnswerContext::Rotation(asked.minted) }
+                let prepared = tenant.prepare_native_rotation(&token, *context)?;
+                let part = Part::Rotate(Box::new(prepared.rotate));
+                let mac = Some(prepared.mac);
+                PreparedStep {
+                    part,
+                    mac,
+                    response_context: ResponseContext::Rotation(prepared.parts),
+                }
             }
             Kind::RotateOpaque(token, successor, context) => {
-                let (rotate, brought) =
-                    tenant.opaque_rotation_asked(&token, &successor, *context)?;
-                let expected = AnswerContext::OpaqueRotation(brought);
-                PreparedStep { part: Part::Rotate(Box::new(rotate)), mac: None, expected }
+                let (rotate, parts) =
+                    tenant.prepare_opaque_rotation(&token, &successor, *context)?;
+                let response_context = ResponseContext::OpaqueRotation(parts);
+                PreparedStep { part: Part::Rotate(Box::new(rotate)), mac: None, response_context }
             }
         })
     }
 }
 
 /// Rejects a step with a request id: only the transaction has one.
-fn unnamed(request: Option<RequestId>) -> Result<(), Error> {
+fn reject_request_id(request: Option<RequestId>) -> Result<(), Error> {
     match request {
         Some(_) => Err(Error::violation("request_id", "is named: name the transaction instead")),
         None => Ok(()),

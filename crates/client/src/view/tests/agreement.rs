@@ -13,8 +13,8 @@ use jeton_core::level::Level;
 use jeton_core::read;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::history::{Act, History, Token, tenant};
-use super::{Marks, sent};
+use super::history::{Action, History, Token, tenant};
+use super::{Marks, wire_round_trip};
 
 /// How often each situation has occurred.
 type Coverage = BTreeMap<&'static str, usize>;
@@ -27,43 +27,47 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.draws += 1;
         xxh3_64_with_seed(&self.draws.to_le_bytes(), self.seed) % bound
     }
 
     fn apply(&mut self, operation: Operation) {
         let known = self.history.tokens.len();
-        let reply = self.history.enter(vec![operation.clone()]).remove(0);
-        self.history.learn(operation, &reply);
+        let reply = self.history.commit(vec![operation.clone()]).remove(0);
+        self.history.record_reply(operation, &reply);
         for token in &mut self.history.tokens[known..] {
             token.claims.device = None;
-            token.ends_at = reply.at.plus(self.access_ttl);
+            token.expires_at = reply.at.plus(self.access_ttl);
         }
     }
 
     /// Generates a random operation of `kind`, as numbered in [`History::operation`].
-    fn operation(&mut self, what: u8) -> Operation {
-        let act = Act { what, who: self.below(256) as u8, pick: self.below(256) as u8 };
+    fn operation(&mut self, kind: u8) -> Operation {
+        let act = Action {
+            kind,
+            flags: self.random_below(256) as u8,
+            target: self.random_below(256) as u8,
+        };
         self.history.operation(act)
     }
 
     fn recent_family(&mut self) -> Option<FamilyId> {
-        let back = self.below(4) as usize;
+        let back = self.random_below(4) as usize;
         self.history.tokens.iter().rev().filter_map(|token| token.claims.family).nth(back)
     }
 
     fn grant(&mut self) -> GrantId {
-        GrantId::new(&self.below(6).to_string()).unwrap()
+        GrantId::new(&self.random_below(6).to_string()).unwrap()
     }
 
     fn login(&mut self, parent: Option<FamilyId>) {
         let Operation::CreateFamily(mut login) = self.operation(2) else { unreachable!() };
         login.parent = parent;
-        login.grant = (self.below(3) == 0).then(|| self.grant());
-        login.idle = (self.below(6) == 0).then_some(DurationMs::from_secs(60));
-        login.attributes = vec![("region".into(), self.below(4).to_string().into())];
-        if self.below(6) == 0 {
+        login.grant = (self.random_below(3) == 0).then(|| self.grant());
+        login.idle = (self.random_below(6) == 0).then_some(DurationMs::from_secs(60));
+        login.attributes = vec![("region".into(), self.random_below(4).to_string().into())];
+        if self.random_below(6) == 0 {
             login.device = DeviceId::new("desk").ok();
         }
         self.apply(Operation::CreateFamily(login));
@@ -78,7 +82,7 @@ impl Scenario {
             if number % 30 == 29 {
                 self.apply(login);
             } else {
-                self.history.enter(vec![login]);
+                self.history.commit(vec![login]);
             }
         }
     }
@@ -87,14 +91,14 @@ impl Scenario {
     fn sweep(&mut self) -> bool {
         let due = read::next_revocation_sweep(&self.history.tables, None).unwrap();
         let Some(read::DueSweep { tenant, revocation, .. }) = due else { return false };
-        let rows_max = 1 + self.below(80) as u32;
+        let rows_max = 1 + self.random_below(80) as u32;
         self.apply(Operation::SweepRevocation(SweepRevocation { tenant, revocation, rows_max }));
         true
     }
 
     fn step(&mut self, suspended: &mut Vec<Suspendable>) {
-        self.history.clock.0 += self.below(10_000);
-        let operation = match self.below(32) {
+        self.history.clock.0 += self.random_below(10_000);
+        let operation = match self.random_below(32) {
             0..=3 => return self.login(None),
             4..=10 => {
                 let parent = self.recent_family();
@@ -103,12 +107,12 @@ impl Scenario {
             11 => Operation::RevokeGrant(RevokeGrant { grant: self.grant(), reason: None }),
             12 => {
                 let Operation::RevokeWhere(mut cut) = self.operation(12) else { unreachable!() };
-                let region = Some(self.below(4).to_string().into());
+                let region = Some(self.random_below(4).to_string().into());
                 cut.matching = Criteria { region, ..Criteria::default() };
                 Operation::RevokeWhere(cut)
             }
             13 => {
-                self.access_ttl = DurationMs::from_secs(20 + self.below(300));
+                self.access_ttl = DurationMs::from_secs(20 + self.random_below(300));
                 self.ttl_change()
             }
             14 | 15 => match self.recent_family() {
@@ -118,13 +122,13 @@ impl Scenario {
                 None => return,
             },
             16..=19 if !suspended.is_empty() => {
-                let place = self.below(suspended.len() as u64) as usize;
-                Operation::Resume(Resume { what: suspended.swap_remove(place) })
+                let index = self.random_below(suspended.len() as u64) as usize;
+                Operation::Resume(Resume { what: suspended.swap_remove(index) })
             }
             _ => {
                 let kinds = [0, 0, 0, 7, 9, 10, 11, 12, 12, 12, 14, 15, 17, 17, 19];
-                let what = kinds[self.below(kinds.len() as u64) as usize];
-                self.operation(what)
+                let kind = kinds[self.random_below(kinds.len() as u64) as usize];
+                self.operation(kind)
             }
         };
         if let Operation::Suspend(suspend) = &operation {
@@ -141,22 +145,22 @@ impl Scenario {
 }
 
 /// A view that receives what a node's watcher would send.
-struct FedView {
+struct SimulatedView {
     marks: Marks,
     position: Position,
     horizon: HorizonCursor,
 }
 
-impl FedView {
+impl SimulatedView {
     fn load(history: &History) -> Self {
         let meta = history.machine.meta();
         let mut snapshot = Snapshot::default();
         let mut entries = Vec::new();
         loop {
-            let (part, is_last) = snapshot.part(&history.tables, meta, &tenant(), 64).unwrap();
-            entries.extend(part.into_iter().map(sent));
+            let (part, is_last) = snapshot.next_part(&history.tables, meta, &tenant(), 64).unwrap();
+            entries.extend(part.into_iter().map(wire_round_trip));
             if is_last {
-                let marks = Marks::of(7, &entries);
+                let marks = Marks::from_snapshot(7, &entries);
                 return Self { marks, position: meta.position, horizon: HorizonCursor::default() };
             }
         }
@@ -165,16 +169,16 @@ impl FedView {
     fn echo(&mut self, history: &History) {
         let meta = history.machine.meta();
         for entry in feed::entries(&history.tables, &tenant(), self.position, 10_000).unwrap() {
-            if let Some(grown) = self.marks.take(&sent(entry)) {
+            if let Some(grown) = self.marks.apply(&wire_round_trip(entry)) {
                 self.marks = grown;
             }
         }
         self.position = meta.position;
-        let now = FeedClock::of(&history.tables, meta).unwrap().surely();
+        let now = FeedClock::load(&history.tables, meta).unwrap().confirmed_now();
         let horizon = self.horizon.advance(&history.tables, meta, &tenant(), now).unwrap();
         self.marks.set_horizon(horizon, UnixMs(0));
-        if let Some(fewer) = self.marks.forget(now) {
-            self.marks = fewer;
+        if let Some(pruned) = self.marks.prune(now) {
+            self.marks = pruned;
         }
     }
 
@@ -188,11 +192,11 @@ impl FedView {
         let Ok(view) = access::check_claims(&self.marks, &claims);
         match (view, cluster) {
             (Access::Denied(_), Access::Denied(_)) => "denied",
-            (Access::Denied(_), Access::Active) if token.ends_at <= now => "expired",
+            (Access::Denied(_), Access::Active) if token.expires_at <= now => "expired",
             // An ancestor's expiry can hide another ancestor's suspension from the cluster.
             (Access::Denied(_), Access::Active) if has_ended(history, claims.family) => "expired",
-            (Access::Active, _) if !self.marks.can_judge(&claims) => {
-                assert!(token.ends_at <= now, "seed {seed}: {claims:?} is behind the horizon");
+            (Access::Active, _) if !self.marks.covers(&claims) => {
+                assert!(token.expires_at <= now, "seed {seed}: {claims:?} is behind the horizon");
                 if cluster == Access::Active { "expired" } else { "revoked behind the horizon" }
             }
             (Access::Active, Access::Active) => "active",
@@ -213,7 +217,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
     let mut suspended = Vec::new();
     scenario.apply(scenario.ttl_change());
     scenario.apply(Operation::RaiseLevel(Level::RELEASE_0_3));
-    let mut running = FedView::load(&scenario.history);
+    let mut running = SimulatedView::load(&scenario.history);
     if seed % 3 == 1 {
         (0..20).for_each(|_| scenario.step(&mut suspended));
     }
@@ -224,14 +228,14 @@ fn run(seed: u64, coverage: &mut Coverage) {
             scenario.exchange_many();
         }
         scenario.step(&mut suspended);
-        while scenario.below(2) == 0 && scenario.sweep() {}
+        while scenario.random_below(2) == 0 && scenario.sweep() {}
         running.echo(&scenario.history);
         if feed::is_incomplete(&scenario.history.tables, &tenant()).unwrap() {
             *coverage.entry("incomplete").or_default() += 1;
             continue;
         }
-        if scenario.below(20) == 0 {
-            running = FedView::load(&scenario.history);
+        if scenario.random_below(20) == 0 {
+            running = SimulatedView::load(&scenario.history);
             running.echo(&scenario.history);
         }
         for (number, token) in scenario.history.tokens.iter().enumerate() {
@@ -243,7 +247,7 @@ fn run(seed: u64, coverage: &mut Coverage) {
 }
 
 #[test]
-fn a_fresh_view_admits_no_token_that_the_cluster_denies_and_all_valid_ones() {
+fn fresh_view_accepts_exactly_the_tokens_that_the_cluster_accepts() {
     let seeds = std::env::var("JETON_VIEW_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
     let mut coverage = Coverage::new();
     (0..seeds).for_each(|seed| run(seed, &mut coverage));

@@ -14,7 +14,7 @@ use jeton_core::reply::{Done, Event, Refusal, Replies, Reply, RevocationCause, S
 use jeton_core::tables::MemTables;
 
 /// The time at which every history begins.
-const T0: UnixMs = UnixMs(1_800_000_000_000);
+const START_TIME: UnixMs = UnixMs(1_800_000_000_000);
 /// The lifetime of access tokens in these tests.
 const ACCESS_TTL: DurationMs = DurationMs::from_secs(60 * 60);
 
@@ -24,20 +24,20 @@ pub(super) fn tenant() -> TenantId {
 
 /// A random request. Its numbers are taken modulo the number of available choices.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Act {
-    pub(super) what: u8,
+pub(super) struct Action {
+    pub(super) kind: u8,
     /// Bits that select the subject, client and device, and the optional fields to set.
-    pub(super) who: u8,
+    pub(super) flags: u8,
     /// Index of the session, family or token.
-    pub(super) pick: u8,
+    pub(super) target: u8,
 }
 
 /// An access token, the position at which it was issued, and its expiry.
 #[derive(Clone)]
 pub(super) struct Token {
     pub(super) claims: AccessClaims,
-    pub(super) made_at: Position,
-    pub(super) ends_at: UnixMs,
+    pub(super) issued_position: Position,
+    pub(super) expires_at: UnixMs,
 }
 
 #[derive(Clone)]
@@ -82,7 +82,7 @@ impl Replica {
 struct CollectedReplies(Vec<Reply>);
 
 impl Replies for CollectedReplies {
-    fn wanted(&self) -> bool {
+    fn wants_replies(&self) -> bool {
         true
     }
     fn reply(&mut self, _: usize, reply: Reply) {
@@ -107,7 +107,7 @@ pub(super) struct History {
     families: Vec<Family>,
     /// Revoked access tokens, and until when they are denied.
     denied: BTreeMap<(Jti, ClientId), UnixMs>,
-    names: u64,
+    id_counter: u64,
 }
 
 impl History {
@@ -120,34 +120,34 @@ impl History {
         };
         let key = KeyMaterial([7; 32]);
         let operation = Operation::CreateTenant(CreateTenant { settings, key, reuse_name: false });
-        let replies = history.enter(vec![operation]);
+        let replies = history.commit(vec![operation]);
         assert!(replies[0].outcome.is_ok());
         history
     }
 
     /// Advances the clock by `delay`, then applies several requests in one entry.
-    pub(super) fn step(&mut self, acts: &[Act], pause: DurationMs) {
-        self.clock = DurationMs(self.clock.0 + pause.0);
-        let operations: Vec<_> = acts.iter().map(|act| self.operation(*act)).collect();
-        let replies = self.enter(operations.clone());
+    pub(super) fn step(&mut self, actions: &[Action], delay: DurationMs) {
+        self.clock = DurationMs(self.clock.0 + delay.0);
+        let operations: Vec<_> = actions.iter().map(|action| self.operation(*action)).collect();
+        let replies = self.commit(operations.clone());
         for (operation, reply) in operations.into_iter().zip(replies) {
-            self.learn(operation, &reply);
+            self.record_reply(operation, &reply);
         }
     }
 
-    pub(super) fn enter(&mut self, operations: Vec<Operation>) -> Vec<Reply> {
+    pub(super) fn commit(&mut self, operations: Vec<Operation>) -> Vec<Reply> {
         let commands = operations.into_iter().map(|operation| {
             let maintenance = matches!(operation, Operation::Sweep(_));
-            self.names += 1;
+            self.id_counter += 1;
             let mut id = [0; 16];
-            id[..8].copy_from_slice(&self.names.to_le_bytes());
+            id[..8].copy_from_slice(&self.id_counter.to_le_bytes());
             let request = RequestName { id: RequestId(id), age: DurationMs(0) };
             let (tenant, request) =
                 if maintenance { (None, None) } else { (Some(tenant()), Some(request)) };
             Arc::new(Command { tenant, request, operation })
         });
         let commands = commands.collect();
-        let stamp = T0.plus(self.clock);
+        let stamp = START_TIME.plus(self.clock);
         let entry = Entry { stamp, lease_advance: DurationMs(0), commands };
         let index = LogIndex(self.committed.len() as u64 + 1);
         let mut replies = CollectedReplies::default();
@@ -156,34 +156,34 @@ impl History {
         replies.0
     }
 
-    fn secret(&mut self) -> SecretDigest {
-        self.names += 1;
+    fn next_digest(&mut self) -> SecretDigest {
+        self.id_counter += 1;
         let mut digest = [0xd1; 16];
-        digest[..8].copy_from_slice(&self.names.to_le_bytes());
+        digest[..8].copy_from_slice(&self.id_counter.to_le_bytes());
         SecretDigest(digest)
     }
 
-    pub(super) fn operation(&mut self, act: Act) -> Operation {
-        let Act { what, who, pick } = act;
-        let subject = SubjectId::new(["alice", "bob"][usize::from(who & 1)]).unwrap();
-        let client = ClientId::new(["web", "app"][usize::from(who >> 1 & 1)]).unwrap();
-        let device = DeviceId::new(["phone", "desk"][usize::from(who >> 2 & 1)]).unwrap();
-        let family = self.families.get(usize::from(pick) % self.families.len().max(1));
+    pub(super) fn operation(&mut self, action: Action) -> Operation {
+        let Action { kind, flags, target } = action;
+        let subject = SubjectId::new(["alice", "bob"][usize::from(flags & 1)]).unwrap();
+        let client = ClientId::new(["web", "app"][usize::from(flags >> 1 & 1)]).unwrap();
+        let device = DeviceId::new(["phone", "desk"][usize::from(flags >> 2 & 1)]).unwrap();
+        let family = self.families.get(usize::from(target) % self.families.len().max(1));
         let family_id = family.map_or(FamilyId([0xff; 16]), |family| family.id);
-        let session = self.sessions.get(usize::from(pick) % self.sessions.len().max(1)).cloned();
+        let session = self.sessions.get(usize::from(target) % self.sessions.len().max(1)).cloned();
         let session_id =
             session.as_ref().map_or(SessionId::new("none").unwrap(), |session| session.id.clone());
-        let root = match pick % 8 {
+        let root = match target % 8 {
             0 => Suspendable::Tenant,
             1 | 2 => Suspendable::Subject(subject.clone()),
             3 | 4 => Suspendable::Client(client.clone()),
             _ => Suspendable::Family(family_id),
         };
-        match what % 20 {
+        match kind % 20 {
             0 | 1 => Operation::CreateSession(Box::new(CreateSession {
-                session: SessionId::new(&format!("session {}", self.names)).unwrap(),
+                session: SessionId::new(&format!("session {}", self.id_counter)).unwrap(),
                 subject,
-                device: (who & 8 != 0).then_some(device),
+                device: (flags & 8 != 0).then_some(device),
                 attributes: Vec::new(),
                 payload: Bytes::new(),
                 lifetime: None,
@@ -192,13 +192,14 @@ impl History {
                 proof: None,
             })),
             2..=6 => {
-                let session = session.filter(|_| who & 16 != 0);
-                let of_session = session.as_ref().map(|session| session.device.clone());
-                let named = (who & 8 != 0).then_some(device);
+                let session = session.filter(|_| flags & 16 != 0);
+                let session_device = session.as_ref().map(|session| session.device.clone());
+                let requested_device = (flags & 8 != 0).then_some(device);
                 // A session's families have its device.
-                let device = of_session.map_or(named.clone(), |device| device.and(named));
+                let device = session_device
+                    .map_or(requested_device.clone(), |device| device.and(requested_device));
                 let mut id = [1; 16];
-                id[..8].copy_from_slice(&self.names.to_le_bytes());
+                id[..8].copy_from_slice(&self.id_counter.to_le_bytes());
                 let cap = FamilyCap {
                     max: 3,
                     scope: CapScope::SubjectClient,
@@ -210,23 +211,25 @@ impl History {
                         None => device,
                     },
                     grace: Some(DurationMs(0).into()),
-                    cap: (who & 32 != 0).then_some(cap),
+                    cap: (flags & 32 != 0).then_some(cap),
                     session: session.as_ref().map(|session| session.id.clone()),
                     ..CreateFamily::new(
                         FamilyId(id),
-                        self.secret(),
+                        self.next_digest(),
                         session.as_ref().map_or(subject, |session| session.subject.clone()),
                         client,
                     )
                 }))
             }
             7..=9 => {
-                let successor = self.secret();
-                let family = self.families.get(usize::from(pick) % self.families.len().max(1));
-                let Some(family) = family else { return self.operation(Act { what: 2, ..act }) };
+                let successor = self.next_digest();
+                let family = self.families.get(usize::from(target) % self.families.len().max(1));
+                let Some(family) = family else {
+                    return self.operation(Action { kind: 2, ..action });
+                };
                 // Now and then, presents a spent token.
-                let back = if what % 20 == 9 && who & 192 == 0 { 1 } else { 0 };
-                let generation = (family.digests.len() - 1).saturating_sub(back);
+                let generations_back = if kind % 20 == 9 && flags & 192 == 0 { 1 } else { 0 };
+                let generation = (family.digests.len() - 1).saturating_sub(generations_back);
                 let token = PresentedToken {
                     kid: Kid(1),
                     family: family.id,
@@ -248,15 +251,15 @@ impl History {
             12 | 13 => Operation::RevokeWhere(Box::new(RevokeWhere {
                 all_users: false,
                 matching: Criteria {
-                    subject: (pick & 1 != 0).then_some(subject),
-                    client: (pick & 2 != 0).then_some(client),
-                    device: (pick & 4 != 0).then_some(device),
-                    session: (pick & 8 != 0).then(|| session_id.clone()),
+                    subject: (target & 1 != 0).then_some(subject),
+                    client: (target & 2 != 0).then_some(client),
+                    device: (target & 4 != 0).then_some(device),
+                    session: (target & 8 != 0).then(|| session_id.clone()),
                     ..Criteria::default()
                 },
                 except: Except {
-                    families: (pick & 16 != 0).then_some(family_id).into_iter().collect(),
-                    sessions: (pick & 48 == 32).then_some(session_id).into_iter().collect(),
+                    families: (target & 16 != 0).then_some(family_id).into_iter().collect(),
+                    sessions: (target & 48 == 32).then_some(session_id).into_iter().collect(),
                 },
                 reason: None,
             })),
@@ -265,14 +268,16 @@ impl History {
                 reason: None,
             }),
             15 | 16 => {
-                let token = self.tokens.get(usize::from(pick) % self.tokens.len().max(1));
-                let Some(token) = token else { return self.operation(Act { what: 2, ..act }) };
+                let token = self.tokens.get(usize::from(target) % self.tokens.len().max(1));
+                let Some(token) = token else {
+                    return self.operation(Action { kind: 2, ..action });
+                };
                 // A revocation that names another client has no effect.
-                let theirs = token.claims.client.clone().unwrap();
+                let token_client = token.claims.client.clone().unwrap();
                 Operation::RevokeAccessToken(RevokeAccessToken {
                     jti: token.claims.jti.clone().unwrap(),
-                    client: if who & 192 == 0 { client } else { theirs },
-                    expires_at: (who & 8 != 0).then_some(token.ends_at),
+                    client: if flags & 192 == 0 { client } else { token_client },
+                    expires_at: (flags & 8 != 0).then_some(token.expires_at),
                 })
             }
             17 => Operation::Suspend(Suspend { what: root, reason: None }),
@@ -282,8 +287,8 @@ impl History {
     }
 
     /// Derives from a reply the events that watchers must receive, and the new access tokens.
-    pub(super) fn learn(&mut self, operation: Operation, reply: &Reply) {
-        let killed = |family, cause| Change::FamilyRevoked { family, cause };
+    pub(super) fn record_reply(&mut self, operation: Operation, reply: &Reply) {
+        let family_revoked = |family, cause| Change::FamilyRevoked { family, cause };
         let change = match (operation, &reply.outcome) {
             (Operation::CreateSession(command), Ok(_)) => {
                 let id = command.session;
@@ -291,12 +296,13 @@ impl History {
                 let device = command.device;
                 self.sessions.push(Session { id, subject, device });
                 let session = self.sessions.len() - 1;
-                return self.issue_in(session, reply);
+                return self.issue_for_session(session, reply);
             }
             (Operation::CreateFamily(command), Ok(Done::FamilyCreated(created))) => {
                 let evicted = created.evicted.iter();
-                let dead = evicted.map(|family| killed(*family, RevocationCause::Evicted));
-                self.expected.extend(dead.map(|change| (reply.position, change)));
+                let revocations =
+                    evicted.map(|family| family_revoked(*family, RevocationCause::Evicted));
+                self.expected.extend(revocations.map(|change| (reply.position, change)));
                 self.families.push(Family {
                     id: command.family,
                     subject: command.subject,
@@ -305,7 +311,7 @@ impl History {
                     session: command.session,
                     digests: vec![command.digest],
                 });
-                return self.issue(self.families.len() - 1, reply);
+                return self.issue_for_family(self.families.len() - 1, reply);
             }
             (Operation::Rotate(command), outcome) => {
                 let Presented::Native(token) = command.token else {
@@ -313,17 +319,18 @@ impl History {
                 };
                 match outcome {
                     Ok(Done::Rotated(_)) => {
-                        let family = self.families.iter().position(|it| it.id == token.family);
+                        let family =
+                            self.families.iter().position(|family| family.id == token.family);
                         let family = family.unwrap();
                         self.families[family].digests.push(command.successor);
-                        return self.issue(family, reply);
+                        return self.issue_for_family(family, reply);
                     }
-                    Err(Refusal::Reused(_)) => killed(token.family, RevocationCause::Reuse),
+                    Err(Refusal::Reused(_)) => family_revoked(token.family, RevocationCause::Reuse),
                     _ => return,
                 }
             }
             (Operation::RevokeFamily(command), Ok(Done::Revoked { already: false })) => {
-                killed(command.family, RevocationCause::Family)
+                family_revoked(command.family, RevocationCause::Family)
             }
             (Operation::EndSession(command), Ok(Done::SessionEnded(ended))) if !ended.already => {
                 Change::SessionEnded { session: command.session }
@@ -337,15 +344,15 @@ impl History {
                 Change::Reauthentication { subject: command.subject }
             }
             (Operation::RevokeAccessToken(command), Ok(Done::Revoked { .. })) => {
-                let until = command.expires_at.unwrap_or(reply.at.plus(ACCESS_TTL));
+                let denied_until = command.expires_at.unwrap_or(reply.at.plus(ACCESS_TTL));
                 let name = (command.jti, command.client);
                 // If a token is already denied as long, there is no new event. If its end moves,
                 // there is one.
-                let known = self.denied.get(&name).filter(|known| until <= **known);
+                let known = self.denied.get(&name).filter(|known| denied_until <= **known);
                 if known.is_some() {
                     return;
                 }
-                self.denied.insert(name.clone(), until);
+                self.denied.insert(name.clone(), denied_until);
                 Change::AccessTokenRevoked { jti: name.0, client: name.1 }
             }
             (Operation::Suspend(command), Ok(Done::Suspended { already: false })) => {
@@ -360,23 +367,24 @@ impl History {
     }
 
     /// Issues an access token for a family, as the documentation describes.
-    fn issue(&mut self, family: usize, reply: &Reply) {
+    fn issue_for_family(&mut self, family: usize, reply: &Reply) {
         let family = &self.families[family];
-        let session = self.sessions.iter().find(|it| Some(&it.id) == family.session.as_ref());
-        let of_session = session.and_then(|session| session.device.clone());
+        let session =
+            self.sessions.iter().find(|session| Some(&session.id) == family.session.as_ref());
+        let session_device = session.and_then(|session| session.device.clone());
         let claims = AccessClaims {
             subject: Some(family.subject.clone()),
             client: Some(family.client.clone()),
-            device: family.device.clone().or(of_session),
+            device: family.device.clone().or(session_device),
             session: family.session.clone(),
             family: Some(family.id),
             ..AccessClaims::default()
         };
-        self.keep(claims, reply);
+        self.record_token(claims, reply);
     }
 
     /// Issues an access token without a family, from a sign-on alone.
-    fn issue_in(&mut self, session: usize, reply: &Reply) {
+    fn issue_for_session(&mut self, session: usize, reply: &Reply) {
         let session = &self.sessions[session];
         let claims = AccessClaims {
             subject: Some(session.subject.clone()),
@@ -385,10 +393,10 @@ impl History {
             session: Some(session.id.clone()),
             ..AccessClaims::default()
         };
-        self.keep(claims, reply);
+        self.record_token(claims, reply);
     }
 
-    fn keep(&mut self, claims: AccessClaims, reply: &Reply) {
+    fn record_token(&mut self, claims: AccessClaims, reply: &Reply) {
         let jti = Jti::new(&format!("jti {}", self.tokens.len())).unwrap();
         let claims = AccessClaims {
             jti: Some(jti),
@@ -396,8 +404,8 @@ impl History {
             issued_at: Some(reply.at),
             ..claims
         };
-        let made_at = reply.position;
-        let ends_at = reply.at.plus(ACCESS_TTL);
-        self.tokens.push(Token { claims, made_at, ends_at });
+        let issued_position = reply.position;
+        let expires_at = reply.at.plus(ACCESS_TTL);
+        self.tokens.push(Token { claims, issued_position, expires_at });
     }
 }

@@ -14,8 +14,12 @@ type IsLocal<'a> = &'a dyn Fn(&RecordKind) -> bool;
 
 /// If a reply reports an invalidation, returns the position that all later local checks must see.
 #[must_use]
-pub fn end_of(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Option<Position> {
-    let ends = match operation.classify().1 {
+pub fn invalidation_position(
+    operation: &Operation,
+    reply: &Reply,
+    is_local: IsLocal<'_>,
+) -> Option<Position> {
+    let invalidates = match operation.classify().1 {
         LocalImpact::Never => false,
         LocalImpact::Always => true,
         LocalImpact::Records(kind) => {
@@ -23,12 +27,16 @@ pub fn end_of(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Op
                 && matches!(reply.outcome, Ok(Done::RecordPut { version: 1 }));
             is_local(kind) && !creates
         }
-        LocalImpact::ByReply => return by_reply(operation, reply, is_local),
+        LocalImpact::ByReply => return position_from_reply(operation, reply, is_local),
     };
-    ends.then_some(reply.position)
+    invalidates.then_some(reply.position)
 }
 
-fn by_reply(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Option<Position> {
+fn position_from_reply(
+    operation: &Operation,
+    reply: &Reply,
+    is_local: IsLocal<'_>,
+) -> Option<Position> {
     let outcome = reply.outcome.as_ref();
     let consumes = |code: &Consume| {
         let is_replay = matches!(
@@ -37,7 +45,7 @@ fn by_reply(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Opti
         );
         is_local(&code.kind) || is_replay && code.revoke_on_replay
     };
-    let ends = match operation {
+    let invalidates = match operation {
         Operation::Rotate(_) => match outcome {
             // The retry of a reuse also gets this refusal.
             Err(Refusal::Revoked(by)) => return Some(by.position),
@@ -45,31 +53,40 @@ fn by_reply(operation: &Operation, reply: &Reply, is_local: IsLocal<'_>) -> Opti
             _ => false,
         },
         Operation::CreateFamily(create) => {
-            let evicts = matches!(outcome, Ok(Done::FamilyCreated(it)) if !it.evicted.is_empty());
+            let evicts =
+                matches!(outcome, Ok(Done::FamilyCreated(created)) if !created.evicted.is_empty());
             evicts && !Fault::UnlistedEnd.is_planted()
                 || create.code.as_deref().is_some_and(consumes)
         }
         Operation::Consume(code) => consumes(code),
-        Operation::Transact(transact) => return of_transaction(transact, reply, is_local),
+        Operation::Transact(transact) => {
+            return position_from_transaction(transact, reply, is_local);
+        }
         // For any other operation, conservatively treat every reply as an invalidation.
         _ => true,
     };
-    ends.then_some(reply.position)
+    invalidates.then_some(reply.position)
 }
 
-fn of_transaction(transact: &Transact, reply: &Reply, is_local: IsLocal<'_>) -> Option<Position> {
+fn position_from_transaction(
+    transact: &Transact,
+    reply: &Reply,
+    is_local: IsLocal<'_>,
+) -> Option<Position> {
     let Ok(Done::Transacted(done)) = &reply.outcome else { return None };
-    let of_part = |(part, reply): (&Part, &Reply)| end_of(&part.clone().into(), reply, is_local);
+    let part_position = |(part, reply): (&Part, &Reply)| {
+        invalidation_position(&part.clone().into(), reply, is_local)
+    };
     let branch = transact.branch(done.unmet.is_none());
-    let (ran, is_whole) = match &done.ran {
+    let (executed_position, is_complete) = match &done.ran {
         TransactionRun::Through(replies) => {
-            (branch.iter().zip(replies).filter_map(of_part).max(), done.unmet.is_none())
+            (branch.iter().zip(replies).filter_map(part_position).max(), done.unmet.is_none())
         }
         TransactionRun::Stopped { operation, answer } => {
-            (branch.get(*operation as usize).and_then(|part| of_part((part, answer))), false)
+            (branch.get(*operation as usize).and_then(|part| part_position((part, answer))), false)
         }
     };
     // The transaction may have failed because another caller has just invalidated its target.
-    let intended = transact.then.iter().filter(|_| !is_whole);
-    intended.filter_map(|part| of_part((part, reply))).chain(ran).max()
+    let intended = transact.then.iter().filter(|_| !is_complete);
+    intended.filter_map(|part| part_position((part, reply))).chain(executed_position).max()
 }

@@ -11,14 +11,14 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::PAGE;
+use super::PAGE_ROWS;
 use crate::admin::identity::{ApiKey, KeptIdentity};
 use crate::admin::oauth_client::KeptOauthClient;
 use crate::codec::decode_row;
 use crate::context::Context;
 use crate::ids::{TenantId, UnixMs};
 use crate::rows::keys::{self, kind};
-use crate::signals::stream::{KeptStream, Status};
+use crate::signals::stream::{Status, StoredStream};
 use crate::tables::{KeyRange, Pages, RowsResult};
 
 /// A credential in a backup. It contains no secret.
@@ -48,14 +48,14 @@ pub enum CredentialKind {
 }
 
 /// Returns the credentials that a row contains.
-pub(super) fn of_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
+pub(super) fn from_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
     let mut found = Vec::new();
     let mut add = |name: &str, tenant: Option<&TenantId>, kind, ends_at| {
         found.push(Credential { name: name.to_owned(), tenant: tenant.cloned(), kind, ends_at });
     };
-    let is = |kind| key.first() == Some(&kind);
-    if is(kind::IDENTITY)
-        && let Some(name) = keys::identity_of(key)
+    let has_kind = |kind| key.first() == Some(&kind);
+    if has_kind(kind::IDENTITY)
+        && let Some(name) = keys::parse_identity(key)
     {
         let KeptIdentity { identity, .. } = decode_row(value)?;
         for ApiKey { number, ends_at, .. } in identity.keys {
@@ -64,16 +64,16 @@ pub(super) fn of_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
         for certificate in identity.certificates {
             add(name.as_str(), None, CredentialKind::Certificate(certificate), None);
         }
-    } else if is(kind::OAUTH_CLIENT)
-        && let Some((tenant, id)) = keys::oauth_client_of(key)
+    } else if has_kind(kind::OAUTH_CLIENT)
+        && let Some((tenant, id)) = keys::parse_oauth_client(key)
     {
         let KeptOauthClient { client, .. } = decode_row(value)?;
         for ApiKey { number, ends_at, .. } in client.secrets {
             add(id.as_str(), Some(&tenant), CredentialKind::ClientSecret(number), ends_at);
         }
-    } else if is(kind::STREAM)
-        && let Some(((tenant, _), id)) = keys::split_tenant(key).zip(keys::stream_of(key))
-        && decode_row::<KeptStream>(value)?.stream.status != Status::Disabled
+    } else if has_kind(kind::STREAM)
+        && let Some(((tenant, _), id)) = keys::split_tenant(key).zip(keys::parse_stream(key))
+        && decode_row::<StoredStream>(value)?.stream.status != Status::Disabled
     {
         add(id.as_str(), Some(&tenant), CredentialKind::Stream, None);
     }
@@ -81,29 +81,29 @@ pub(super) fn of_row(key: &[u8], value: &Bytes) -> RowsResult<Vec<Credential>> {
 }
 
 /// Revokes every credential that [`from_row`] reports.
-pub(super) fn end_all(ctx: &mut Context<'_>) -> RowsResult<()> {
-    change_all(ctx, keys::all_identities(), |kept: &mut KeptIdentity| {
-        kept.identity.keys.clear();
-        kept.identity.certificates.clear();
-        kept.version += 1;
+pub(super) fn revoke_all(ctx: &mut Context<'_>) -> RowsResult<()> {
+    update_rows(ctx, keys::all_identities(), |stored: &mut KeptIdentity| {
+        stored.identity.keys.clear();
+        stored.identity.certificates.clear();
+        stored.version += 1;
     })?;
-    change_all(ctx, keys::all_oauth_clients(), |kept: &mut KeptOauthClient| {
-        kept.client.secrets.clear();
-        kept.version += 1;
+    update_rows(ctx, keys::all_oauth_clients(), |stored: &mut KeptOauthClient| {
+        stored.client.secrets.clear();
+        stored.version += 1;
     })?;
-    change_all(ctx, keys::all(kind::STREAM), |kept: &mut KeptStream| {
-        kept.stream.status = Status::Disabled;
-        kept.stream.reason = "restored from a backup".into();
-        kept.version += 1;
+    update_rows(ctx, keys::all(kind::STREAM), |stored: &mut StoredStream| {
+        stored.stream.status = Status::Disabled;
+        stored.stream.reason = "restored from a backup".into();
+        stored.version += 1;
     })
 }
 
-fn change_all<R: Serialize + DeserializeOwned>(
+fn update_rows<R: Serialize + DeserializeOwned>(
     ctx: &mut Context<'_>,
     rows: KeyRange,
     change: impl Fn(&mut R),
 ) -> RowsResult<()> {
-    let mut pages = Pages::new(rows, PAGE);
+    let mut pages = Pages::new(rows, PAGE_ROWS);
     while let Some(page) = pages.next(ctx.tables)? {
         for (key, value) in &page {
             let mut row = decode_row(value)?;

@@ -19,7 +19,7 @@ use crate::tenant::TenantRow;
 
 /// A permanent record that can be restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LastingRecord {
+pub struct RestorableRecord {
     /// The record's kind.
     pub kind: RecordKind,
     /// The record's key.
@@ -38,7 +38,7 @@ impl Survey {
         // even if no consumed record of their kind is left.
         match tenant.restored.filter(|restored| !restored.kept).map(|restored| restored.one_time) {
             Some(Some(kinds)) => kinds.into_iter().for_each(|kind| self.add_one_time(&id, kind)),
-            Some(None) => drop(self.one_time.insert(id.clone(), None)),
+            Some(None) => drop(self.one_time_kinds.insert(id.clone(), None)),
             None => {}
         }
         self.tenants.insert(id);
@@ -48,37 +48,38 @@ impl Survey {
     /// restored.
     pub(super) fn add_kind(&mut self, tenant: &TenantId, key: &[u8], row: &KindRow) {
         if row.logins() == Some(true)
-            && let Some(kind) = keys::record::kind_of(key)
+            && let Some(kind) = keys::record::parse_kind(key)
         {
             self.add_one_time(tenant, kind);
         }
     }
 
     pub(super) fn add_record(&mut self, key: &[u8], row: &RecordRow) {
-        let Some((tenant, kind, _)) = keys::record::record_of(key) else { return };
+        let Some((tenant, kind, _)) = keys::record::parse_record(key) else { return };
         if row.consumed_at.is_some() || !row.preconditions.is_empty() {
             self.add_one_time(&tenant, kind);
-        } else if row.is_lasting() {
-            *self.lasting.entry((tenant, kind)).or_default() += 1;
+        } else if row.is_permanent() {
+            *self.permanent_counts.entry((tenant, kind)).or_default() += 1;
         }
     }
 
     fn add_one_time(&mut self, tenant: &TenantId, kind: RecordKind) {
-        let kinds = self.one_time.entry(tenant.clone()).or_insert(Some(BTreeSet::new()));
-        if let Some(known) = kinds {
-            known.insert(kind);
+        let kinds = self.one_time_kinds.entry(tenant.clone()).or_insert(Some(BTreeSet::new()));
+        if let Some(listed) = kinds {
+            listed.insert(kind);
         }
-        kinds.take_if(|known| known.len() > ONE_TIME_KINDS_MAX);
+        kinds.take_if(|listed| listed.len() > ONE_TIME_KINDS_MAX);
     }
 
     fn is_one_time(&self, tenant: &TenantId, kind: &RecordKind) -> bool {
-        let kinds = self.one_time.get(tenant);
+        let kinds = self.one_time_kinds.get(tenant);
         kinds.is_some_and(|kinds| kinds.as_ref().is_none_or(|kinds| kinds.contains(kind)))
     }
 
     /// Returns the restorable kinds of records, each with its tenant and number of records.
-    pub fn lasting_kinds(&self) -> impl Iterator<Item = (&TenantId, &RecordKind, u64)> {
-        let all = self.lasting.iter().map(|((tenant, kind), records)| (tenant, kind, *records));
+    pub fn restorable_kinds(&self) -> impl Iterator<Item = (&TenantId, &RecordKind, u64)> {
+        let all =
+            self.permanent_counts.iter().map(|((tenant, kind), records)| (tenant, kind, *records));
         all.filter(|(tenant, kind, _)| !self.is_one_time(tenant, kind))
     }
 
@@ -86,25 +87,26 @@ impl Survey {
     ///
     /// # Errors
     /// [`TablesError`] if the state machine did not write this row.
-    pub fn lasting(
+    pub fn restorable_record(
         &self,
         tenant: &TenantId,
         key: &[u8],
         value: &Bytes,
-    ) -> Result<Option<LastingRecord>, TablesError> {
+    ) -> Result<Option<RestorableRecord>, TablesError> {
         if key.first() != Some(&kind::RECORD) {
             return Ok(None);
         }
-        let Some((_, kind, key)) = keys::record::record_of(key).filter(|it| it.0 == *tenant) else {
+        let Some((_, kind, key)) = keys::record::parse_record(key).filter(|path| path.0 == *tenant)
+        else {
             return Ok(None);
         };
         if self.is_one_time(tenant, &kind) {
             return Ok(None);
         }
         let row: RecordRow = decode_row(value)?;
-        let lasts = row.is_lasting();
+        let is_permanent = row.is_permanent();
         let index = row.index.iter().map(|key| key.digest).collect();
         let origin = row.origin;
-        Ok(lasts.then_some(LastingRecord { kind, key, value: row.value, index, origin }))
+        Ok(is_permanent.then_some(RestorableRecord { kind, key, value: row.value, index, origin }))
     }
 }

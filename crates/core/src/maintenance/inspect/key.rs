@@ -15,7 +15,7 @@ pub(crate) enum Field {
     Text(String),
     Millis(u64),
     /// A digest. Contains only its number of bytes.
-    Hidden(usize),
+    Redacted(usize),
     /// The key of the row that an index entry points to.
     Row(Fields),
 }
@@ -23,12 +23,14 @@ pub(crate) enum Field {
 pub(crate) type Fields = Vec<(&'static str, Field)>;
 
 impl Serialize for Field {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::Text(text) => to.serialize_str(text),
-            Self::Millis(number) => to.serialize_u64(*number),
-            Self::Hidden(bytes) => to.collect_str(&format_args!("({bytes} bytes)")),
-            Self::Row(fields) => to.collect_map(fields.iter().map(|(name, field)| (name, field))),
+            Self::Text(text) => serializer.serialize_str(text),
+            Self::Millis(number) => serializer.serialize_u64(*number),
+            Self::Redacted(bytes) => serializer.collect_str(&format_args!("({bytes} bytes)")),
+            Self::Row(fields) => {
+                serializer.collect_map(fields.iter().map(|(name, field)| (name, field)))
+            }
         }
     }
 }
@@ -56,7 +58,7 @@ impl Reader<'_> {
         Some(())
     }
 
-    fn word(&mut self, name: &'static str, value: impl ToString) -> Option<()> {
+    fn push_text(&mut self, name: &'static str, value: impl ToString) -> Option<()> {
         self.push(name, Field::Text(value.to_string()))
     }
 
@@ -74,19 +76,23 @@ impl Reader<'_> {
         let len = u16::from_be_bytes(self.bytes()?);
         let (text, rest) = self.rest.split_at_checked(usize::from(len))?;
         self.rest = rest;
-        self.word(name, std::str::from_utf8(text).ok()?)
+        self.push_text(name, std::str::from_utf8(text).ok()?)
     }
 
     /// Reads the rest of the key as text, unless it is empty.
     pub(crate) fn rest(&mut self, name: &'static str) -> Option<()> {
         let text = std::mem::take(&mut self.rest);
-        if text.is_empty() { Some(()) } else { self.word(name, std::str::from_utf8(text).ok()?) }
+        if text.is_empty() {
+            Some(())
+        } else {
+            self.push_text(name, std::str::from_utf8(text).ok()?)
+        }
     }
 
     /// Reads a 64-bit number, such as a position or generation. It becomes a string in JSON.
     pub(crate) fn number(&mut self, name: &'static str) -> Option<()> {
         let number = u64::from_be_bytes(self.bytes()?);
-        self.word(name, number)
+        self.push_text(name, number)
     }
 
     pub(crate) fn millis(&mut self, name: &'static str) -> Option<()> {
@@ -96,12 +102,12 @@ impl Reader<'_> {
 
     pub(crate) fn digest(&mut self, name: &'static str) -> Option<()> {
         let bytes: [u8; 16] = self.bytes()?;
-        self.push(name, Field::Hidden(bytes.len()))
+        self.push(name, Field::Redacted(bytes.len()))
     }
 
     pub(crate) fn family(&mut self) -> Option<()> {
         let family = FamilyId(self.bytes()?);
-        self.word("family", family)
+        self.push_text("family", family)
     }
 
     /// Reads the empty tenant name of a cluster-wide row.
@@ -121,29 +127,29 @@ impl Reader<'_> {
 
     pub(crate) fn request(&mut self) -> Option<()> {
         let request = RequestId(self.bytes()?);
-        self.word("request_id", request)
+        self.push_text("request_id", request)
     }
 
     pub(crate) fn chain(&mut self) -> Option<()> {
         let chain = ChainId(self.bytes()?);
-        self.word("chain", chain)
+        self.push_text("chain", chain)
     }
 
     /// Calls `read` unless the key ends here, as the key of a kind's counter row does.
-    fn unless_counted(&mut self, read: impl FnOnce(&mut Self) -> Option<()>) -> Option<()> {
+    fn read_unless_empty(&mut self, read: impl FnOnce(&mut Self) -> Option<()>) -> Option<()> {
         if self.rest.is_empty() { Some(()) } else { read(self) }
     }
 
     pub(crate) fn oauth_client(&mut self) -> Option<()> {
-        self.unless_counted(|it| it.text("client").and_then(|()| it.rest("tenant")))
+        self.read_unless_empty(|reader| reader.text("client").and_then(|()| reader.rest("tenant")))
     }
 
     pub(crate) fn place(&mut self) -> Option<()> {
-        self.unless_counted(|it| it.number("index"))
+        self.read_unless_empty(|reader| reader.number("index"))
     }
 
     pub(crate) fn guesser(&mut self) -> Option<()> {
-        self.unless_counted(|it| it.digest("guesser"))
+        self.read_unless_empty(|reader| reader.digest("guesser"))
     }
 
     pub(crate) fn record_index(&mut self) -> Option<()> {
@@ -157,19 +163,19 @@ impl Reader<'_> {
 
     pub(crate) fn database(&mut self) -> Option<()> {
         let number = self.byte()?;
-        self.word("database", number)
+        self.push_text("database", number)
     }
 
     /// Skips the sort prefix of a Redis key and redacts its name, which may be a session's secret.
     pub(crate) fn redis_name(&mut self) -> Option<()> {
         self.bytes::<6>()?;
         let name = std::mem::take(&mut self.rest);
-        self.push("name", Field::Hidden(name.len()))
+        self.push("name", Field::Redacted(name.len()))
     }
 
     pub(crate) fn cutoff(&mut self) -> Option<()> {
         let mask = self.byte()?;
-        for (bit, name) in revocation::NAMED {
+        for (bit, name) in revocation::BIT_NAMES {
             if mask & bit != 0 {
                 self.text(name)?;
             }
@@ -196,8 +202,8 @@ impl Reader<'_> {
     }
 
     pub(crate) fn family_index(&mut self) -> Option<()> {
-        let (what, names): (&str, &[&'static str]) = match self.byte()? {
-            index::KEPT => return self.word("index", "kept"),
+        let (index_name, names): (&str, &[&'static str]) = match self.byte()? {
+            index::COUNT => return self.push_text("index", "kept"),
             index::SUBJECT => ("subject", &["subject"]),
             index::CLIENT => ("client", &["client"]),
             index::SUBJECT_CLIENT => ("subject_client", &["subject", "client"]),
@@ -208,11 +214,11 @@ impl Reader<'_> {
             index::ROSTER_CLIENT => ("roster_client", &["subject", "client"]),
             _ => return None,
         };
-        self.word("index", what)?;
+        self.push_text("index", index_name)?;
         for name in names {
             self.text(name)?;
         }
-        if what.starts_with("roster") {
+        if index_name.starts_with("roster") {
             return Some(());
         }
         self.number("created").and_then(|()| self.family())
@@ -220,15 +226,15 @@ impl Reader<'_> {
 
     pub(crate) fn ancestor(&mut self) -> Option<()> {
         match self.byte()? {
-            0 => self.word("index", "by_digest")?,
+            0 => self.push_text("index", "by_digest")?,
             1 => {
-                self.word("index", "of_family")?;
+                self.push_text("index", "of_family")?;
                 self.family()?;
                 self.number("created")?;
                 self.number("generation")?;
             }
             2 => {
-                self.word("index", "chain")?;
+                self.push_text("index", "chain")?;
                 self.family()?;
                 return self.number("created");
             }
@@ -244,7 +250,7 @@ mod tests {
     use crate::ids::{Position, TenantId, UnixMs};
     use crate::rows::keys;
 
-    fn shown(key: &[u8]) -> String {
+    fn to_json(key: &[u8]) -> String {
         serde_json::to_string(&Field::Row(fields(key))).unwrap()
     }
 
@@ -254,22 +260,25 @@ mod tests {
         let family = keys::family(&id, FamilyId([0xab; 16]));
         let hex = "ab".repeat(16);
         let expected = format!(r#"{{"kind":"family","tenant":"acme","family":"{hex}"}}"#);
-        assert_eq!(shown(&family), expected);
+        assert_eq!(to_json(&family), expected);
         let due = keys::expiry(UnixMs(7), &family);
-        assert_eq!(shown(&due), format!(r#"{{"kind":"expiry","due_unix_ms":7,"of":{expected}}}"#));
+        assert_eq!(
+            to_json(&due),
+            format!(r#"{{"kind":"expiry","due_unix_ms":7,"of":{expected}}}"#)
+        );
         let cutoff = keys::cutoff(&id, 9, [Some("alice"), None, None, Some("sid")]);
         let expected = r#"{"kind":"cutoff","tenant":"acme","subject":"alice","session":"sid"}"#;
-        assert_eq!(shown(&cutoff), expected);
+        assert_eq!(to_json(&cutoff), expected);
         let feed = keys::feed(&id, Position(u64::MAX));
-        assert!(shown(&feed).ends_with(r#""position":"18446744073709551615"}"#));
+        assert!(to_json(&feed).ends_with(r#""position":"18446744073709551615"}"#));
     }
 
     #[test]
     fn a_key_of_the_wrong_length_is_marked_as_damaged() {
         let key = keys::family(&TenantId::new("acme").unwrap(), FamilyId([1; 16]));
-        assert!(shown(&key[..key.len() - 1]).contains("damaged_key"));
-        assert!(shown(&[&key[..], &[0]].concat()).contains("damaged_key"));
-        assert!(!shown(&key).contains("damaged_key"));
-        assert!(shown(&[]).contains("damaged_key"));
+        assert!(to_json(&key[..key.len() - 1]).contains("damaged_key"));
+        assert!(to_json(&[&key[..], &[0]].concat()).contains("damaged_key"));
+        assert!(!to_json(&key).contains("damaged_key"));
+        assert!(to_json(&[]).contains("damaged_key"));
     }
 }

@@ -12,8 +12,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::rows::names_in;
-use super::step::{RowCursor, Step};
+use super::rows::indexed_names;
+use super::step::{RowCursor, StepBudget};
 use crate::codec::{FORMAT, decode_row, encode};
 use crate::context::Context;
 use crate::context::expiry::{self, VisitResult};
@@ -23,7 +23,7 @@ use crate::tables::{ReadTables, RowsResult};
 use crate::{family, limits};
 
 /// The kinds that the index lists, in the order of their rows.
-const INDEXED: [u8; 7] = [
+const INDEXED_KINDS: [u8; 7] = [
     kind::FAMILY,
     kind::EXPIRY,
     kind::RECORD,
@@ -84,19 +84,19 @@ fn step(
     Backfill { mut after }: Backfill,
     rows_max: u32,
 ) -> RowsResult<Option<Backfill>> {
-    let step = Step::new(rows_max as usize);
-    for kind in INDEXED {
+    let step = StepBudget::new(rows_max as usize);
+    for kind in INDEXED_KINDS {
         let mut rows = RowCursor::new(keys::all(kind), Some(&after));
-        while let Some((key, value)) = rows.next(&step.counting(ctx.tables))? {
+        while let Some((key, value)) = rows.next(&step.metered(ctx.tables))? {
             let names = match kind {
                 kind::FAMILY => {
-                    let tables = step.counting(ctx.tables);
+                    let tables = step.metered(ctx.tables);
                     family::index::retired_name(&tables, &key, &value)?.into_iter().collect()
                 }
-                _ => names_in(ctx.tables, &key, &value)?,
+                _ => indexed_names(ctx.tables, &key, &value)?,
             };
             for entry in names.into_iter().map(|name| keys::subject::entry(name, &key)) {
-                if step.counting(ctx.tables).get(&entry)?.is_none() {
+                if step.metered(ctx.tables).get(&entry)?.is_none() {
                     step.count_bytes(entry.len());
                     ctx.put(entry, None, vec![FORMAT]);
                 }

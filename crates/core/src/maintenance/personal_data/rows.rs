@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 
-use super::{Candidate, Remainder, cutoff_of, nobody};
+use super::{Candidate, Remainder, erased_subject, erasure_cutoff_key};
 use crate::codec::{decode_row, encode, read_row};
 use crate::command::Binding;
 use crate::context::Context;
-use crate::context::expiry::LED_TO;
+use crate::context::expiry::SUBJECT_KEYED_KINDS;
 use crate::context::level::{self, Level};
 use crate::context::subject_index::{self, NameDigest};
 use crate::family::{FamilyRow, index};
@@ -25,15 +25,15 @@ use crate::tables::{ReadTables, RowsResult};
 
 /// Returns the names under which the subject index lists a row. Families are handled by
 /// [`index::retire`] instead, because their rows don't record whether they are listed.
-pub(super) fn names_in(
+pub(super) fn indexed_names(
     tables: &dyn ReadTables,
     key: &[u8],
     value: &[u8],
 ) -> RowsResult<Vec<NameDigest>> {
     let name = match key[0] {
-        kind::RECORD => return Ok(decode_row::<RecordRow>(value)?.names()),
+        kind::RECORD => return Ok(decode_row::<RecordRow>(value)?.subject_index_names()),
         kind::FEED => return Ok(decode_row::<FeedRow>(value)?.names()),
-        kind::EXPIRY => NameDigest::in_expiry(key),
+        kind::EXPIRY => NameDigest::from_expiry_entry(key),
         kind::REVOCATION => decode_row::<Predicate>(value)?.name(),
         kind::TRACKED if keys::tracked_index(key).is_some() => decode_row::<Tracked>(value)?.name(),
         kind::REDIS_KEY => KeyHead::decode(tables, value)?.owner.as_ref().map(KeyOwner::name),
@@ -43,46 +43,53 @@ pub(super) fn names_in(
 }
 
 /// Removes a row from the index by subject. The caller must remove the row itself.
-pub(crate) fn unlist(ctx: &mut Context<'_>, key: &[u8], value: &[u8]) -> RowsResult<()> {
+pub(crate) fn remove_from_index(ctx: &mut Context<'_>, key: &[u8], value: &[u8]) -> RowsResult<()> {
     if ctx.level < Level::OF_SUBJECT_INDEX {
         return Ok(());
     }
-    let names = names_in(ctx.tables, key, value)?;
+    let names = indexed_names(ctx.tables, key, value)?;
     subject_index::update(ctx, key, &names, &[])
 }
 
 /// Matches every row, for kinds whose keys already contain the subject.
-pub(crate) fn is_named(_: &dyn ReadTables, _: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn always_matches(_: &dyn ReadTables, _: Candidate<'_>) -> RowsResult<bool> {
     Ok(true)
 }
 
 /// Removes a cap's roster once the subject has no indexed family left.
-pub(crate) fn roster(ctx: &Context<'_>, of: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
-    let families = keys::family_index(of.id, keys::index::SUBJECT, &[of.subject.as_str()]);
+pub(crate) fn erase_roster(
+    ctx: &Context<'_>,
+    candidate: Candidate<'_>,
+    _: Position,
+) -> RowsResult<Remainder> {
+    let families =
+        keys::family_index(candidate.id, keys::index::SUBJECT, &[candidate.subject.as_str()]);
     let is_last = index::scan(ctx.tables, &families, None, 1)?.is_empty();
     Ok(if is_last { Remainder::Nothing } else { Remainder::Unchanged })
 }
 
-pub(crate) fn is_family_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_family(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(FamilyRow::decode(row.bytes)?.subject == *row.subject)
 }
 
-pub(crate) fn without_name(
+pub(crate) fn erase_family(
     ctx: &mut Context<'_>,
-    of: Candidate<'_>,
+    candidate: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
-    let mut row = FamilyRow::decode(of.bytes)?;
-    let Some((_, family)) = keys::family_of(of.key) else { return Ok(Remainder::Unchanged) };
+    let mut row = FamilyRow::decode(candidate.bytes)?;
+    let Some((_, family)) = keys::parse_family(candidate.key) else {
+        return Ok(Remainder::Unchanged);
+    };
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
-    index::remove(ctx, of.id, family, &row)?;
+    index::remove(ctx, candidate.id, family, &row)?;
     match &mut row.dead {
         Some(dead) => dead.reason = None,
-        None => row.die(by_cutoff(ctx, cutoff)),
+        None => row.mark_revoked(cutoff_revocation(ctx, cutoff)),
     }
-    row.subject = nobody();
+    row.subject = erased_subject();
     row.device = None;
     row.ip = None;
     row.suspended = None;
@@ -92,29 +99,29 @@ pub(crate) fn without_name(
     Ok(Remainder::Row(row.encode()))
 }
 
-fn by_cutoff(ctx: &Context<'_>, position: Position) -> RevokedBy {
+fn cutoff_revocation(ctx: &Context<'_>, position: Position) -> RevokedBy {
     RevokedBy { cause: RevocationCause::Cutoff, position, at: ctx.now, reason: None }
 }
 
-pub(crate) fn is_session_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_session(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<SessionRow>(row.bytes)?.subject == *row.subject)
 }
 
-pub(crate) fn session_without_name(
+pub(crate) fn erase_session(
     ctx: &mut Context<'_>,
-    of: Candidate<'_>,
+    candidate: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
-    let mut row: SessionRow = decode_row(of.bytes)?;
+    let mut row: SessionRow = decode_row(candidate.bytes)?;
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
-    if let Some(session) = keys::session_of(of.key) {
-        devices::remove(ctx, of.id, &session, &row)?;
+    if let Some(session) = keys::parse_session(candidate.key) {
+        devices::remove(ctx, candidate.id, &session, &row)?;
     }
     let dead = row.dead.take().map(|dead| RevokedBy { reason: None, ..dead });
-    row.dead = Some(dead.unwrap_or_else(|| by_cutoff(ctx, cutoff)));
-    row.subject = nobody();
+    row.dead = Some(dead.unwrap_or_else(|| cutoff_revocation(ctx, cutoff)));
+    row.subject = erased_subject();
     row.device = None;
     row.proof = None;
     row.attributes = Vec::new();
@@ -123,7 +130,7 @@ pub(crate) fn session_without_name(
 }
 
 /// Whether a record belongs to the subject, or to one of its sessions or families.
-pub(crate) fn is_record_of(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_record(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(first_root(tables, row)?.is_some())
 }
 
@@ -141,11 +148,11 @@ pub(super) fn first_root(
         family = None;
     }
     Ok(if roots.subject.as_ref() == Some(subject) {
-        Some(NameDigest::of_subject(subject))
+        Some(NameDigest::from_subject(subject))
     } else if has_session(tables, id, subject, roots.session.as_ref())? {
-        roots.session.as_ref().map(NameDigest::of_session)
+        roots.session.as_ref().map(NameDigest::from_session)
     } else if has_family(tables, id, subject, family)? {
-        family.map(NameDigest::of_family)
+        family.map(NameDigest::from_family)
     } else {
         None
     })
@@ -173,84 +180,84 @@ fn has_family(
     Ok(FamilyRow::decode(&row)?.subject == *subject)
 }
 
-pub(crate) fn no_record(
+pub(crate) fn erase_record(
     ctx: &mut Context<'_>,
-    of: Candidate<'_>,
+    candidate: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
-    let row: RecordRow = decode_row(of.bytes)?;
-    let Some((_, kind, name)) = keys::record::record_of(of.key) else {
+    let row: RecordRow = decode_row(candidate.bytes)?;
+    let Some((_, kind, name)) = keys::record::parse_record(candidate.key) else {
         return Ok(Remainder::Unchanged);
     };
     if row.created >= cutoff {
         return Ok(Remainder::Unchanged);
     }
-    let place = RecordPath { id: of.id, kind: &kind, key: &name };
-    record::write(ctx, place, Some((of.bytes, &row)), None)?;
+    let path = RecordPath { id: candidate.id, kind: &kind, key: &name };
+    record::write(ctx, path, Some((candidate.bytes, &row)), None)?;
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_key_of(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_redis_key(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let owner = KeyHead::decode(tables, row.bytes)?.owner;
     Ok(owner.is_some_and(|owner| owner.subject == *row.subject))
 }
 
-pub(crate) fn no_key(
+pub(crate) fn erase_redis_key(
     ctx: &mut Context<'_>,
-    of: Candidate<'_>,
+    candidate: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
-    let owner = KeyHead::decode(ctx.tables, of.bytes)?.owner;
+    let owner = KeyHead::decode(ctx.tables, candidate.bytes)?.owner;
     if owner.is_none_or(|owner| owner.since >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
-    redis::erase(ctx, of.key, of.bytes)?;
+    redis::erase(ctx, candidate.key, candidate.bytes)?;
     Ok(Remainder::AlreadyRemoved)
 }
 
-pub(crate) fn is_change_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_change(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let changes = decode_row::<FeedRow>(row.bytes)?.changes;
     Ok(changes.iter().any(|change| change.subject() == Some(row.subject)))
 }
 
-pub(crate) fn without_changes(
+pub(crate) fn erase_changes(
     _: &Context<'_>,
-    of: Candidate<'_>,
+    candidate: Candidate<'_>,
     cutoff: Position,
 ) -> RowsResult<Remainder> {
-    let mut row: FeedRow = decode_row(of.bytes)?;
-    if keys::feed_position(of.key).is_none_or(|position| position >= cutoff) {
+    let mut row: FeedRow = decode_row(candidate.bytes)?;
+    if keys::feed_position(candidate.key).is_none_or(|position| position >= cutoff) {
         return Ok(Remainder::Unchanged);
     }
-    row.changes.retain(|change| change.subject() != Some(of.subject));
+    row.changes.retain(|change| change.subject() != Some(candidate.subject));
     Ok(if row.changes.is_empty() { Remainder::Nothing } else { Remainder::Row(encode(&row)) })
 }
 
 /// Whether an expiry index entry points to a removed row, or to the cutoff that is removed with the
 /// erasure mark.
-pub(crate) fn led_to_subject(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
-    let target = keys::expiry_target(row.key).filter(|it| LED_TO.contains(&it[0]));
-    let of_tenant = |target: &&[u8]| keys::tenant_of(target).as_ref() == Some(row.id);
-    match target.filter(of_tenant) {
+pub(crate) fn is_orphaned_entry(tables: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+    let target = keys::expiry_target(row.key).filter(|key| SUBJECT_KEYED_KINDS.contains(&key[0]));
+    let is_in_tenant = |target: &&[u8]| keys::parse_tenant(target).as_ref() == Some(row.id);
+    match target.filter(is_in_tenant) {
         Some(target) => {
-            Ok(target == cutoff_of(row.id, row.subject) || tables.get(target)?.is_none())
+            Ok(target == erasure_cutoff_key(row.id, row.subject) || tables.get(target)?.is_none())
         }
         None => Ok(false),
     }
 }
 
-pub(crate) fn nothing(_: &Context<'_>, _: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
+pub(crate) fn erase_entry(_: &Context<'_>, _: Candidate<'_>, _: Position) -> RowsResult<Remainder> {
     Ok(Remainder::Nothing)
 }
 
 /// Whether a predicate names the subject. Its row is removed a day after the revocation completes.
-pub(crate) fn is_revocation_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_predicate(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     Ok(decode_row::<Predicate>(row.bytes)?.matching.subject.as_ref() == Some(row.subject))
 }
 
 /// Whether a tracked access token belongs to the subject. Its row stays until the token expires,
 /// because the claims are needed to keep the token revoked.
-pub(crate) fn is_token_of(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
+pub(crate) fn owns_token(_: &dyn ReadTables, row: Candidate<'_>) -> RowsResult<bool> {
     let is_count = keys::tracked_index(row.key).is_none();
     Ok(!is_count && decode_row::<Tracked>(row.bytes)?.claims.subject.as_ref() == Some(row.subject))
 }

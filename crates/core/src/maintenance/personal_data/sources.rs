@@ -18,7 +18,7 @@ pub(super) enum RowSource {
 
 /// The kinds that may contain personal data, in the order in which they are searched. The order
 /// must never change within a level, because a `SubjectCursor` contains the index of a source.
-const SEARCHED: &[u8] = &[
+const SEARCH_ORDER: &[u8] = &[
     kind::FEED,
     // Records come before sessions and families, which are needed to determine a record's owner.
     kind::RECORD,
@@ -38,11 +38,11 @@ const SEARCHED: &[u8] = &[
 ];
 
 const fn is_searched(kind: u8) -> bool {
-    let mut at = 0;
-    while at < SEARCHED.len() && SEARCHED[at] != kind {
-        at += 1;
+    let mut index = 0;
+    while index < SEARCH_ORDER.len() && SEARCH_ORDER[index] != kind {
+        index += 1;
     }
-    at < SEARCHED.len()
+    index < SEARCH_ORDER.len()
 }
 
 macro_rules! is_covered {
@@ -71,55 +71,55 @@ every_kind!(assert_all_covered);
 pub(super) fn unindexed(
     id: &TenantId,
     subject: &SubjectId,
-    erases: bool,
+    is_erasure: bool,
     level: Level,
 ) -> Vec<KeyRange> {
     let is_searched = |kind: &&u8| match **kind {
         kind::REDIS_KEY => level >= Level::OF_KEYS,
         // Access tokens are kept until they expire, which is soon: the claims are needed to keep
         // them revoked.
-        kind::TRACKED => !erases,
-        kind::EXPIRY => erases,
+        kind::TRACKED => !is_erasure,
+        kind::EXPIRY => is_erasure,
         _ => true,
     };
-    SEARCHED.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
+    SEARCH_ORDER.iter().filter(is_searched).flat_map(|kind| ranges(id, subject, *kind)).collect()
 }
 
 /// Returns the sources to search with the subject index. Records of a family or session are found
 /// through that root.
-pub(super) fn indexed(id: &TenantId, subject: &SubjectId, erases: bool) -> Vec<RowSource> {
+pub(super) fn indexed(id: &TenantId, subject: &SubjectId, is_erasure: bool) -> Vec<RowSource> {
     let name = subject.as_str();
-    let listed =
-        |kind| RowSource::Index(keys::subject::entries(id, NameDigest::of_subject(name), kind));
-    let of_kind = |kind: &u8| match *kind {
+    let index_source =
+        |kind| RowSource::Index(keys::subject::entries(id, NameDigest::from_subject(name), kind));
+    let sources_for_kind = |kind: &u8| match *kind {
         // An erasure changes none of these rows.
-        kind::REVOCATION | kind::PREDICATE | kind::TRACKED if erases => Vec::new(),
-        kind::EXPIRY if !erases => Vec::new(),
+        kind::REVOCATION | kind::PREDICATE | kind::TRACKED if is_erasure => Vec::new(),
+        kind::EXPIRY if !is_erasure => Vec::new(),
         // In this order, because the sweep may move a family from the first index to the second.
         kind::FAMILY => {
             let recent = keys::family_index(id, keys::index::SUBJECT, &[name]);
-            vec![RowSource::Index(recent), listed(kind::FAMILY)]
+            vec![RowSource::Index(recent), index_source(kind::FAMILY)]
         }
         kind::SESSION => {
-            vec![RowSource::Index(keys::session_index(id, SessionIndex::OfSubject, name))]
+            vec![RowSource::Index(keys::session_index(id, SessionIndex::BySubject, name))]
         }
         kind::FEED
         | kind::RECORD
         | kind::REVOCATION
         | kind::REDIS_KEY
         | kind::TRACKED
-        | kind::EXPIRY => vec![listed(*kind)],
+        | kind::EXPIRY => vec![index_source(*kind)],
         // The other kinds are keyed by subject, or have few rows (`limits::PREDICATES_MAX`).
         other => ranges(id, subject, other).into_iter().map(RowSource::Rows).collect(),
     };
-    SEARCHED.iter().flat_map(of_kind).collect()
+    SEARCH_ORDER.iter().flat_map(sources_for_kind).collect()
 }
 
 /// Returns the ranges that contain all rows of a kind that may be about a subject.
 fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
     let name = subject.as_str();
     match kind {
-        kind::SESSION_INDEX => vec![range(keys::session_index(id, SessionIndex::OfSubject, name))],
+        kind::SESSION_INDEX => vec![range(keys::session_index(id, SessionIndex::BySubject, name))],
         kind::SUSPENSION => vec![range(keys::suspension(id, suspension::SUBJECT, name))],
         kind::REAUTHENTICATION => vec![range(keys::reauthentication(id, name))],
         kind::FAMILY_INDEX => {
@@ -127,13 +127,13 @@ fn ranges(id: &TenantId, subject: &SubjectId, kind: u8) -> Vec<KeyRange> {
             rosters.map(|roster| range(keys::family_index(id, roster, &[name]))).into()
         }
         kind::CUTOFF => {
-            let masks = (0..revocation::MASKS).filter(|mask| mask & revocation::SUBJECT != 0);
+            let masks = (0..revocation::MASK_COUNT).filter(|mask| mask & revocation::SUBJECT != 0);
             let names = [Some(name), None, None, None];
             masks.map(|mask| range(keys::cutoff(id, mask, names))).collect()
         }
         kind::EXPIRY => vec![keys::all(kind::EXPIRY)],
         // A `named` kind must not reach this arm, because all rows in its range count as the
         // subject's.
-        other => vec![keys::all_of_tenant(other, id)],
+        other => vec![keys::tenant_range(other, id)],
     }
 }

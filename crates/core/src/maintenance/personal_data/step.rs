@@ -12,13 +12,13 @@ use crate::rows::keys::{self, kind};
 use crate::tables::{KeyRange, Pages, ReadTables, RowsResult};
 
 /// Tracks the rows and bytes that one step has processed, against its limits.
-pub(super) struct Step {
+pub(super) struct StepBudget {
     rows_max: usize,
     rows: Cell<usize>,
     bytes: Cell<usize>,
 }
 
-impl Step {
+impl StepBudget {
     /// Creates a budget for up to `rows_max` rows. The first row is always admitted.
     pub(super) fn new(rows_max: usize) -> Self {
         let rows_max = rows_max.min(limits::SWEEP_ROWS_MAX as usize);
@@ -39,14 +39,14 @@ impl Step {
     }
 
     /// Wraps `tables` so that all bytes read are charged to this step.
-    pub(super) fn counting<'a>(&'a self, tables: &'a dyn ReadTables) -> CountedReads<'a> {
+    pub(super) fn metered<'a>(&'a self, tables: &'a dyn ReadTables) -> CountedReads<'a> {
         CountedReads { step: self, tables }
     }
 }
 
 /// A wrapper around the tables that charges all bytes read to a [`StepBudget`].
 pub(super) struct CountedReads<'a> {
-    step: &'a Step,
+    step: &'a StepBudget,
     tables: &'a dyn ReadTables,
 }
 
@@ -84,7 +84,7 @@ impl RowCursor {
             kind::FAMILY | kind::SESSION => 8,
             _ => 16,
         };
-        let from = after.map(keys::behind).unwrap_or_default().max(begin);
+        let from = after.map(keys::successor).unwrap_or_default().max(begin);
         Self { pages: Pages::new((from, to), rows), page: Vec::new().into_iter() }
     }
 

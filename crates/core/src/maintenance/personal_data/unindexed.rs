@@ -3,7 +3,7 @@
 //!
 //! Members with release 0.2.0 apply the same commands, so each step must end at the same row.
 
-use super::{Candidate, EraseSubject, SubjectCursor, remove, sources};
+use super::{Candidate, EraseSubject, SubjectCursor, erase_row, sources};
 use crate::context::Context;
 use crate::ids::Position;
 use crate::limits;
@@ -12,7 +12,7 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 
 /// A step ends once it has found this many bytes of the subject's rows.
-const FOUND_BYTES: usize = 1 << 20;
+const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// Erases the next rows of one source. Returns their number and the next cursor.
 pub(super) fn erase(
@@ -23,7 +23,7 @@ pub(super) fn erase(
     let SubjectCursor { source, after, .. } = place.clone().unwrap_or_default();
     let sources = sources::unindexed(id, subject, true, ctx.level);
     let Some((begin, to)) = sources.get(usize::from(source)) else { return Ok((0, None)) };
-    let from = after.map(|after| keys::behind(&after)).unwrap_or_default().max(begin.clone());
+    let from = after.map(|after| keys::successor(&after)).unwrap_or_default().max(begin.clone());
     let rows_max = (*rows_max).clamp(1, limits::SWEEP_ROWS_MAX) as usize;
     let rows = if from < *to { ctx.tables.scan(&from, to, rows_max)? } else { Vec::new() };
     let mut found = Vec::new();
@@ -35,18 +35,19 @@ pub(super) fn erase(
             found.push(row);
             found_bytes += bytes.len();
         }
-        if found_bytes >= FOUND_BYTES {
+        if found_bytes >= STEP_BYTES_MAX {
             last = Some(key);
             break;
         }
     }
     let mut erased = 0;
     for row in found {
-        erased += u32::from(remove(ctx, row, cutoff)?);
+        erased += u32::from(erase_row(ctx, row, cutoff)?);
     }
     let next = match last {
         Some(key) => Some(SubjectCursor { source, after: Some(key.to_vec()), after_record: None }),
-        None => (usize::from(source) + 1 < sources.len()).then(|| SubjectCursor::at(source + 1)),
+        None => (usize::from(source) + 1 < sources.len())
+            .then(|| SubjectCursor::from_source(source + 1)),
     };
     Ok((erased, next))
 }

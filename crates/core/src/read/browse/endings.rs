@@ -1,7 +1,7 @@
 //! Lists revocations and suspensions with their targets.
 
-use super::if_known;
-use super::newest::NewestFirst;
+use super::ignore_not_found;
+use super::newest::ReverseScan;
 use crate::codec::decode_row;
 use crate::command::{Criteria, Except, Suspendable};
 use crate::error::Error;
@@ -38,21 +38,21 @@ pub enum EndingTarget {
 }
 
 impl Ending {
-    fn of(by: RevokedBy, matching: Criteria) -> Self {
+    fn new(by: RevokedBy, matching: Criteria) -> Self {
         Self { by, target: EndingTarget::Matching(Box::new(matching), Except::default()) }
     }
 }
 
 /// Lists the revocations that the feed still has, the newest first.
 #[derive(Debug)]
-pub struct NewestEndings(NewestFirst);
+pub struct NewestEndings(ReverseScan);
 
 impl NewestEndings {
     /// Lists the revocations before the position `before`.
     #[must_use]
     pub fn new(id: &TenantId, before: Position) -> Self {
         let kinds = [kind::PREDICATE, kind::REVOCATION, kind::FEED];
-        Self(NewestFirst::new(kinds.map(|kind| keys::all_of_tenant(kind, id).0).into(), before))
+        Self(ReverseScan::new(kinds.map(|kind| keys::tenant_range(kind, id).0).into(), before))
     }
 
     /// Returns the next revocations, possibly none, and the position before which the listing
@@ -69,32 +69,32 @@ impl NewestEndings {
         let mut found = Vec::new();
         for (position, key, value) in self.0.step(tables)? {
             if key[0] != kind::FEED {
-                found.extend(by_criteria(tables, now, id, position, RevocationCause::Predicate)?);
+                found.extend(load_ending(tables, now, id, position, RevocationCause::Predicate)?);
                 continue;
             }
             let FeedRow { at, changes, .. } = decode_row(&value)?;
             for change in changes.into_iter().take(CHANGES_MAX) {
-                found.extend(of_change(tables, now, id, (position, at), change)?);
+                found.extend(ending_from_change(tables, now, id, (position, at), change)?);
             }
         }
-        Ok((found, self.0.rest()))
+        Ok((found, self.0.cursor()))
     }
 }
 
-fn by_criteria(
+fn load_ending(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     position: Position,
     cause: RevocationCause,
 ) -> Result<Option<Ending>, Error> {
-    Ok(if_known(read::revocation(tables, now, id, position))?.map(|view| {
+    Ok(ignore_not_found(read::revocation(tables, now, id, position))?.map(|view| {
         let by = RevokedBy { cause, position, at: view.at, reason: view.reason };
         Ending { by, target: EndingTarget::Matching(Box::new(view.matching), view.kept) }
     }))
 }
 
-fn of_change(
+fn ending_from_change(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
@@ -102,7 +102,7 @@ fn of_change(
     change: Change,
 ) -> Result<Option<Ending>, Error> {
     // A sweep only marks what an earlier revocation has ended.
-    let ended_here = |dead: &Option<Refusal>| match dead {
+    let revoked_at_position = |refusal: &Option<Refusal>| match refusal {
         Some(Refusal::Revoked(by)) if by.position == position => Some(by.clone()),
         _ => None,
     };
@@ -112,26 +112,27 @@ fn of_change(
         Change::FamilyRevoked { cause: RevocationCause::Predicate, .. } => None,
         Change::FamilyRevoked { family, .. }
         | Change::Suspended { what: Suspendable::Family(family) } => {
-            if_known(read::past_family(tables, now, id, family))?.and_then(|login| {
-                let by = ended_here(&login.dead)?;
+            ignore_not_found(read::past_family(tables, now, id, family))?.and_then(|login| {
+                let by = revoked_at_position(&login.dead)?;
                 Some(Ending { by, target: EndingTarget::Login(Box::new(login)) })
             })
         }
-        Change::SessionEnded { session } => if_known(read::session(tables, now, id, &session))?
-            .and_then(|it| {
-                let subject = Some(it.subject);
+        Change::SessionEnded { session } => {
+            ignore_not_found(read::session(tables, now, id, &session))?.and_then(|view| {
+                let subject = Some(view.subject);
                 let session = Some(session);
-                let matching = Criteria { subject, session, device: it.device, ..any };
-                Some(Ending::of(ended_here(&it.dead)?, matching))
-            }),
-        Change::Cutoff { .. } => by_criteria(tables, now, id, position, RevocationCause::Cutoff)?,
+                let matching = Criteria { subject, session, device: view.device, ..any };
+                Some(Ending::new(revoked_at_position(&view.dead)?, matching))
+            })
+        }
+        Change::Cutoff { .. } => load_ending(tables, now, id, position, RevocationCause::Cutoff)?,
         Change::Reauthentication { subject } => {
             let matching = Criteria { subject: Some(subject), ..any };
-            Some(Ending::of(by(RevocationCause::Reauthentication), matching))
+            Some(Ending::new(by(RevocationCause::Reauthentication), matching))
         }
         Change::AccessTokenRevoked { client, .. } => {
             let matching = Criteria { client: Some(client), ..any };
-            Some(Ending::of(by(RevocationCause::AccessToken), matching))
+            Some(Ending::new(by(RevocationCause::AccessToken), matching))
         }
         _ => None,
     })
@@ -148,17 +149,19 @@ pub fn suspensions(
     cursor: &[u8],
     rows_max: usize,
 ) -> Result<(Vec<Ending>, Option<Vec<u8>>), Error> {
-    let (first, to) = keys::all_of_tenant(kind::SUSPENSION, id);
+    let (first, to) = keys::tenant_range(kind::SUSPENSION, id);
     let rows = tables.scan(&[&first, cursor].concat(), &to, rows_max + 1)?;
     let mut found = Vec::new();
     for (key, row) in rows.iter().take(rows_max) {
         let mut matching = Criteria::default();
-        match keys::suspended(key).and_then(|(kind, name)| suspension::what(kind, name)) {
+        match keys::parse_suspension(key)
+            .and_then(|(kind, name)| suspension::parse_target(kind, name))
+        {
             Some(Suspendable::Subject(subject)) => matching.subject = Some(subject),
             Some(Suspendable::Client(client)) => matching.client = Some(client),
             _ => {}
         }
-        found.push(Ending::of(decode_row::<Suspended>(row)?.by(), matching));
+        found.push(Ending::new(decode_row::<Suspended>(row)?.by(), matching));
     }
     Ok((found, rows.get(rows_max).map(|(key, _)| key[first.len()..].to_vec())))
 }
@@ -167,12 +170,12 @@ pub fn suspensions(
 ///
 /// # Errors
 /// Refused with [`Refusal::TenantUnknown`]. Failed if the rows can't be read.
-pub fn suspension_of(
+pub fn subject_suspension(
     tables: &dyn ReadTables,
     now: UnixMs,
     id: &TenantId,
     subject: &SubjectId,
 ) -> Result<Option<RevokedBy>, Error> {
-    let tenant = Tenant::known(tables, id)?;
+    let tenant = Tenant::require(tables, id)?;
     Ok(suspension::suspended_by(tenant.rows(tables, now), Some(subject.as_str()), None)?)
 }

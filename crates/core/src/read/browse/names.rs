@@ -10,7 +10,7 @@ use crate::tables::{ReadTables, RowsResult};
 #[derive(Debug)]
 pub struct NameSearch {
     index: Vec<u8>,
-    beginning: Vec<u8>,
+    prefix: Vec<u8>,
     /// The key of the next seek; `None` at the end.
     from: Option<Vec<u8>>,
 }
@@ -18,14 +18,15 @@ pub struct NameSearch {
 impl NameSearch {
     /// Returns two subject searches: one in the family index, and one in the session index.
     #[must_use]
-    pub fn of_subjects(id: &TenantId, beginning: &str) -> [Self; 2] {
-        let mut sessions = keys::session_index(id, SessionIndex::OfSubject, "");
+    pub fn for_subjects(id: &TenantId, prefix: &str) -> [Self; 2] {
+        let mut sessions = keys::session_index(id, SessionIndex::BySubject, "");
         sessions.truncate(sessions.len() - size_of::<u16>());
-        [keys::family_index(id, index::SUBJECT, &[]), sessions].map(|it| Self::new(it, beginning))
+        [keys::family_index(id, index::SUBJECT, &[]), sessions]
+            .map(|index_key| Self::new(index_key, prefix))
     }
 
-    fn new(index: Vec<u8>, beginning: &str) -> Self {
-        Self { from: Some(index.clone()), index, beginning: beginning.into() }
+    fn new(index: Vec<u8>, prefix: &str) -> Self {
+        Self { from: Some(index.clone()), index, prefix: prefix.into() }
     }
 
     /// Whether no name is left.
@@ -39,23 +40,23 @@ impl NameSearch {
     /// # Errors
     /// If the rows can't be read.
     pub fn next_subject(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectId>> {
-        Ok(self.look(tables)?.and_then(|name| SubjectId::new(&name).ok()))
+        Ok(self.seek(tables)?.and_then(|name| SubjectId::new(&name).ok()))
     }
 
-    fn look(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<String>> {
+    fn seek(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<String>> {
         let Some(from) = self.from.take() else { return Ok(None) };
         let rows = tables.scan(&from, &keys::range(self.index.clone()).1, 1)?;
         let name = rows.first().and_then(|(key, _)| keys::take_text(&key[self.index.len()..]));
         let Some((name, _)) = name else { return Ok(None) };
         let key = |len: usize, text| [&self.index[..], &(len as u16).to_be_bytes(), text].concat();
         let text = name.as_bytes();
-        let beginning = self.beginning.as_slice();
-        if text.starts_with(beginning) {
+        let prefix = self.prefix.as_slice();
+        if text.starts_with(prefix) {
             self.from = Some(keys::range(key(text.len(), text)).1);
             return Ok(Some(name.to_owned()));
         }
-        let len = text.len() + usize::from(text > beginning);
-        self.from = Some(key(len.max(beginning.len()), beginning));
+        let len = text.len() + usize::from(text > prefix);
+        self.from = Some(key(len.max(prefix.len()), prefix));
         Ok(None)
     }
 }
@@ -64,11 +65,11 @@ impl NameSearch {
 ///
 /// # Errors
 /// If the rows can't be read.
-pub fn clients(tables: &dyn ReadTables, id: &TenantId, most: usize) -> RowsResult<Vec<ClientId>> {
+pub fn clients(tables: &dyn ReadTables, id: &TenantId, limit: usize) -> RowsResult<Vec<ClientId>> {
     let mut search = NameSearch::new(keys::family_index(id, index::CLIENT, &[]), "");
     let mut found = Vec::new();
-    while found.len() < most && !search.is_done() {
-        found.extend(search.look(tables)?.and_then(|name| ClientId::new(&name).ok()));
+    while found.len() < limit && !search.is_done() {
+        found.extend(search.seek(tables)?.and_then(|name| ClientId::new(&name).ok()));
     }
     Ok(found)
 }

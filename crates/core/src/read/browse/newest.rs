@@ -9,25 +9,25 @@ use crate::ids::Position;
 use crate::tables::{ReadTables, RowsResult};
 
 /// The maximum number of rows per step, unless they all have the same position.
-const STEP_ROWS: usize = 16;
+const STEP_ROWS_MAX: usize = 16;
 
 /// A reverse scan over the keys that start with one of the prefixes, followed by a position.
 #[derive(Debug)]
-pub(super) struct NewestFirst {
+pub(super) struct ReverseScan {
     prefixes: Vec<Vec<u8>>,
     before: u64,
     width: u64,
     /// The start of the last window that had too many rows for one step.
-    crowded_from: Option<u64>,
+    overflow_start: Option<u64>,
 }
 
-impl NewestFirst {
+impl ReverseScan {
     pub(super) fn new(prefixes: Vec<Vec<u8>>, before: Position) -> Self {
-        Self { prefixes, before: before.0, width: 16 << Position::PLACE_BITS, crowded_from: None }
+        Self { prefixes, before: before.0, width: 16 << Position::PLACE_BITS, overflow_start: None }
     }
 
     /// Returns the exclusive upper bound of the remaining positions, or `None` at the end.
-    pub(super) fn rest(&self) -> Option<Position> {
+    pub(super) fn cursor(&self) -> Option<Position> {
         (self.before > 0).then_some(Position(self.before))
     }
 
@@ -37,7 +37,7 @@ impl NewestFirst {
         tables: &dyn ReadTables,
     ) -> RowsResult<Vec<(Position, Bytes, Bytes)>> {
         let from = self.before.saturating_sub(self.width);
-        let rows_max = if self.before - from > 1 { STEP_ROWS + 1 } else { usize::MAX };
+        let rows_max = if self.before - from > 1 { STEP_ROWS_MAX + 1 } else { usize::MAX };
         let mut found = Vec::new();
         for prefix in &self.prefixes {
             let key = |position: u64| [prefix, &position.to_be_bytes()[..]].concat();
@@ -50,17 +50,17 @@ impl NewestFirst {
                 ))
             }));
             if found.len() == rows_max {
-                self.crowded_from = Some(from);
+                self.overflow_start = Some(from);
                 self.width = (self.before - from) / 2;
                 return Ok(Vec::new());
             }
         }
         self.before = from;
-        self.crowded_from = self.crowded_from.filter(|at| found.is_empty() && *at < from);
-        self.width = match (self.crowded_from, found.len()) {
-            (Some(at), _) => (from - at).div_ceil(2),
+        self.overflow_start = self.overflow_start.filter(|start| found.is_empty() && *start < from);
+        self.width = match (self.overflow_start, found.len()) {
+            (Some(start), _) => (from - start).div_ceil(2),
             (None, 0) => self.width.saturating_mul(16),
-            (None, rows) => self.width.saturating_mul((STEP_ROWS / rows).min(4) as u64).max(1),
+            (None, rows) => self.width.saturating_mul((STEP_ROWS_MAX / rows).min(4) as u64).max(1),
         };
         found.sort_unstable_by(|a, b| (b.0, &b.1).cmp(&(a.0, &a.1)));
         Ok(found)
@@ -73,21 +73,22 @@ mod tests {
     use crate::tables::{MemTables, Tables as _};
 
     #[test]
-    fn bursts_and_long_pauses_are_listed_whole_in_few_steps() {
+    fn dense_and_sparse_ranges_are_fully_listed_in_few_steps() {
         let bursts = [0..40, 5_000..5_003, 1 << 40..(1 << 40) + 100];
         let mut positions: Vec<u64> = bursts.into_iter().flatten().chain([77_777; 40]).collect();
         let mut tables = MemTables::new();
-        for (nth, position) in positions.iter().enumerate() {
-            let key = [&[0x44, nth as u8 % 3][..], &position.to_be_bytes(), &[nth as u8]].concat();
+        for (index, position) in positions.iter().enumerate() {
+            let key =
+                [&[0x44, index as u8 % 3][..], &position.to_be_bytes(), &[index as u8]].concat();
             tables.put(key, vec![1]);
         }
-        let prefixes = (0..3).map(|nth| vec![0x44, nth]).collect();
-        let mut walk = NewestFirst::new(prefixes, Position(1 << 50));
+        let prefixes = (0..3).map(|index| vec![0x44, index]).collect();
+        let mut scan = ReverseScan::new(prefixes, Position(1 << 50));
         let mut found = Vec::new();
         for _ in 0..250 {
-            found.extend(walk.step(&tables).unwrap().into_iter().map(|row| row.0.0));
+            found.extend(scan.step(&tables).unwrap().into_iter().map(|row| row.0.0));
         }
         positions.sort_unstable_by(|a, b| b.cmp(a));
-        assert_eq!((found, walk.rest()), (positions, None));
+        assert_eq!((found, scan.cursor()), (positions, None));
     }
 }

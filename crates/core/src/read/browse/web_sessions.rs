@@ -30,7 +30,7 @@ pub struct WebSession {
     /// A short hash that identifies the session without granting access to it.
     pub fingerprint: String,
     /// The record's kind, or the Redis key's database.
-    pub place: String,
+    pub location: String,
     /// The client of a record.
     pub client: Option<ClientId>,
     /// The device of a record.
@@ -55,30 +55,33 @@ pub fn web_sessions(
     store: WebSessionStore,
     (skipped, rows_max): (usize, usize),
 ) -> Result<(Vec<WebSession>, bool), Error> {
-    let tenant = Tenant::known(tables, id)?;
+    let tenant = Tenant::require(tables, id)?;
     let rows = tenant.rows(tables, now);
     let kind = if store == WebSessionStore::Records { kind::RECORD } else { kind::REDIS_KEY };
-    let (from, to) = keys::range(keys::subject::entries(id, NameDigest::of_subject(subject), kind));
+    let (from, to) =
+        keys::range(keys::subject::entries(id, NameDigest::from_subject(subject), kind));
     let entries = tables.scan(&from, &to, skipped + rows_max + 1)?;
     let mut found = Vec::new();
     for (entry, _) in entries.iter().skip(skipped).take(rows_max) {
         let Some(key) = keys::subject::target(entry, subject) else { continue };
-        let session = if kind == kind::RECORD { of_record(rows, &key) } else { of_key(rows, &key) };
+        let session =
+            if kind == kind::RECORD { from_record(rows, &key) } else { from_redis_key(rows, &key) };
         let fingerprint = hex::encode(&Sha256::digest(&key)[..4]);
         found.extend(session?.map(|session| WebSession { fingerprint, ..session }));
     }
     Ok((found, entries.len() > skipped + rows_max))
 }
 
-fn of_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
-    let Some((_, kind, digest)) = keys::record::record_of(key) else { return Ok(None) };
+fn from_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
+    let Some((_, kind, digest)) = keys::record::parse_record(key) else { return Ok(None) };
     let Some(loaded) = record::load(rows, &kind, &digest)? else { return Ok(None) };
-    let ended_by = roots::dead_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
-    let has_state = ended_by.is_some() || loaded.shown(rows.now).is_some();
-    let is_listed = has_state && loaded.known(rows.now) && loaded.row.consumed_at.is_none();
+    let ended_by =
+        roots::revoked_by(rows, &record::logins::stored_roots(rows, &kind, &loaded.row)?)?;
+    let has_state = ended_by.is_some() || loaded.visible(rows.now).is_some();
+    let is_listed = has_state && loaded.is_unexpired(rows.now) && loaded.row.consumed_at.is_none();
     Ok(is_listed.then(|| WebSession {
         fingerprint: String::new(),
-        place: kind.to_string(),
+        location: kind.to_string(),
         client: loaded.row.roots.client,
         device: loaded.row.roots.device,
         created_at: Some(loaded.row.created_at),
@@ -87,12 +90,12 @@ fn of_record(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>>
     }))
 }
 
-fn of_key(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
-    let Some(db) = keys::redis::RedisKey::of(key).map(|key| key.db) else { return Ok(None) };
+fn from_redis_key(rows: TenantRows<'_>, key: &[u8]) -> RowsResult<Option<WebSession>> {
+    let Some(db) = keys::redis::RedisKey::parse(key).map(|key| key.db) else { return Ok(None) };
     let Some(head) = redis::unexpired_head(rows, db, key)? else { return Ok(None) };
     let Some(owner) = &head.owner else { return Ok(None) };
     let ends_at = head.end.map(|end| end.at);
-    let ended_by = roots::dead_by(rows, &owner.roots())?;
-    let place = format!("database {db}");
-    Ok(Some(WebSession { place, ends_at, ended_by, ..WebSession::default() }))
+    let ended_by = roots::revoked_by(rows, &owner.roots())?;
+    let location = format!("database {db}");
+    Ok(Some(WebSession { location, ends_at, ended_by, ..WebSession::default() }))
 }

@@ -9,14 +9,14 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 /// The number of hash tables. Sharding keeps rehashing short, because writes wait for it.
-const TABLES: usize = 1_024;
-const PERIOD_S: u32 = 600;
+const SHARD_COUNT: usize = 1_024;
+const RESCAN_INTERVAL_S: u32 = 600;
 /// Set in a row's hash if no session or parent limits the row's lifetime.
-const OWN_END: u64 = 1 << 48;
+const INDEPENDENT_FLAG: u64 = 1 << 48;
 
 /// A family or session that is neither revoked nor suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Active {
+pub(super) struct ActiveRow {
     /// The expiry in Unix seconds, rounded up.
     pub(super) ends_s: u32,
     pub(super) owner: u32,
@@ -24,8 +24,8 @@ pub(super) struct Active {
 
 /// The row counts of one owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct OwnerRows {
-    pub(super) known: u64,
+pub(super) struct OwnerCounts {
+    pub(super) total: u64,
     /// The number of rows that have not expired.
     pub(super) active: u64,
 }
@@ -33,7 +33,7 @@ pub(super) struct OwnerRows {
 /// Rows by the hash of their key. One bit of the hash is used for [`INDEPENDENT_FLAG`].
 #[derive(Default)]
 pub(super) struct ActiveRows {
-    tables: Vec<HashTable<(u64, Active)>>,
+    shards: Vec<HashTable<(u64, ActiveRow)>>,
     tally: Tally,
 }
 
@@ -42,9 +42,9 @@ pub(super) struct ActiveRows {
 struct Tally {
     at_s: u32,
     until_s: u32,
-    owners: Vec<OwnerRows>,
+    owners: Vec<OwnerCounts>,
     /// The number of expiring rows, by second and owner.
-    ending: BTreeMap<(u32, u32), u64>,
+    expiries: BTreeMap<(u32, u32), u64>,
 }
 
 impl ActiveRows {
@@ -52,17 +52,18 @@ impl ActiveRows {
     pub(super) fn set(
         &mut self,
         hash: u64,
-        new: Option<Active>,
-        has_own_end: bool,
-    ) -> Option<Active> {
-        let marked = if has_own_end { hash | OWN_END } else { hash & !OWN_END };
+        new: Option<ActiveRow>,
+        is_independent: bool,
+    ) -> Option<ActiveRow> {
+        let flagged_hash =
+            if is_independent { hash | INDEPENDENT_FLAG } else { hash & !INDEPENDENT_FLAG };
         let old = match (self.entry(hash), new) {
             (Entry::Occupied(row), Some(new)) => {
-                Some(std::mem::replace(row.into_mut(), (marked, new)).1)
+                Some(std::mem::replace(row.into_mut(), (flagged_hash, new)).1)
             }
             (Entry::Occupied(row), None) => Some(row.remove().0.1),
-            (Entry::Vacant(place), Some(new)) => {
-                place.insert((marked, new));
+            (Entry::Vacant(slot), Some(new)) => {
+                slot.insert((flagged_hash, new));
                 None
             }
             (Entry::Vacant(_), None) => None,
@@ -73,60 +74,63 @@ impl ActiveRows {
     }
 
     /// Updates the expiry of an independent row. Returns `false` for any other row.
-    pub(super) fn move_own_end(&mut self, hash: u64, ends_s: u32) -> bool {
+    pub(super) fn update_expiry(&mut self, hash: u64, ends_s: u32) -> bool {
         let Entry::Occupied(row) = self.entry(hash) else { return false };
-        let (marked, old) = *row.get();
-        marked & OWN_END != 0 && self.set(hash, Some(Active { ends_s, ..old }), true).is_some()
+        let (flagged_hash, old) = *row.get();
+        flagged_hash & INDEPENDENT_FLAG != 0
+            && self.set(hash, Some(ActiveRow { ends_s, ..old }), true).is_some()
     }
 
-    fn entry(&mut self, hash: u64) -> Entry<'_, (u64, Active)> {
-        self.tables.resize_with(TABLES, HashTable::new);
+    fn entry(&mut self, hash: u64) -> Entry<'_, (u64, ActiveRow)> {
+        self.shards.resize_with(SHARD_COUNT, HashTable::new);
         // Select the shard by the middle bits, because hashbrown uses the lowest and highest bits.
-        let table = &mut self.tables[(hash >> 32) as usize % TABLES];
-        let hash = hash | OWN_END;
-        table.entry(hash, |row| row.0 | OWN_END == hash, |row| row.0 | OWN_END)
+        let table = &mut self.shards[(hash >> 32) as usize % SHARD_COUNT];
+        let hash = hash | INDEPENDENT_FLAG;
+        table.entry(hash, |row| row.0 | INDEPENDENT_FLAG == hash, |row| row.0 | INDEPENDENT_FLAG)
     }
 
     /// Returns the counts at `now_s`, indexed by owner. `owners` is the number of owners.
-    pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerRows] {
+    pub(super) fn count(&mut self, now_s: u32, owners: usize) -> &[OwnerCounts] {
         if !(self.tally.at_s..self.tally.until_s).contains(&now_s) {
             self.begin_period(now_s);
         }
         let tally = &mut self.tally;
-        while let Some(ended) = tally.ending.first_entry().filter(|it| it.key().0 <= now_s) {
+        while let Some(ended) = tally.expiries.first_entry().filter(|entry| entry.key().0 <= now_s)
+        {
             let ((_, owner), rows) = ended.remove_entry();
             tally.owners[owner as usize].active -= rows;
         }
         tally.at_s = now_s;
-        tally.owners.resize(owners, OwnerRows::default());
+        tally.owners.resize(owners, OwnerCounts::default());
         &tally.owners
     }
 
     /// Replaces each row's owner with `numbers[owner]`.
     pub(super) fn renumber(&mut self, numbers: &[u32]) {
-        for (_, row) in self.tables.iter_mut().flatten() {
+        for (_, row) in self.shards.iter_mut().flatten() {
             row.owner = numbers[row.owner as usize];
         }
         self.begin_period(self.tally.at_s);
     }
 
     fn begin_period(&mut self, at_s: u32) {
-        self.tally = Tally { at_s, until_s: at_s.saturating_add(PERIOD_S), ..Tally::default() };
-        self.tables.iter().flatten().for_each(|(_, row)| self.tally.add(*row, 1));
+        self.tally =
+            Tally { at_s, until_s: at_s.saturating_add(RESCAN_INTERVAL_S), ..Tally::default() };
+        self.shards.iter().flatten().for_each(|(_, row)| self.tally.add(*row, 1));
     }
 }
 
 impl Tally {
-    fn add(&mut self, Active { ends_s, owner }: Active, rows: i64) {
+    fn add(&mut self, ActiveRow { ends_s, owner }: ActiveRow, rows: i64) {
         let add = |count: &mut u64| *count = count.wrapping_add_signed(rows);
         if self.owners.len() <= owner as usize {
-            self.owners.resize(owner as usize + 1, OwnerRows::default());
+            self.owners.resize(owner as usize + 1, OwnerCounts::default());
         }
-        add(&mut self.owners[owner as usize].known);
+        add(&mut self.owners[owner as usize].total);
         if ends_s > self.at_s {
             add(&mut self.owners[owner as usize].active);
             if ends_s < self.until_s {
-                add(self.ending.entry((ends_s, owner)).or_default());
+                add(self.expiries.entry((ends_s, owner)).or_default());
             }
         }
     }
@@ -140,7 +144,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_are_those_of_a_look_at_all_rows_wherever_the_clock_goes(
+        fn counts_match_full_scan_when_clock_moves_either_way(
             steps in proptest::collection::vec(
                 (0_u64..8, proptest::option::of((0_u32..12, 0_u32..3)), 0_u32..12),
                 1..40,
@@ -148,14 +152,14 @@ mod tests {
         ) {
             let mut rows = ActiveRows::default();
             let mut model = [None; 8];
-            let seconds = |quarters| quarters * PERIOD_S / 4;
+            let seconds = |quarters| quarters * RESCAN_INTERVAL_S / 4;
             for (hash, new, now) in steps {
-                let new = new.map(|(ends, owner)| Active { ends_s: seconds(ends), owner });
+                let new = new.map(|(ends, owner)| ActiveRow { ends_s: seconds(ends), owner });
                 let old = std::mem::replace(&mut model[hash as usize], new);
                 prop_assert_eq!(rows.set(hash, new, now % 2 == 0), old);
-                let mut expected = [OwnerRows::default(); 3];
+                let mut expected = [OwnerCounts::default(); 3];
                 for row in model.iter().flatten() {
-                    expected[row.owner as usize].known += 1;
+                    expected[row.owner as usize].total += 1;
                     expected[row.owner as usize].active += u64::from(row.ends_s > seconds(now));
                 }
                 prop_assert_eq!(rows.count(seconds(now), 3), expected);

@@ -16,7 +16,7 @@ use crate::rows::keys;
 use crate::tables::RowsResult;
 
 /// The number of pages read per batch. It is small because pages may be large.
-const READ_ROWS: usize = 8;
+const READ_BATCH_ROWS: usize = 8;
 
 /// Tracks the removal of pages that no key references any more.
 #[derive(Serialize, Deserialize)]
@@ -30,9 +30,9 @@ pub(in crate::redis) fn write(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
     collection: Collection,
-    nth: usize,
+    index: usize,
 ) -> RowsResult<Box<PagesHead>> {
-    let (head, changes) = collection.into_pages((ctx.position, nth as u64));
+    let (head, changes) = collection.into_pages((ctx.position, index as u64));
     for (number, page) in changes {
         let key = keys::redis::page(tenant, head.id, number);
         match (page, ctx.tables.get(&key)?) {
@@ -54,14 +54,14 @@ pub(in crate::redis) fn drop_later(
 }
 
 /// Removes a batch of pages, starting at page `next`, and returns how many it removed.
-pub(in crate::redis) fn drop_some(
+pub(in crate::redis) fn drop_batch(
     ctx: &mut Context<'_>,
     tenant: &TenantId,
     id: PagesId,
     next: &mut u64,
 ) -> RowsResult<u32> {
     let [from, to] = [*next, u64::MAX].map(|number| keys::redis::page(tenant, id, number));
-    let found = ctx.tables.scan(&from, &to, READ_ROWS)?;
+    let found = ctx.tables.scan(&from, &to, READ_BATCH_ROWS)?;
     for (key, page) in &found {
         ctx.delete(key, page);
         *next = key.last_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -71,10 +71,10 @@ pub(in crate::redis) fn drop_some(
 
 /// Called by the sweep: removes some of the dropped pages.
 pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], rows_max: u32) -> RowsResult<VisitResult> {
-    let (tenant, id) = keys::redis::dropped_of(key).expect("only rows of this kind are due");
+    let (tenant, id) = keys::redis::parse_dropped(key).expect("only rows of this kind are due");
     let mut dropped: DroppedPages = read_row(ctx.tables, key)?.expect("the sweep has found it");
     let mut rows = 0;
-    while let removed @ 1.. = drop_some(ctx, &tenant, id, &mut dropped.next)? {
+    while let removed @ 1.. = drop_batch(ctx, &tenant, id, &mut dropped.next)? {
         rows += removed;
         if rows >= rows_max || ctx.tables.is_spent() {
             ctx.write(key.to_vec(), &dropped)?;

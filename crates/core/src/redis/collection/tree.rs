@@ -19,14 +19,14 @@ use crate::budget::{Budget, Work};
 use crate::codec::{decode, encode};
 use crate::command::RedisError;
 use crate::limits;
-use crate::redis::draft::{KeySource, Stop};
+use crate::redis::draft::{CommandAbort, KeySource};
 use crate::redis::row::{PageLink, PagesOrigin};
 use crate::tables::{RowsResult, TablesError};
 
 /// A larger page is split. Changing this changes what apply writes, so it needs a new level.
-const PAGE_BYTES: usize = 768;
+const PAGE_BYTES_MAX: usize = 768;
 /// The size overhead of a member or subtree in a page, excluding its strings.
-const ITEM_BYTES: usize = 16;
+const ITEM_OVERHEAD_BYTES: usize = 16;
 
 /// An element of a collection. The table in [`super`] says what its fields mean.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub(super) struct PageReader<'a> {
 pub(in crate::redis) type PageChanges = Vec<(u64, Option<Vec<u8>>)>;
 
 /// A callback that receives each member with its rank, and returns whether to continue.
-pub(super) type Visit<'v, 'm> = &'v mut dyn FnMut(usize, &'m Member) -> bool;
+pub(super) type MemberVisitor<'v, 'm> = &'v mut dyn FnMut(usize, &'m Member) -> bool;
 
 impl Member {
     fn sort_key(&self) -> SortKey<'_> {
@@ -86,11 +86,11 @@ impl Member {
     }
 
     fn bytes(&self) -> usize {
-        ITEM_BYTES + self.name.len() + self.value.len()
+        ITEM_OVERHEAD_BYTES + self.name.len() + self.value.len()
     }
 
     /// Returns the shortest separator key between `before` and this member.
-    fn edge_after(&self, before: &Self) -> (u64, Bytes) {
+    fn separator_after(&self, before: &Self) -> (u64, Bytes) {
         let common = self.name.iter().zip(&before.name).take_while(|(a, b)| a == b).count();
         let len = if self.order == before.order { self.name.len().min(common + 1) } else { 0 };
         (self.order, self.name.slice(..len))
@@ -98,18 +98,18 @@ impl Member {
 }
 
 impl PageReader<'_> {
-    pub(super) fn pay(&self, work: Work) -> Result<(), Stop> {
+    pub(super) fn charge(&self, work: Work) -> Result<(), CommandAbort> {
         self.budget.spend(work);
         if self.budget.is_spent() { Err(RedisError::TooCostly.into()) } else { Ok(()) }
     }
 
-    fn read(&self, link: PageLink) -> Result<MemberPage, Stop> {
+    fn read(&self, link: PageLink) -> Result<MemberPage, CommandAbort> {
         let Some(origin) = self.origin.as_ref().filter(|_| link.members > 0) else {
             return Ok(MemberPage::Leaf(Vec::new()));
         };
         let row = self.source.page(origin, link.number)?;
         let row = row.ok_or_else(|| TablesError("a page of a collection is missing".into()))?;
-        self.pay(Work::rows(1) + Work::read(4 * row.len()))?;
+        self.charge(Work::rows(1) + Work::read(4 * row.len()))?;
         Ok(MemberPage::decode(&row)?)
     }
 }
@@ -117,31 +117,33 @@ impl PageReader<'_> {
 impl MemberPage {
     /// Decodes a page, which holds at most two strings of the maximum size.
     pub(crate) fn decode(row: &[u8]) -> RowsResult<Self> {
-        let bytes_max = 2 * limits::KEY_VALUE_BYTES_MAX + PAGE_BYTES;
+        let bytes_max = 2 * limits::KEY_VALUE_BYTES_MAX + PAGE_BYTES_MAX;
         decode(row, bytes_max).map_err(|error| TablesError(Box::new(error)))
     }
 
     fn bytes(&self) -> usize {
         match self {
             Self::Leaf(members) => members.iter().map(Member::bytes).sum(),
-            Self::Branch(subtrees) => subtrees.iter().map(|it| ITEM_BYTES + it.edge.1.len()).sum(),
+            Self::Branch(subtrees) => {
+                subtrees.iter().map(|subtree| ITEM_OVERHEAD_BYTES + subtree.edge.1.len()).sum()
+            }
         }
     }
 
     fn members(&self) -> u64 {
         match self {
             Self::Leaf(members) => members.len() as u64,
-            Self::Branch(subtrees) => subtrees.iter().map(|it| it.link.members).sum(),
+            Self::Branch(subtrees) => subtrees.iter().map(|subtree| subtree.link.members).sum(),
         }
     }
 
     /// Takes the second half out of a page that is too large.
     fn split_off(&mut self) -> Option<Subtree> {
-        let (edge, half) = match (self.bytes() > PAGE_BYTES, self) {
+        let (edge, half) = match (self.bytes() > PAGE_BYTES_MAX, self) {
             (true, Self::Leaf(members)) if members.len() >= 2 => {
                 let half = members.split_off(members.len() / 2);
                 members.shrink_to_fit();
-                (half[0].edge_after(&members[members.len() - 1]), Self::Leaf(half))
+                (half[0].separator_after(&members[members.len() - 1]), Self::Leaf(half))
             }
             // With fewer children, long separator keys could make the tree's height linear in its
             // size.
@@ -156,17 +158,17 @@ impl MemberPage {
 }
 
 /// Returns the index of the subtree in which `key` belongs.
-fn holder_of(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
-    subtrees[1..].partition_point(|it| (it.edge.0, &it.edge.1[..]) <= key)
+fn child_index(subtrees: &[Subtree], key: SortKey<'_>) -> usize {
+    subtrees[1..].partition_point(|subtree| (subtree.edge.0, &subtree.edge.1[..]) <= key)
 }
 
 /// Returns the index and first rank of each subtree that overlaps `ranks`.
 fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut next = first;
-    for (at, subtree) in subtrees.iter().enumerate() {
+    for (index, subtree) in subtrees.iter().enumerate() {
         if next < ranks.end && ranks.start < next + subtree.len() {
-            found.push((at, next));
+            found.push((index, next));
         }
         next += subtree.len();
     }
@@ -174,7 +176,7 @@ fn overlapping(subtrees: &[Subtree], first: usize, ranks: &Range<usize>) -> Vec<
 }
 
 /// Converts `ranks` to indexes into a leaf that starts at rank `first`.
-fn within(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<usize> {
+fn leaf_indexes(leaf: &[Member], first: usize, ranks: &Range<usize>) -> Range<usize> {
     ranks.start.saturating_sub(first)..leaf.len().min(ranks.end - first)
 }
 
@@ -188,18 +190,18 @@ impl Subtree {
         self.link.members as usize
     }
 
-    fn page(&self, reader: &PageReader<'_>) -> Result<&MemberPage, Stop> {
-        reader.pay(Work::visited(8))?;
+    fn page(&self, reader: &PageReader<'_>) -> Result<&MemberPage, CommandAbort> {
+        reader.charge(Work::visited(8))?;
         match self.page.get() {
             Some(page) => Ok(page),
             None => reader.read(self.link).map(|page| self.page.get_or_init(|| page)),
         }
     }
 
-    fn page_mut(&mut self, reader: &PageReader<'_>) -> Result<&mut MemberPage, Stop> {
+    fn page_mut(&mut self, reader: &PageReader<'_>) -> Result<&mut MemberPage, CommandAbort> {
         let page = self.page(reader)?;
         if !self.is_changed {
-            reader.pay(Work::rows(2) + Work::written(page.bytes()))?;
+            reader.charge(Work::rows(2) + Work::written(page.bytes()))?;
         }
         self.is_changed = true;
         Ok(self.page.get_mut().expect("it was read"))
@@ -212,8 +214,8 @@ impl Subtree {
         };
         self.link.members -= half.link.members;
         let before = self.split();
-        let behind = half.split();
-        before.into_iter().chain([half]).chain(behind).collect()
+        let after = half.split();
+        before.into_iter().chain([half]).chain(after).collect()
     }
 
     fn put(
@@ -221,26 +223,27 @@ impl Subtree {
         reader: &PageReader<'_>,
         mut rank: Option<usize>,
         new: Member,
-    ) -> Result<Option<Member>, Stop> {
+    ) -> Result<Option<Member>, CommandAbort> {
         let old = match self.page_mut(reader)? {
             MemberPage::Leaf(members) => {
                 let search = || members.binary_search_by_key(&new.sort_key(), Member::sort_key);
                 match rank.map_or_else(search, Err) {
-                    Ok(at) => Some(std::mem::replace(&mut members[at], new)),
-                    Err(at) => {
-                        members.insert(at, new);
+                    Ok(index) => Some(std::mem::replace(&mut members[index], new)),
+                    Err(index) => {
+                        members.insert(index, new);
                         None
                     }
                 }
             }
             MemberPage::Branch(subtrees) => {
-                let mut at = if rank.is_some() { 0 } else { holder_of(subtrees, new.sort_key()) };
-                while let Some(later) = rank.filter(|rank| *rank > subtrees[at].len()) {
-                    (rank, at) = (Some(later - subtrees[at].len()), at + 1);
+                let mut index =
+                    if rank.is_some() { 0 } else { child_index(subtrees, new.sort_key()) };
+                while let Some(later) = rank.filter(|rank| *rank > subtrees[index].len()) {
+                    (rank, index) = (Some(later - subtrees[index].len()), index + 1);
                 }
-                let old = subtrees[at].put(reader, rank, new)?;
-                let more = subtrees[at].split();
-                subtrees.splice(at + 1..at + 1, more);
+                let old = subtrees[index].put(reader, rank, new)?;
+                let siblings = subtrees[index].split();
+                subtrees.splice(index + 1..index + 1, siblings);
                 old
             }
         };
@@ -254,17 +257,17 @@ impl Subtree {
         reader: &PageReader<'_>,
         (first, ranks): (usize, &Range<usize>),
         (removed, freed): (&mut Vec<Member>, &mut Vec<u64>),
-    ) -> Result<(), Stop> {
+    ) -> Result<(), CommandAbort> {
         // A page that becomes empty is not written, so it isn't paid for.
         self.is_changed |= ranks.start <= first && first + self.len() <= ranks.end;
         let page = self.page_mut(reader)?;
         match page {
-            MemberPage::Leaf(leaf) => removed.extend(leaf.drain(within(leaf, first, ranks))),
+            MemberPage::Leaf(leaf) => removed.extend(leaf.drain(leaf_indexes(leaf, first, ranks))),
             MemberPage::Branch(subtrees) => {
-                for (at, first) in overlapping(subtrees, first, ranks) {
-                    subtrees[at].remove(reader, (first, ranks), (removed, freed))?;
+                for (index, first) in overlapping(subtrees, first, ranks) {
+                    subtrees[index].remove(reader, (first, ranks), (removed, freed))?;
                 }
-                subtrees.retain(|it| it.len() > 0);
+                subtrees.retain(|subtree| subtree.len() > 0);
                 if let Some(first) = subtrees.first_mut() {
                     first.edge = Default::default();
                 }
@@ -273,33 +276,33 @@ impl Subtree {
         self.link.members = page.members();
         if self.link.members == 0 {
             freed.push(std::mem::take(self).link.number);
-            reader.pay(Work::rows(2))?;
+            reader.charge(Work::rows(2))?;
         }
         Ok(())
     }
 
     /// Visits the members at `ranks`. Returns `false` if `visit` stopped early.
-    fn walk<'m>(
+    fn traverse<'m>(
         &'m self,
         reader: &PageReader<'_>,
         (first, ranks): (usize, &Range<usize>),
         reverse: bool,
-        visit: Visit<'_, 'm>,
-    ) -> Result<bool, Stop> {
+        visit: MemberVisitor<'_, 'm>,
+    ) -> Result<bool, CommandAbort> {
         match self.page(reader)? {
             MemberPage::Leaf(leaf) => {
-                let mut indexes = within(leaf, first, ranks);
-                reader.pay(Work::read(leaf[indexes.clone()].iter().map(Member::bytes).sum()))?;
-                let each = |at: usize| visit(first + at, &leaf[at]);
-                Ok(if reverse { indexes.rev().all(each) } else { indexes.all(each) })
+                let mut indexes = leaf_indexes(leaf, first, ranks);
+                reader.charge(Work::read(leaf[indexes.clone()].iter().map(Member::bytes).sum()))?;
+                let visit_index = |index: usize| visit(first + index, &leaf[index]);
+                Ok(if reverse { indexes.rev().all(visit_index) } else { indexes.all(visit_index) })
             }
             MemberPage::Branch(subtrees) => {
-                let mut below = overlapping(subtrees, first, ranks);
+                let mut children = overlapping(subtrees, first, ranks);
                 if reverse {
-                    below.reverse();
+                    children.reverse();
                 }
-                for (at, first) in below {
-                    if !subtrees[at].walk(reader, (first, ranks), reverse, visit)? {
+                for (index, first) in children {
+                    if !subtrees[index].traverse(reader, (first, ranks), reverse, visit)? {
                         return Ok(false);
                     }
                 }
@@ -324,7 +327,9 @@ impl Subtree {
     fn drain_into(self, all: &mut Vec<Member>) {
         match self.page.into_inner() {
             Some(MemberPage::Leaf(members)) => all.extend(members),
-            Some(MemberPage::Branch(below)) => below.into_iter().for_each(|it| it.drain_into(all)),
+            Some(MemberPage::Branch(children)) => {
+                children.into_iter().for_each(|subtree| subtree.drain_into(all))
+            }
             None => {}
         }
     }
@@ -332,13 +337,13 @@ impl Subtree {
 
 impl Tree {
     /// Opens a stored tree from the link to its root page.
-    pub(super) fn stored(link: PageLink) -> Self {
+    pub(super) fn from_link(link: PageLink) -> Self {
         Self { root: Subtree { link, ..Subtree::default() }, freed: Vec::new() }
     }
 
     /// Builds a tree in memory. Members with equal sort keys keep their order.
-    pub(super) fn of(mut members: Vec<Member>) -> Self {
-        members.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+    pub(super) fn new(mut members: Vec<Member>) -> Self {
+        members.sort_by(|left, right| left.sort_key().cmp(&right.sort_key()));
         let mut tree = Self { root: Subtree::new(MemberPage::Leaf(members)), freed: Vec::new() };
         tree.split_root();
         tree
@@ -369,20 +374,23 @@ impl Tree {
         &self,
         reader: &PageReader<'_>,
         key: SortKey<'_>,
-    ) -> Result<(usize, Option<&Member>), Stop> {
+    ) -> Result<(usize, Option<&Member>), CommandAbort> {
         let mut subtree = &self.root;
         let mut rank = 0;
         loop {
-            reader.pay(Work::read(key.1.len()))?;
+            reader.charge(Work::read(key.1.len()))?;
             match subtree.page(reader)? {
                 MemberPage::Leaf(members) => {
-                    let at = members.partition_point(|member| member.sort_key() < key);
-                    return Ok((rank + at, members.get(at).filter(|it| it.sort_key() == key)));
+                    let index = members.partition_point(|member| member.sort_key() < key);
+                    return Ok((
+                        rank + index,
+                        members.get(index).filter(|member| member.sort_key() == key),
+                    ));
                 }
                 MemberPage::Branch(subtrees) => {
-                    let at = holder_of(subtrees, key);
-                    rank += subtrees[..at].iter().map(Subtree::len).sum::<usize>();
-                    subtree = &subtrees[at];
+                    let index = child_index(subtrees, key);
+                    rank += subtrees[..index].iter().map(Subtree::len).sum::<usize>();
+                    subtree = &subtrees[index];
                 }
             }
         }
@@ -394,10 +402,10 @@ impl Tree {
         reader: &PageReader<'_>,
         rank: Option<usize>,
         new: Member,
-    ) -> Result<Option<Member>, Stop> {
+    ) -> Result<Option<Member>, CommandAbort> {
         // The draft pays for writing a collection that has no pages yet.
-        let price = if reader.origin.is_some() { Work::written } else { Work::read };
-        reader.pay(Work::built(1) + price(new.bytes()))?;
+        let cost = if reader.origin.is_some() { Work::written } else { Work::read };
+        reader.charge(Work::built(1) + cost(new.bytes()))?;
         let old = self.root.put(reader, rank, new)?;
         self.split_root();
         Ok(old)
@@ -408,10 +416,10 @@ impl Tree {
         &mut self,
         reader: &PageReader<'_>,
         ranks: Range<usize>,
-    ) -> Result<Vec<Member>, Stop> {
+    ) -> Result<Vec<Member>, CommandAbort> {
         let mut removed = Vec::new();
         if !ranks.is_empty() {
-            reader.pay(Work::built(ranks.len()))?;
+            reader.charge(Work::built(ranks.len()))?;
             self.root.remove(reader, (0, &ranks), (&mut removed, &mut self.freed))?;
         }
         while let Some(MemberPage::Branch(subtrees)) = self.root.page.get_mut()
@@ -428,21 +436,21 @@ impl Tree {
         &mut self,
         reader: &PageReader<'_>,
         key: SortKey<'_>,
-    ) -> Result<Option<Member>, Stop> {
+    ) -> Result<Option<Member>, CommandAbort> {
         let (rank, Some(_)) = self.seek(reader, key)? else { return Ok(None) };
         Ok(self.remove(reader, rank..rank + 1)?.pop())
     }
 
     /// Visits the members with these ranks.
-    pub(super) fn walk<'m>(
+    pub(super) fn traverse<'m>(
         &'m self,
         reader: &PageReader<'_>,
         ranks: Range<usize>,
         reverse: bool,
-        visit: Visit<'_, 'm>,
-    ) -> Result<(), Stop> {
+        visit: MemberVisitor<'_, 'm>,
+    ) -> Result<(), CommandAbort> {
         if ranks.start < ranks.end.min(self.len()) {
-            self.root.walk(reader, (0, &ranks), reverse, visit)?;
+            self.root.traverse(reader, (0, &ranks), reverse, visit)?;
         }
         Ok(())
     }
@@ -452,10 +460,10 @@ impl Tree {
         &self,
         reader: &PageReader<'_>,
         ranks: Range<usize>,
-    ) -> Result<Vec<&Member>, Stop> {
-        reader.pay(Work::built(ranks.len()))?;
+    ) -> Result<Vec<&Member>, CommandAbort> {
+        reader.charge(Work::built(ranks.len()))?;
         let mut found = Vec::with_capacity(ranks.len());
-        self.walk(reader, ranks, false, &mut |_, member| {
+        self.traverse(reader, ranks, false, &mut |_, member| {
             found.push(member);
             true
         })?;
@@ -464,7 +472,8 @@ impl Tree {
 
     /// Numbers the new pages, adds all changed ones to `changes`, and returns the root.
     pub(super) fn write(mut self, last_number: &mut u64, changes: &mut PageChanges) -> PageLink {
-        changes.extend(self.freed.iter().filter(|number| **number > 0).map(|it| (*it, None)));
+        changes
+            .extend(self.freed.iter().filter(|number| **number > 0).map(|number| (*number, None)));
         self.root.write(last_number, changes);
         self.root.link
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{CommandResult, Draft, Stop, check_value};
+use super::{CommandAbort, CommandResult, Draft, check_value};
 use crate::budget::Work;
 use crate::command::RedisError;
 use crate::context::level::Level;
@@ -19,13 +19,13 @@ impl Draft<'_> {
         &mut self,
         name: &Bytes,
         kind: KeyType,
-    ) -> Result<Members<'_>, Stop> {
+    ) -> Result<Members<'_>, CommandAbort> {
         if self.get(name)?.is_some_and(|key| key.value.kind() != kind) {
             return Err(RedisError::WrongType.into());
         }
-        let collection = match self.touched.get_mut(name).and_then(|it| it.key.as_mut()) {
+        let collection = match self.touched.get_mut(name).and_then(|cached| cached.key.as_mut()) {
             Some(key) => key.unpack(),
-            None => self.empty.insert(Collection::of(kind, [])),
+            None => self.empty.insert(Collection::new(kind, [])),
         };
         Ok(collection.open(&*self.source, &self.budget, self.now))
     }
@@ -37,16 +37,16 @@ impl Draft<'_> {
         name: &Bytes,
         kind: KeyType,
         added: impl IntoIterator<Item = &'t Bytes>,
-        edit: impl FnOnce(&mut Members<'_>) -> Result<A, Stop>,
-    ) -> Result<A, Stop> {
-        let before = self.prepare_edit(name, kind, &mut added.into_iter())?;
+        edit: impl FnOnce(&mut Members<'_>) -> Result<A, CommandAbort>,
+    ) -> Result<A, CommandAbort> {
+        let rollback = self.prepare_edit(name, kind, &mut added.into_iter())?;
         let mut members = self.members(name, kind)?;
-        let answer = edit(&mut members)?;
+        let result = edit(&mut members)?;
         if members.finish()? {
             let is_empty = members.len()? == 0;
-            self.keep_edit(name, kind, is_empty, before)?;
+            self.commit_edit(name, kind, is_empty, rollback)?;
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// Checks the size limits for an edit. Older levels limit the whole collection: if the edit may
@@ -56,12 +56,12 @@ impl Draft<'_> {
         name: &Bytes,
         kind: KeyType,
         added: &mut dyn Iterator<Item = &Bytes>,
-    ) -> Result<Option<Key>, Stop> {
+    ) -> Result<Option<Key>, CommandAbort> {
         let (growth, largest) = added.fold((0, 0), |(growth, largest), text| {
             (growth + text.len() + 2 * limits::KEY_ELEMENT_BYTES, text.len().max(largest))
         });
         if growth == 0 {
-            self.delete_ended(name)?;
+            self.delete_hidden(name)?;
         }
         if self.level >= Level::OF_PAGED_COLLECTIONS {
             return Ok(check_value(largest).map(|()| None)?);
@@ -70,13 +70,13 @@ impl Draft<'_> {
         if may_exceed { self.copy(name) } else { Ok(None) }
     }
 
-    fn keep_edit(
+    fn commit_edit(
         &mut self,
         name: &Bytes,
         kind: KeyType,
         is_empty: bool,
-        before: Option<Key>,
-    ) -> Result<(), Stop> {
+        rollback: Option<Key>,
+    ) -> Result<(), CommandAbort> {
         let touched = self.touched.get_mut(name).expect("it was read");
         let key = touched.key.get_or_insert_with(|| Key {
             collection: self.empty.take().map(Box::new),
@@ -84,12 +84,12 @@ impl Draft<'_> {
         });
         touched.bytes = key.written_bytes();
         if self.level < Level::OF_PAGED_COLLECTIONS {
-            check_value(key.bytes()).inspect_err(|_| touched.key = before)?;
+            check_value(key.bytes()).inspect_err(|_| touched.key = rollback)?;
         }
         if is_empty {
             return self.delete(name).map(drop);
         }
-        self.budget.spend(touched.change(name));
+        self.budget.spend(touched.mark_changed(name));
         Ok(())
     }
 
@@ -99,7 +99,7 @@ impl Draft<'_> {
         if count == 0 {
             self.delete(name)?;
         } else {
-            self.pay(Work::built(count))?;
+            self.charge(Work::built(count))?;
             let mut key = Key::new(value, None);
             key.unpack();
             self.put(name, key)?;
@@ -108,7 +108,7 @@ impl Draft<'_> {
     }
 
     /// Returns a deep copy of a key that shares no pages with the original.
-    pub(in crate::redis) fn copy(&mut self, name: &Bytes) -> Result<Option<Key>, Stop> {
+    pub(in crate::redis) fn copy(&mut self, name: &Bytes) -> Result<Option<Key>, CommandAbort> {
         let Some(key) = self.get(name)? else { return Ok(None) };
         let mut copy = Key { owner: key.owner.clone(), ..Key::new(key.value.clone(), key.end) };
         if key.collection.is_some() {

@@ -9,17 +9,17 @@
 
 use bytes::Bytes;
 
-use super::{Draft, Stop};
+use super::{CommandAbort, Draft};
 use crate::budget::Work;
 use crate::command::{
     AnyCommand, EndChange, EndWhen, FieldCommand, HashCommand, RedisCommand, RedisError, SetWhen,
     TextCommand,
 };
 use crate::ids::UnixMs;
-use crate::redis::any::replaces_end;
+use crate::redis::any::should_replace_expiry;
 use crate::redis::collection::Member;
 use crate::redis::key::Key;
-use crate::redis::owner::{KeyRules, OwnerFinding, PlaceContent};
+use crate::redis::owner::{KeyRules, OwnerFinding, PathContent};
 use crate::redis::row::{KeyType, KeyValue};
 use crate::reply::RedisAnswer;
 
@@ -30,7 +30,10 @@ impl Draft<'_> {
     }
 
     /// Fails if the key, which must have been read, is a suspended session.
-    pub(in crate::redis) fn refuse_if_suspended(&mut self, name: &Bytes) -> Result<(), Stop> {
+    pub(in crate::redis) fn refuse_if_suspended(
+        &mut self,
+        name: &Bytes,
+    ) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             self.mark_changed(name)?;
             return Err(RedisError::OwnerSuspended.into());
@@ -42,8 +45,8 @@ impl Draft<'_> {
     pub(super) fn settle_suspended(
         &mut self,
         command: &RedisCommand,
-        answer: &RedisAnswer,
-    ) -> Result<(), Stop> {
+        reply: &RedisAnswer,
+    ) -> Result<(), CommandAbort> {
         use RedisCommand::{Any, Field, Hash, Text};
         match command {
             Any(AnyCommand::Delete { names }) => {
@@ -55,7 +58,7 @@ impl Draft<'_> {
             Text(TextCommand::GetDelete { name })
             | Any(AnyCommand::Rename { to: name, only_new: false, .. }) => self.log_out(name),
             Any(AnyCommand::Copy { to, replace: true, .. })
-                if *answer == RedisAnswer::from(true) =>
+                if *reply == RedisAnswer::from(true) =>
             {
                 self.log_out(to)
             }
@@ -96,16 +99,16 @@ impl Draft<'_> {
     }
 
     /// Marks a suspended session as changed, although the command has found no key.
-    fn mark_changed(&mut self, name: &Bytes) -> Result<(), Stop> {
+    fn mark_changed(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
-            let writing = self.touch(name)?.change(name);
-            self.pay(writing)?;
+            let write_cost = self.touch(name)?.mark_changed(name);
+            self.charge(write_cost)?;
         }
         Ok(())
     }
 
     /// Lets the draft's key, or its absence, replace a suspended session.
-    fn log_out(&mut self, name: &Bytes) -> Result<(), Stop> {
+    fn log_out(&mut self, name: &Bytes) -> Result<(), CommandAbort> {
         if self.is_protected(name) {
             self.mark_changed(name)?;
             self.touch(name)?.is_protected = false;
@@ -113,10 +116,15 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn settle_expiry(&mut self, name: &Bytes, to: EndChange, when: EndWhen) -> Result<(), Stop> {
-        let Some(end) = self.end(to, None) else { return Ok(()) };
+    fn settle_expiry(
+        &mut self,
+        name: &Bytes,
+        to: EndChange,
+        when: EndWhen,
+    ) -> Result<(), CommandAbort> {
+        let Some(end) = self.resolve_expiry(to, None) else { return Ok(()) };
         let Some(session) = self.suspended_key(name)? else { return Ok(()) };
-        if !shortens(when, session.end.map(|old| old.at), end.at) {
+        if !shortens_expiry(when, session.end.map(|old| old.at), end.at) {
             return Ok(());
         }
         if end.at <= self.now { self.log_out(name) } else { self.mark_changed(name) }
@@ -128,13 +136,13 @@ impl Draft<'_> {
         fields: &[Bytes],
         to: EndChange,
         when: EndWhen,
-    ) -> Result<(), Stop> {
-        let Some(end) = self.end(to, None) else { return Ok(()) };
+    ) -> Result<(), CommandAbort> {
+        let Some(end) = self.resolve_expiry(to, None) else { return Ok(()) };
         let Some(mut stored) = self.suspended_fields(name, fields.iter())? else {
             return self.mark_changed(name);
         };
         stored.retain(|field| {
-            shortens(when, (field.number > 0).then_some(UnixMs(field.number)), end.at)
+            shortens_expiry(when, (field.number > 0).then_some(UnixMs(field.number)), end.at)
         });
         if end.at <= self.now {
             return self.settle_fields(name, stored.iter().map(|field| &field.name));
@@ -147,7 +155,7 @@ impl Draft<'_> {
         &mut self,
         name: &Bytes,
         fields: impl Iterator<Item = &'f Bytes>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), CommandAbort> {
         let Some(stored) = self.suspended_fields(name, fields)? else { return Ok(()) };
         let pairs = stored.into_iter().map(|field| (field.name, field.value));
         if self.names_owner(name, &KeyValue::Hash(pairs.collect())) == Some(true) {
@@ -160,22 +168,22 @@ impl Draft<'_> {
     /// unreadable.
     fn names_owner(&self, name: &Bytes, value: &KeyValue) -> Option<bool> {
         let (owner, _) = self.touched.get(name)?.owner.as_ref()?;
-        match KeyRules::of(self.owner_rules, name).find(value, &self.budget) {
-            OwnerFinding::Read(PlaceContent::Subject(subject)) => Some(subject == owner.subject),
-            OwnerFinding::Read(PlaceContent::Nothing) => Some(false),
+        match KeyRules::new(self.owner_rules, name).find(value, &self.budget) {
+            OwnerFinding::Read(PathContent::Subject(subject)) => Some(subject == owner.subject),
+            OwnerFinding::Read(PathContent::Nothing) => Some(false),
             _ => None,
         }
     }
 
     /// Reads a suspended session from its row. Returns `None` for any other key.
-    fn suspended_key(&self, name: &Bytes) -> Result<Option<Key>, Stop> {
+    fn suspended_key(&self, name: &Bytes) -> Result<Option<Key>, CommandAbort> {
         if !self.is_protected(name) {
             return Ok(None);
         }
         let Some(found) = self.source.find(name)? else { return Ok(None) };
         let value = &found.key.value;
-        self.pay(Work::rows(3) + Work::read(value.bytes()) + Work::built(value.elements()))?;
-        Ok(Some(Key::stored(name, found.key)))
+        self.charge(Work::rows(3) + Work::read(value.bytes()) + Work::built(value.elements()))?;
+        Ok(Some(Key::from_row(name, found.key)))
     }
 
     /// Reads fields of a suspended hash. Returns `None` for any other key, and in the draft of a
@@ -184,7 +192,7 @@ impl Draft<'_> {
         &self,
         name: &Bytes,
         fields: impl Iterator<Item = &'f Bytes>,
-    ) -> Result<Option<Vec<Member>>, Stop> {
+    ) -> Result<Option<Vec<Member>>, CommandAbort> {
         let Some(mut session) = self.suspended_key(name)? else { return Ok(None) };
         if self.owner_rules.is_empty() || session.value.kind() != KeyType::Hash {
             return Ok(None);
@@ -199,6 +207,6 @@ impl Draft<'_> {
 }
 
 /// Returns whether a command with the condition `when` moves an expiry to an earlier time.
-fn shortens(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
-    replaces_end(when, old, new) && replaces_end(EndWhen::Earlier, old, new)
+fn shortens_expiry(when: EndWhen, old: Option<UnixMs>, new: UnixMs) -> bool {
+    should_replace_expiry(when, old, new) && should_replace_expiry(EndWhen::Earlier, old, new)
 }

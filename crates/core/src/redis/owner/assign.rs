@@ -19,16 +19,16 @@ use bytes::Bytes;
 
 use super::ended::EndedKey;
 use super::finding::{KeyRules, OwnerFinding};
-use super::formats::PlaceContent;
+use super::formats::PathContent;
 use crate::budget::{Budget, Work};
 use crate::command::{RedisCommand, RedisError, RunKeys};
 use crate::ids::{Position, SubjectId, UnixMs};
 use crate::limits;
-use crate::redis::draft::{KeySource, Stop};
+use crate::redis::draft::{CommandAbort, KeySource};
 use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{KeyOwner, KeyState, KeyValue};
-use crate::revocation::{cut_since, roots};
+use crate::revocation::{find_cutoff_since, roots};
 
 /// The changes of an entry, with their owners.
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub(in crate::redis) struct OwnedChanges {
 }
 
 /// The inputs for assigning owners to the keys that one log entry changed.
-pub(in crate::redis) struct Assignment<'a> {
+pub(in crate::redis) struct OwnerAssignment<'a> {
     pub(in crate::redis) rows: DatabaseRows<'a>,
     pub(in crate::redis) command: &'a RunKeys,
     /// The steps of the command that were executed.
@@ -56,12 +56,12 @@ pub(in crate::redis) struct Assignment<'a> {
     pub(in crate::redis) budget: &'a Budget,
 }
 
-impl Assignment<'_> {
+impl OwnerAssignment<'_> {
     /// Assigns the owners. If that is refused, none of the changes may be written.
     pub(in crate::redis) fn run(
         &self,
         changes: Vec<(Bytes, Option<Key>)>,
-    ) -> Result<OwnedChanges, Stop> {
+    ) -> Result<OwnedChanges, CommandAbort> {
         let RunKeys { owners, owner_rules, .. } = self.command;
         let named: BTreeMap<_, _> = owners.iter().map(|(name, subject)| (name, subject)).collect();
         let mut owned = OwnedChanges::default();
@@ -98,19 +98,19 @@ impl Assignment<'_> {
         key: &mut Key,
         named: Option<&SubjectId>,
         unreadable: &mut u32,
-    ) -> Result<bool, Stop> {
-        let rules = KeyRules::of(&self.command.owner_rules, name);
+    ) -> Result<bool, CommandAbort> {
+        let rules = KeyRules::new(&self.command.owner_rules, name);
         let finding = match named {
-            Some(subject) => OwnerFinding::Read(PlaceContent::Subject(subject.clone())),
+            Some(subject) => OwnerFinding::Read(PathContent::Subject(subject.clone())),
             None => rules.find_in_key(key, self.rows, self.budget)?,
         };
-        self.pay(Work::visited(name.len() + self.command.owner_rules.len()))?;
+        self.charge(Work::visited(name.len() + self.command.owner_rules.len()))?;
         // Commands that keep or move a value have left its owner in the draft.
         let carried = key.owner.take();
         let is_hash = matches!(key.value, KeyValue::Hash(_));
         let may_be_owned = match finding {
-            OwnerFinding::Read(PlaceContent::Subject(_)) => true,
-            OwnerFinding::Read(PlaceContent::Nothing) => false,
+            OwnerFinding::Read(PathContent::Subject(_)) => true,
+            OwnerFinding::Read(PathContent::Nothing) => false,
             OwnerFinding::Read(_) | OwnerFinding::Collection => {
                 self.former.contains_key(name) || carried.is_some()
             }
@@ -118,12 +118,12 @@ impl Assignment<'_> {
         };
         // The hash may have exceeded the limit before owner rules were configured.
         let before = key.origin().filter(|origin| origin.name == name);
-        let bytes_max = before.map_or(0, |it| it.bytes).max(limits::KEY_VALUE_BYTES_MAX);
+        let bytes_max = before.map_or(0, |origin| origin.bytes).max(limits::KEY_VALUE_BYTES_MAX);
         if is_hash && may_be_owned && key.bytes() > bytes_max {
             return Err(RedisError::ValueTooLarge { bytes: key.bytes() as u64 }.into());
         }
         let content = match finding {
-            OwnerFinding::Read(content) if is_hash || content != PlaceContent::Nothing => content,
+            OwnerFinding::Read(content) if is_hash || content != PathContent::Nothing => content,
             // A request that logs its user out everywhere saves the rest of its session next. The
             // browser would then keep a name under which that user can't log in.
             OwnerFinding::Read(_) if rules.has_unique_name(None) => {
@@ -132,11 +132,11 @@ impl Assignment<'_> {
             _ => return Ok(true),
         };
         let closes_name = rules.closes_name();
-        if closes_name && content != PlaceContent::Nothing && self.has_lost_user(name, &rules)? {
+        if closes_name && content != PathContent::Nothing && self.has_lost_user(name, &rules)? {
             return Ok(false);
         }
         // Fast path: most writes save an active session again, and need no further reads.
-        if let (PlaceContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
+        if let (PathContent::Subject(subject), Some(former)) = (&content, self.former.get(name))
             && former.subject == *subject
         {
             let has_unique_name = rules.has_unique_name(Some(subject));
@@ -144,21 +144,22 @@ impl Assignment<'_> {
             return Ok(true);
         }
         // Charge for reading the old row, the tombstone, a cutoff and a suspension.
-        self.pay(Work::rows(4))?;
+        self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
-        let state = head.as_ref().map(|head| self.rows.state_of_head(head)).transpose()?;
+        let state = head.as_ref().map(|head| self.rows.head_state(head)).transpose()?;
         let stored = head.as_ref().and_then(|head| head.owner.clone());
         let stored =
             stored.filter(|_| matches!(state, Some(KeyState::Exists | KeyState::Suspended)));
         let subject = match content {
-            PlaceContent::Subject(subject) => Some(subject),
-            PlaceContent::Nothing => None,
-            doubt => {
-                let kept = carried.or_else(|| stored.clone()).map(|owner| owner.subject);
+            PathContent::Subject(subject) => Some(subject),
+            PathContent::Nothing => None,
+            unparsed => {
+                let previous_subject =
+                    carried.or_else(|| stored.clone()).map(|owner| owner.subject);
                 // Without a prefix, most values of other formats are counters and the like.
-                let is_session = kept.is_some() || rules.has_prefix();
-                *unreadable += u32::from(is_session || doubt != PlaceContent::OtherFormat);
-                kept
+                let is_session = previous_subject.is_some() || rules.has_prefix();
+                *unreadable += u32::from(is_session || unparsed != PathContent::OtherFormat);
+                previous_subject
             }
         };
         let has_unique_name = rules.has_unique_name(subject.as_ref());
@@ -170,7 +171,7 @@ impl Assignment<'_> {
         let is_adopted = self.adopted.contains_key(name);
         if is_new {
             let ended = EndedKey::load(rows, db, name, head.as_ref())?;
-            if ended.is_late(rows, name, subject.as_ref(), has_unique_name)? {
+            if ended.is_late_save(rows, name, subject.as_ref(), has_unique_name)? {
                 return Ok(false);
             }
             if let Some(subject) = &subject
@@ -178,7 +179,7 @@ impl Assignment<'_> {
             {
                 return Ok(false);
             }
-            if closes_name && !is_adopted && ended.has_any_end(self.rows, name, head.as_ref())? {
+            if closes_name && !is_adopted && ended.blocks_name(self.rows, name, head.as_ref())? {
                 return Ok(false);
             }
         }
@@ -193,16 +194,16 @@ impl Assignment<'_> {
 
     /// Compares an adopted session with the revocations of its new owner. If one has ended it, a
     /// key that was stored without an owner must be deleted, and any other write is refused.
-    fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, Stop> {
+    fn survives_adoption(&self, name: &[u8], owner: &KeyOwner) -> Result<bool, CommandAbort> {
         let Some(since) = self.adopted.get(name).filter(|_| owner.since == self.position) else {
             return Ok(true);
         };
-        self.pay(Work::rows(4))?;
-        if cut_since(self.rows.rows, &owner.roots(), *since)?.is_none() {
+        self.charge(Work::rows(4))?;
+        if find_cutoff_since(self.rows.rows, &owner.roots(), *since)?.is_none() {
             return Ok(true);
         }
         let head = self.rows.head(name)?.filter(|head| head.owner.is_none());
-        let state = head.map(|head| self.rows.state_of_head(&head)).transpose()?;
+        let state = head.map(|head| self.rows.head_state(&head)).transpose()?;
         match state {
             Some(KeyState::Exists) => Ok(false),
             _ => Err(RedisError::OwnerRevoked.into()),
@@ -210,32 +211,33 @@ impl Assignment<'_> {
     }
 
     /// Returns whether the stored hash still exists, but the field that named its user has expired.
-    fn has_lost_user(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, Stop> {
+    fn has_lost_user(&self, name: &[u8], rules: &KeyRules<'_>) -> Result<bool, CommandAbort> {
         if !self.paged.contains(name)
             || !self.former.contains_key(name)
             || self.adopted.contains_key(name)
         {
             return Ok(false);
         }
-        self.pay(Work::rows(3))?;
+        self.charge(Work::rows(3))?;
         let Some(found) = self.rows.find(name)? else { return Ok(false) };
-        let mut stored = Key::stored(name, found.key);
+        let mut stored = Key::from_row(name, found.key);
         let finding = rules.find_in_key(&mut stored, self.rows, self.budget)?;
-        self.pay(Work::NONE)?;
-        Ok(finding == OwnerFinding::Read(PlaceContent::Nothing))
+        self.charge(Work::NONE)?;
+        Ok(finding == OwnerFinding::Read(PathContent::Nothing))
     }
 
     /// Returns whether a session of this name has just ended, and no key has replaced it.
-    fn has_just_ended(&self, name: &[u8]) -> Result<bool, Stop> {
-        self.pay(Work::rows(4))?;
+    fn has_just_ended(&self, name: &[u8]) -> Result<bool, CommandAbort> {
+        self.charge(Work::rows(4))?;
         let head = self.rows.head(name)?;
-        let state = head.as_ref().map(|head| self.rows.state_of_head(head)).transpose()?;
+        let state = head.as_ref().map(|head| self.rows.head_state(head)).transpose()?;
         let DatabaseRows { rows, db, .. } = self.rows;
         Ok(state != Some(KeyState::Exists)
-            && EndedKey::load(rows, db, name, head.as_ref())?.is_late(rows, name, None, false)?)
+            && EndedKey::load(rows, db, name, head.as_ref())?
+                .is_late_save(rows, name, None, false)?)
     }
 
-    fn pay(&self, work: Work) -> Result<(), RedisError> {
+    fn charge(&self, work: Work) -> Result<(), RedisError> {
         self.budget.spend(work);
         if self.budget.is_spent() { Err(RedisError::TooCostly) } else { Ok(()) }
     }

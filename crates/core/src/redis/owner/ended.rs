@@ -30,7 +30,7 @@ use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
 /// The maximum number of ended sessions that a tombstone remembers. The latest are retained.
-const OWNERS_MAX: usize = 8;
+const ENDED_SESSIONS_MAX: usize = 8;
 
 /// The tombstone of a key name, which lists the sessions that have ended under that name.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -58,10 +58,11 @@ impl EndedKey {
         name: &[u8],
         head: Option<&KeyHead>,
     ) -> RowsResult<Self> {
-        let mark: Option<Self> = read_row(rows.tables, &keys::redis::ended(rows.id(), db, name))?;
-        let mut ended = mark.unwrap_or_default();
+        let tombstone: Option<Self> =
+            read_row(rows.tables, &keys::redis::ended(rows.id(), db, name))?;
+        let mut ended = tombstone.unwrap_or_default();
         if let Some(head) = head {
-            ended.sessions.extend(EndedSession::in_row(rows, name, head)?);
+            ended.sessions.extend(EndedSession::from_revoked_row(rows, name, head)?);
         }
         Ok(ended)
     }
@@ -69,14 +70,16 @@ impl EndedKey {
     /// Returns whether a save would recreate a revoked session of `subject`, or of any user if
     /// `None`. `has_unique_name` comes from the current rules, so that an operator can correct
     /// them.
-    pub(super) fn is_late(
+    pub(super) fn is_late_save(
         &self,
         rows: TenantRows<'_>,
         name: &[u8],
         subject: Option<&SubjectId>,
         has_unique_name: bool,
     ) -> RowsResult<bool> {
-        let revoked = self.in_force(rows, has_unique_name)?.filter(|it| it.logged_out.is_none());
+        let revoked = self
+            .blocking_sessions(rows, has_unique_name)?
+            .filter(|session| session.logged_out.is_none());
         let mut owners = revoked.map(|session| session.owner);
         Ok(owners.any(|owner| subject.is_none_or(|subject| owner == digest(name, subject))))
     }
@@ -84,7 +87,7 @@ impl EndedKey {
     /// Returns whether a logout, revocation or expiry blocks a key name under `names=unique`. The
     /// block applies to all users, because the session may have changed its user. `head` is the
     /// head of the key's row, if that still exists.
-    pub(super) fn has_any_end(
+    pub(super) fn blocks_name(
         mut self,
         database: DatabaseRows<'_>,
         name: &[u8],
@@ -93,23 +96,31 @@ impl EndedKey {
         if let Some(head) = head.filter(|head| !database.is_flushed(head)) {
             self.sessions.extend(EndedSession::expired(name, head, database.rows.now));
         }
-        let mut sessions = self.in_force(database.rows, true)?;
+        let mut sessions = self.blocking_sessions(database.rows, true)?;
         Ok(sessions.any(|session| session.has_unique_name))
     }
 
     /// Returns the sessions that still block the key name. An unconfirmed clock jump lifts no
     /// block.
-    fn in_force(
+    fn blocking_sessions(
         &self,
         rows: TenantRows<'_>,
         has_unique_name: bool,
     ) -> RowsResult<impl Iterator<Item = &EndedSession>> {
-        let surely =
-            if self.sessions.is_empty() { rows.now } else { clock::surely(rows.tables, rows.now)? };
+        let confirmed_now = if self.sessions.is_empty() {
+            rows.now
+        } else {
+            clock::certain_time(rows.tables, rows.now)?
+        };
         let now = rows.now;
         // A session that ended after the jump has a post-jump timestamp.
-        let now_for = move |session: &EndedSession| if session.at <= surely { surely } else { now };
-        Ok(self.sessions.iter().filter(move |it| now_for(it) < it.until(has_unique_name)))
+        let now_for = move |session: &EndedSession| {
+            if session.at <= confirmed_now { confirmed_now } else { now }
+        };
+        Ok(self
+            .sessions
+            .iter()
+            .filter(move |session| now_for(session) < session.blocked_until(has_unique_name)))
     }
 
     /// Returns whether the app has just logged this user's session out, and the user was revoked
@@ -120,21 +131,29 @@ impl EndedKey {
         name: &[u8],
         subject: &SubjectId,
     ) -> RowsResult<bool> {
-        let own = self.in_force(rows, false)?.filter(|it| it.owner == digest(name, subject));
-        let Some(since) = own.filter_map(|it| it.logged_out).min() else { return Ok(false) };
+        let own_sessions = self
+            .blocking_sessions(rows, false)?
+            .filter(|session| session.owner == digest(name, subject));
+        let Some(since) = own_sessions.filter_map(|session| session.logged_out).min() else {
+            return Ok(false);
+        };
         let owner = KeyOwner::new(subject.clone(), since);
         Ok(revoked_by(rows, &owner)?.is_some())
     }
 
     /// Returns when the tombstone expires.
     pub(crate) fn ends_at(&self) -> UnixMs {
-        self.sessions.iter().map(|session| session.until(true)).max().unwrap_or_default()
+        self.sessions.iter().map(|session| session.blocked_until(true)).max().unwrap_or_default()
     }
 }
 
 impl EndedSession {
     /// Returns the row's session if a revocation or a restore ended it before it expired.
-    fn in_row(rows: TenantRows<'_>, name: &[u8], head: &KeyHead) -> RowsResult<Option<Self>> {
+    fn from_revoked_row(
+        rows: TenantRows<'_>,
+        name: &[u8],
+        head: &KeyHead,
+    ) -> RowsResult<Option<Self>> {
         let Some(owner) = &head.owner else { return Ok(None) };
         let Some(by) = revoked_by(rows, owner)? else { return Ok(None) };
         Ok(had_not_expired(rows, head, by.at)?.then(|| Self {
@@ -168,7 +187,7 @@ impl EndedSession {
         })
     }
 
-    fn until(&self, is_still_unique: bool) -> UnixMs {
+    fn blocked_until(&self, is_still_unique: bool) -> UnixMs {
         self.at.plus(if !(self.has_unique_name && is_still_unique) {
             limits::KEY_ENDED_REUSED
         } else if self.logged_out.is_some() {
@@ -182,12 +201,12 @@ impl EndedSession {
 /// Returns whether a key was unexpired at `at`, ignoring a clock jump that may still be undone.
 fn had_not_expired(rows: TenantRows<'_>, head: &KeyHead, at: UnixMs) -> RowsResult<bool> {
     let Some(end) = head.ends_at().filter(|end| *end <= at) else { return Ok(true) };
-    Ok(clock::surely(rows.tables, rows.now)? < end)
+    Ok(clock::certain_time(rows.tables, rows.now)? < end)
 }
 
 fn revoked_by(rows: TenantRows<'_>, owner: &KeyOwner) -> RowsResult<Option<RevokedBy>> {
-    let by = roots::dead_by(rows, &Roots { cut_by_restore: true, ..owner.roots() })?;
-    Ok(by.filter(RevokedBy::is_for_ever))
+    let by = roots::revoked_by(rows, &Roots { is_revoked_by_restore: true, ..owner.roots() })?;
+    Ok(by.filter(RevokedBy::is_permanent))
 }
 
 fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
@@ -205,28 +224,31 @@ pub(in crate::redis) fn mark_if_ended(
     if ctx.level < Level::OF_OWNER_RULES || head.owner.is_none() {
         return Ok(());
     }
-    let RedisKey { tenant: id, db, name, .. } = RedisKey::of(key).expect("it is of its kind");
-let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
-let name = head.name(name);
+    let RedisKey { tenant: id, db, name, .. } = RedisKey::parse(key).expect("it is of its kind");
+    let Some(tenant) = ctx.tenant(&id)? else { return Ok(()) };
+    let name = head.name(name);
     // After a flush, the same sessions may be imported again.
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
-        && !flush::has_removed(ctx.tables, key, head)?;
-    let session = match EndedSession::in_row(ctx.rows_of(&tenant), name, head)? {
-        None if closes_name => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?
+        && !flush::is_flushed(ctx.tables, key, head)?;
+    let session = match EndedSession::from_revoked_row(ctx.tenant_rows(&tenant), name, head)? {
+        None if closes_name => EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?
             .map(|session| EndedSession { has_unique_name: true, ..session })
             .or_else(|| EndedSession::expired(name, head, ctx.now)),
-        None => EndedSession::logged_out(ctx.rows_of(&tenant), name, head)?,
+        None => EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?,
         revoked => revoked,
     };
-    let surely = clock::surely(ctx.tables, ctx.now)?;
-    let Some(session) = session.filter(|it| surely < it.until(true)) else { return Ok(()) };
+    let confirmed_now = clock::certain_time(ctx.tables, ctx.now)?;
+    let Some(session) = session.filter(|session| confirmed_now < session.blocked_until(true))
+    else {
+        return Ok(());
+    };
     let key = keys::redis::ended(&id, db, name);
     let old = ctx.tables.get(&key)?;
-    let mut mark: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
-    mark.sessions.retain(|older| surely < older.until(true));
-    mark.sessions.insert(0, session);
+    let mut tombstone: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
+    tombstone.sessions.retain(|older| confirmed_now < older.blocked_until(true));
+    tombstone.sessions.insert(0, session);
     // Logouts must not displace what was revoked.
-    mark.sessions.sort_by_key(|it| it.logged_out.is_some());
-    mark.sessions.truncate(OWNERS_MAX);
-    expiry::put(ctx, key, old.as_ref(), &mark, mark.ends_at())
+    tombstone.sessions.sort_by_key(|session| session.logged_out.is_some());
+    tombstone.sessions.truncate(ENDED_SESSIONS_MAX);
+    expiry::put(ctx, key, old.as_ref(), &tombstone, tombstone.ends_at())
 }

@@ -6,20 +6,20 @@
 
 use bytes::Bytes;
 
-use super::formats::{PlaceContent, read_place};
+use super::formats::{PathContent, read_path};
 use crate::budget::{Budget, Work};
 use crate::command::OwnerRule;
 use crate::context::clock;
 use crate::ids::SubjectId;
 use crate::limits;
 use crate::redis::collection::Member;
-use crate::redis::draft::Stop;
+use crate::redis::draft::CommandAbort;
 use crate::redis::key::Key;
 use crate::redis::read::DatabaseRows;
 use crate::redis::row::{Hash, KeyValue};
 
 /// Words in the names of deny-lists. Removing an entry would make a denied token valid.
-const DENYING_WORDS: [&str; 10] = [
+const DENY_LIST_WORDS: [&str; 10] = [
     "banned",
     "blacklist",
     "blacklisted",
@@ -32,7 +32,7 @@ const DENYING_WORDS: [&str; 10] = [
     "revoked",
 ];
 /// Words in the names of locks.
-const LOCKING_WORDS: [&str; 5] = ["lock", "locks", "mutex", "redlock", "semaphore"];
+const LOCK_WORDS: [&str; 5] = ["lock", "locks", "mutex", "redlock", "semaphore"];
 /// The fields in which libraries store a session in a hash. Its other fields may contain anything.
 const SESSION_FIELDS: [&str; 3] = ["data", "session", "sessionAttr:SPRING_SECURITY_CONTEXT"];
 /// Values by which apps clear a session, in JSON, PHP's format and msgpack.
@@ -50,7 +50,7 @@ pub enum OwnerFinding {
     /// The key is a hash whose fields name different users.
     Shared,
     /// The content found at the rules' paths in the value.
-    Read(PlaceContent),
+    Read(PathContent),
 }
 
 /// The owner rules that match one key.
@@ -64,12 +64,13 @@ pub struct KeyRules<'a> {
 impl<'a> KeyRules<'a> {
     /// Selects the tenant's rules that match the key `name`.
     #[must_use]
-    pub fn of(all: &'a [OwnerRule], name: &'a [u8]) -> Self {
-        let fits = all.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
-        let (plain, mut rules): (Vec<_>, Vec<_>) = fits.partition(|rule| rule.prefix.is_empty());
-        let is_excluded = !plain.is_empty() && is_deny_list_or_lock(name);
+    pub fn new(all: &'a [OwnerRule], name: &'a [u8]) -> Self {
+        let matching = all.iter().filter(|rule| name.starts_with(rule.prefix.as_bytes()));
+        let (unprefixed, mut rules): (Vec<_>, Vec<_>) =
+            matching.partition(|rule| rule.prefix.is_empty());
+        let is_excluded = !unprefixed.is_empty() && is_deny_list_or_lock(name);
         if !is_excluded {
-            rules.extend(plain);
+            rules.extend(unprefixed);
         }
         Self { name, rules, is_excluded }
     }
@@ -109,18 +110,19 @@ impl<'a> KeyRules<'a> {
         }
         match value {
             KeyValue::Text(text) => {
-                let contents = self.rules.iter().map(|rule| in_text(text, &rule.place, budget));
-                OwnerFinding::Read(match best(contents) {
-                    user @ PlaceContent::Subject(_) => user,
+                let contents =
+                    self.rules.iter().map(|rule| find_in_text(text, &rule.place, budget));
+                OwnerFinding::Read(match best_match(contents) {
+                    user @ PathContent::Subject(_) => user,
                     _ if self.closes_name() && CLEARED_VALUES.contains(&&text[..]) => {
-                        PlaceContent::Nothing
+                        PathContent::Nothing
                     }
                     content => content,
                 })
             }
             KeyValue::Hash(hash) => self
-                .in_known_fields(hash, budget)
-                .unwrap_or_else(|| self.in_any_field(hash.values(), budget)),
+                .find_in_known_fields(hash, budget)
+                .unwrap_or_else(|| self.find_in_any_field(hash.values(), budget)),
             KeyValue::List(_) | KeyValue::Set(_) | KeyValue::Sorted(_) => OwnerFinding::Collection,
         }
     }
@@ -131,51 +133,54 @@ impl<'a> KeyRules<'a> {
         key: &mut Key,
         database: DatabaseRows<'_>,
         budget: &Budget,
-    ) -> Result<OwnerFinding, Stop> {
+    ) -> Result<OwnerFinding, CommandAbort> {
         let (KeyValue::Hash(_), Some(hash), [_, ..]) =
             (&key.value, &mut key.collection, &self.rules[..])
         else {
             return Ok(self.find(&key.value, budget));
         };
         // A field that expired only because of a clock jump may reappear.
-        let surely = clock::surely(database.rows.tables, database.rows.now)?;
-        let hash = hash.open(&database, budget, surely);
+        let confirmed_now = clock::certain_time(database.rows.tables, database.rows.now)?;
+        let hash = hash.open(&database, budget, confirmed_now);
         let pair = |field: &Member| (field.name.clone(), field.value.clone());
-        let places = self.rules.iter().map(|rule| &*rule.place);
-        let starts = places.clone().filter_map(|place| Some(place.split_once('.')?.0));
+        let paths = self.rules.iter().map(|rule| &*rule.place);
+        let first_segments = paths.clone().filter_map(|path| Some(path.split_once('.')?.0));
         let mut known = Hash::new();
-        for field in places.chain(starts).chain(SESSION_FIELDS) {
+        for field in paths.chain(first_segments).chain(SESSION_FIELDS) {
             known.extend(hash.get(field.as_bytes())?.map(pair));
         }
-        Ok(match self.in_known_fields(&known, budget) {
+        Ok(match self.find_in_known_fields(&known, budget) {
             Some(found) => found,
             None if hash.bytes() > limits::KEY_VALUE_BYTES_MAX => OwnerFinding::Collection,
-            None => self.in_any_field(hash.all()?.iter().map(|it| &it.value), budget),
+            None => self.find_in_any_field(hash.all()?.iter().map(|field| &field.value), budget),
         })
     }
 
     /// Searches the known session fields. Returns `None` if the other fields must be searched, too.
-    fn in_known_fields(&self, hash: &Hash, budget: &Budget) -> Option<OwnerFinding> {
-        let known = self.rules.iter().filter_map(|rule| in_known_field(hash, &rule.place, budget));
-        let found = best(known);
-        (found != PlaceContent::Nothing || self.has_prefix()).then_some(OwnerFinding::Read(found))
+    fn find_in_known_fields(&self, hash: &Hash, budget: &Budget) -> Option<OwnerFinding> {
+        let known =
+            self.rules.iter().filter_map(|rule| find_in_known_field(hash, &rule.place, budget));
+        let found = best_match(known);
+        (found != PathContent::Nothing || self.has_prefix()).then_some(OwnerFinding::Read(found))
     }
 
     /// Searches all fields: any field may hold the session, or each may hold a separate session.
-    fn in_any_field<'v>(
+    fn find_in_any_field<'v>(
         &self,
         values: impl Iterator<Item = &'v Bytes>,
         budget: &Budget,
     ) -> OwnerFinding {
-        let mut found = PlaceContent::Nothing;
+        let mut found = PathContent::Nothing;
         for value in values {
-            let contents = self.rules.iter().map(|rule| in_text(value, &rule.place, budget));
-            match (best(contents), &found) {
-                (PlaceContent::Subject(one), PlaceContent::Subject(other)) if one != *other => {
+            let contents = self.rules.iter().map(|rule| find_in_text(value, &rule.place, budget));
+            match (best_match(contents), &found) {
+                (PathContent::Subject(current), PathContent::Subject(other))
+                    if current != *other =>
+                {
                     return OwnerFinding::Shared;
                 }
-                (PlaceContent::OtherFormat, _) => {}
-                (content, _) => found = best([found, content]),
+                (PathContent::OtherFormat, _) => {}
+                (content, _) => found = best_match([found, content]),
             }
             if budget.is_spent() {
                 break;
@@ -188,50 +193,51 @@ impl<'a> KeyRules<'a> {
 fn is_deny_list_or_lock(name: &[u8]) -> bool {
     // Split camel case only before the last colon. The random id after it could contain any word.
     let prefix = &name[..name.iter().rposition(|byte| *byte == b':').unwrap_or(0)];
-    let is_one_word = |one: &u8, next: &u8| !one.is_ascii_lowercase() || !next.is_ascii_uppercase();
+    let is_one_word =
+        |current: &u8, next: &u8| !current.is_ascii_lowercase() || !next.is_ascii_uppercase();
     let parts = || prefix.chunk_by(is_one_word).chain([name]);
     let words = || parts().flat_map(|part| part.split(|byte| !byte.is_ascii_alphanumeric()));
     let has = |list: &[&str]| {
         words().any(|word| list.iter().any(|listed| word.eq_ignore_ascii_case(listed.as_bytes())))
     };
     // An app or a user may be called "lock".
-    has(&DENYING_WORDS) || has(&LOCKING_WORDS) && !has(&["sess", "session", "sessions"])
+    has(&DENY_LIST_WORDS) || has(&LOCK_WORDS) && !has(&["sess", "session", "sessions"])
 }
 
 /// Returns the first user found. Without a user, an unreadable value outranks an empty one.
-fn best(contents: impl IntoIterator<Item = PlaceContent>) -> PlaceContent {
-    let mut best = PlaceContent::Nothing;
+fn best_match(contents: impl IntoIterator<Item = PathContent>) -> PathContent {
+    let mut best = PathContent::Nothing;
     for content in contents {
         match content {
-            PlaceContent::Subject(_) => return content,
-            _ if best == PlaceContent::Nothing => best = content,
+            PathContent::Subject(_) => return content,
+            _ if best == PathContent::Nothing => best = content,
             _ => {}
         }
     }
     best
 }
 
-fn in_text(text: &[u8], place: &str, budget: &Budget) -> PlaceContent {
+fn find_in_text(text: &[u8], path: &str, budget: &Budget) -> PathContent {
     // The parsers scan the value once for each path segment.
-    budget.spend(Work::built(1) + Work::visited(text.len() * (1 + place.matches('.').count())));
+    budget.spend(Work::built(1) + Work::visited(text.len() * (1 + path.matches('.').count())));
     if budget.is_spent() {
-        return PlaceContent::Malformed;
+        return PathContent::Malformed;
     }
-    match place {
-        OwnerRule::WHOLE_VALUE => PlaceContent::of_text(text),
-        _ => read_place(text, &place.split('.').collect::<Vec<_>>()),
+    match path {
+        OwnerRule::WHOLE_VALUE => PathContent::from_text(text),
+        _ => read_path(text, &path.split('.').collect::<Vec<_>>()),
     }
 }
 
 /// Reads the field named by `path` or its first segment, falling back to the fields in which
 /// libraries store sessions. Returns `None` if the hash has none of them.
-fn in_known_field(hash: &Hash, place: &str, budget: &Budget) -> Option<PlaceContent> {
-    if let Some(value) = hash.get(place.as_bytes()) {
+fn find_in_known_field(hash: &Hash, path: &str, budget: &Budget) -> Option<PathContent> {
+    if let Some(value) = hash.get(path.as_bytes()) {
         // Some libraries store each field as JSON.
         let unquoted = value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
-        return Some(PlaceContent::of_text(unquoted.unwrap_or(value)));
+        return Some(PathContent::from_text(unquoted.unwrap_or(value)));
     }
-    let named = place.split_once('.').into_iter();
-    let mut fields = named.chain(SESSION_FIELDS.map(|field| (field, place)));
-    fields.find_map(|(field, place)| Some(in_text(hash.get(field.as_bytes())?, place, budget)))
+    let named = path.split_once('.').into_iter();
+    let mut fields = named.chain(SESSION_FIELDS.map(|field| (field, path)));
+    fields.find_map(|(field, path)| Some(find_in_text(hash.get(field.as_bytes())?, path, budget)))
 }

@@ -17,7 +17,7 @@ use crate::ids::SubjectId;
 
 /// The content of a serialized value at a field path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PlaceContent {
+pub enum PathContent {
     /// A user.
     Subject(SubjectId),
     /// The field is missing or null: no user is logged in.
@@ -30,9 +30,9 @@ pub enum PlaceContent {
     OtherFormat,
 }
 
-impl PlaceContent {
+impl PathContent {
     /// Interprets a string as a subject id.
-    pub(super) fn of_text(text: &[u8]) -> Self {
+    pub(super) fn from_text(text: &[u8]) -> Self {
         if text.is_empty() {
             return Self::Nothing;
         }
@@ -40,34 +40,34 @@ impl PlaceContent {
         subject.map_or(Self::NoId, Self::Subject)
     }
 
-    fn of_number(number: i128) -> Self {
-        Self::of_text(number.to_string().as_bytes())
+    fn from_number(number: i128) -> Self {
+        Self::from_text(number.to_string().as_bytes())
     }
 }
 
 /// A format's detector and its parser. The parser returns `None` for malformed input.
-type Format = (fn(&[u8]) -> bool, fn(&[u8], &[&str]) -> Option<PlaceContent>);
+type Format = (fn(&[u8]) -> bool, fn(&[u8], &[&str]) -> Option<PathContent>);
 
 /// The formats in detection order. PHP sessions come last, because they can start with any name.
 const FORMATS: [Format; 5] = [
-    (json::begins, json::read),
-    (pickle::begins, pickle::read),
-    (msgpack::begins, msgpack::read),
-    (php::begins, php::read),
-    (php::begins_session, php::read_session),
+    (json::detect, json::read),
+    (pickle::detect, pickle::read),
+    (msgpack::detect, msgpack::read),
+    (php::detect, php::read),
+    (php::detect_session, php::read_session),
 ];
 
 /// Returns the content of a serialized value at `path`, a list of nested field names.
 #[must_use]
-pub fn read_place(value: &[u8], path: &[&str]) -> PlaceContent {
+pub fn read_path(value: &[u8], path: &[&str]) -> PathContent {
     // Laravel's cache serializes the session a second time.
     let value = php::string(value).unwrap_or(value);
     let mut content =
-        if value.is_empty() { PlaceContent::Nothing } else { PlaceContent::OtherFormat };
-    for (_, read) in FORMATS.iter().filter(|(begins, _)| begins(value)) {
+        if value.is_empty() { PathContent::Nothing } else { PathContent::OtherFormat };
+    for (_, read) in FORMATS.iter().filter(|(detect, _)| detect(value)) {
         match read(value, path) {
             Some(found) => return found,
-            None => content = PlaceContent::Malformed,
+            None => content = PathContent::Malformed,
         }
     }
     content
@@ -93,19 +93,19 @@ impl<'a> Input<'a> {
     }
 
     /// Consumes the input through the next `end`, and returns the bytes before it.
-    fn until(&mut self, end: u8) -> Option<&'a [u8]> {
+    fn take_until(&mut self, end: u8) -> Option<&'a [u8]> {
         let before = self.take(self.0.iter().position(|byte| *byte == end)?)?;
         self.byte().map(|_| before)
     }
 
     /// Returns the bytes consumed since `earlier`.
-    fn since(self, earlier: Self) -> &'a [u8] {
+    fn consumed_since(self, earlier: Self) -> &'a [u8] {
         &earlier.0[..earlier.0.len() - self.0.len()]
     }
 }
 
 /// Decodes a big-endian integer. Returns `None` on overflow.
-fn integer<'a>(mut bytes: impl Iterator<Item = &'a u8>, is_signed: bool) -> Option<i128> {
+fn decode_integer<'a>(mut bytes: impl Iterator<Item = &'a u8>, is_signed: bool) -> Option<i128> {
     let Some(first) = bytes.next() else { return Some(0) };
     let first = if is_signed { i128::from(first.cast_signed()) } else { i128::from(*first) };
     bytes.try_fold(first, |number, byte| number.checked_mul(256)?.checked_add(i128::from(*byte)))

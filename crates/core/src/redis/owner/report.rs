@@ -45,14 +45,14 @@ pub fn report(
     name: &[u8],
     rules: &[OwnerRule],
 ) -> Result<OwnerReport, Error> {
-    let known = Tenant::known(tables, tenant)?;
-    let database = DatabaseRows::open(known.rows(tables, now), db)?;
-    let rules = KeyRules::of(rules, name);
+    let loaded_tenant = Tenant::require(tables, tenant)?;
+    let database = DatabaseRows::open(loaded_tenant.rows(tables, now), db)?;
+    let rules = KeyRules::new(rules, name);
     if let Some(FoundKey { key, state: state @ (KeyState::Exists | KeyState::Suspended) }) =
         database.find(name)?
     {
         let budget = Budget::new(Work::COMMAND);
-        let mut key = Key::stored(name, key);
+        let mut key = Key::from_row(name, key);
         let finding = rules.find_in_key(&mut key, database, &budget)?;
         tables.spend(budget.spent());
         if budget.is_spent() {
@@ -64,7 +64,7 @@ pub fn report(
     }
     let head = database.head(name)?;
     let ended = EndedKey::load(database.rows, db, name, head.as_ref())?;
-    let is_ended = ended.is_late(database.rows, name, None, rules.has_unique_name(None))?
-        || rules.closes_name() && ended.has_any_end(database, name, head.as_ref())?;
+    let is_ended = ended.is_late_save(database.rows, name, None, rules.has_unique_name(None))?
+        || rules.closes_name() && ended.blocks_name(database, name, head.as_ref())?;
     Ok(if is_ended { OwnerReport::Ended } else { OwnerReport::Absent })
 }

@@ -31,7 +31,7 @@ pub fn horizon(
         return Ok(UnixMs(0));
     }
     // A wrong time in the cluster id is permanent, but a clock correction fixes the tenant's time.
-    let created_at = Tenant::load(tables, tenant)?.map_or(formed_at, |known| known.created_at);
+    let created_at = Tenant::load(tables, tenant)?.map_or(formed_at, |loaded| loaded.created_at);
     // Lease time is how long the cluster has run, so this is right as soon as the host's clock is.
     let running_since = host_now.minus(DurationMs(meta.lease_clock.0));
     Ok(formed_at.min(created_at).min(running_since).minus(limits::ACCESS_SKEW))
@@ -49,5 +49,5 @@ pub fn predates(claims: &Claims<'_>, time: UnixMs) -> bool {
 #[must_use]
 pub fn denial(horizon: UnixMs) -> Access {
     let forming = Mark { cause: RevocationCause::Cutoff, position: Position(0), at: horizon };
-    forming.denies(Basis::IssuedAt)
+    forming.into_denial(Basis::IssuedAt)
 }

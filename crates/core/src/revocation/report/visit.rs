@@ -18,7 +18,7 @@ use crate::tenant::{Tenant, TenantRows};
 use crate::{limits, session};
 
 /// Visits the login that has this key, or to which the index entry with this key leads.
-pub(super) fn login(
+pub(super) fn visit_login(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     report: &PendingReport,
@@ -26,23 +26,25 @@ pub(super) fn login(
 ) -> RowsResult<()> {
     let is_for_views = matches!(report.purpose, Purpose::Views | Purpose::Backfill);
     let session = match key[0] {
-        kind::SESSION => keys::session_of(key),
+        kind::SESSION => keys::parse_session(key),
         kind::SESSION_INDEX | kind::DEVICE_SESSION => {
-            keys::session_entry_of(&report.prefix, key).and_then(|name| SessionId::new(name).ok())
+            keys::parse_session_entry(&report.prefix, key)
+                .and_then(|name| SessionId::new(name).ok())
         }
         _ => {
             let family = FamilyId(*key.last_chunk().expect("these keys end with a family"));
-            let visit = if is_for_views { family_for_views } else { family_for_receivers };
+            let visit =
+                if is_for_views { report_family_to_views } else { report_family_to_receivers };
             return visit(ctx, tenant, report, family);
         }
     };
-    let visit = if is_for_views { session_for_views } else { session_for_receivers };
+    let visit = if is_for_views { report_session_to_views } else { report_session_to_receivers };
     session.map_or(Ok(()), |session| visit(ctx, tenant, report, session))
 }
 
 /// Returns whether a cutoff has ended a login by a name that all its access tokens contain.
 fn is_cut_by_claims(rows: TenantRows<'_>, roots: Roots<'_>) -> RowsResult<bool> {
-    Ok(revocation::cut_by(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
+    Ok(revocation::find_cutoff(rows, &Roots { device: None, grant: None, ..roots })?.is_some())
 }
 
 /// Returns whether the backfill found a login that ended so long ago that its tokens have expired.
@@ -52,25 +54,25 @@ fn is_outdated(
     report: &PendingReport,
     ended_at: UnixMs,
 ) -> RowsResult<bool> {
-    let tokens_end = tenant.tokens_end(ended_at.plus(limits::REQUEST_TTL));
-    Ok(report.purpose == Purpose::Backfill && tokens_end <= clock::earliest(ctx)?)
+    let tokens_end = tenant.tokens_expired_at(ended_at.plus(limits::REQUEST_TTL));
+    Ok(report.purpose == Purpose::Backfill && tokens_end <= clock::earliest_time(ctx)?)
 }
 
 /// Adds a change to the feed. Receivers get no event for it if they already have one.
-fn push(
+fn push_change(
     ctx: &mut Context<'_>,
     id: &TenantId,
     change: Change,
-    receivers_know: bool,
+    already_notified: bool,
 ) -> RowsResult<()> {
-    if receivers_know && ended::wants_to_know(ctx, id)? {
-        ended::was_over(ctx, id, true);
+    if already_notified && ended::has_streams(ctx, id)? {
+        ended::record_already_ended(ctx, id, true);
     }
     ctx.changes.push((id.clone(), change));
     Ok(())
 }
 
-fn session_for_views(
+fn report_session_to_views(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     report: &PendingReport,
@@ -85,8 +87,8 @@ fn session_for_views(
     if report.purpose == Purpose::Backfill {
         session::devices::insert(ctx, &tenant.id, &session, &row)?;
     }
-    let rows = ctx.rows_of(tenant);
-    let Some(by) = revocation::cut_by(rows, &row.roots(&session))? else { return Ok(()) };
+    let rows = ctx.tenant_rows(tenant);
+    let Some(by) = revocation::find_cutoff(rows, &row.roots(&session))? else { return Ok(()) };
     if !report.covers(by.position)
         || is_cut_by_claims(rows, row.roots(&session))?
         || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
@@ -98,10 +100,10 @@ fn session_for_views(
         row.dead = Some(by);
         ctx.write(key, &row)?;
     }
-    push(ctx, &tenant.id, Change::SessionEnded { session }, true)
+    push_change(ctx, &tenant.id, Change::SessionEnded { session }, true)
 }
 
-fn family_for_views(
+fn report_family_to_views(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     report: &PendingReport,
@@ -118,13 +120,14 @@ fn family_for_views(
         exchange::insert(ctx, id, family, &row)?;
     }
     let exchange: Option<Exchange> = read_row(ctx.tables, &exchange::key(id, family))?;
-    let Some(by) = family::killed(ctx.rows_of(tenant), family)? else {
-        return exchange.map_or(Ok(()), |found| suspension(ctx, tenant, family, &row, found));
+    let Some(by) = family::find_revocation(ctx.tenant_rows(tenant), family)? else {
+        return exchange
+            .map_or(Ok(()), |found| report_suspension(ctx, tenant, family, &row, found));
     };
     let is_exchanged = row.links.parent.is_some();
     let is_new = if is_exchanged { exchange.is_some() } else { report.covers(by.position) };
     exchange::remove(ctx, id, family, &row)?;
-    let rows = ctx.rows_of(tenant);
+    let rows = ctx.tenant_rows(tenant);
     if !is_new
         || is_cut_by_claims(rows, row.roots(family))?
         || is_outdated(ctx, tenant, report, by.at.min(row.idle_expires_at))?
@@ -133,22 +136,22 @@ fn family_for_views(
     }
     // The feed already reports the end of the family's session, which its tokens name.
     if let Some(session) = &row.session
-        && session::killed(rows, session, row.created)?.is_some()
+        && session::permanent_revocation(rows, session, row.created)?.is_some()
     {
         return Ok(());
     }
-    let receivers_know = revocation::cut_by(rows, &row.roots(family))?.is_some();
+    let already_notified = revocation::find_cutoff(rows, &row.roots(family))?.is_some();
     let change = Change::FamilyRevoked { family, cause: by.cause };
     // The mark keeps the id of an expired family reserved while views deny it.
     if row.idle_expires_at < by.at {
-        row.die(by);
+        row.mark_revoked(by);
         ctx.put(key, Some(&bytes), row.encode());
     }
-    push(ctx, id, change, receivers_know)
+    push_change(ctx, id, change, already_notified)
 }
 
 /// Reports that an exchanged family was suspended or resumed through an ancestor.
-fn suspension(
+fn report_suspension(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     family: FamilyId,
@@ -164,9 +167,9 @@ fn suspension(
     let what = Suspendable::Family(family);
     if exchange.is_suspended {
         // This may repeat an event: the family can have issued tokens between two suspensions.
-        push(ctx, id, Change::Suspended { what }, was_suspended)?;
+        push_change(ctx, id, Change::Suspended { what }, was_suspended)?;
     } else if was_suspended && row.suspended.is_none() {
-        push(ctx, id, Change::Resumed { what }, false)?;
+        push_change(ctx, id, Change::Resumed { what }, false)?;
     }
     Ok(())
 }
@@ -175,41 +178,41 @@ fn suspension(
 /// login's own row has a separate event.
 fn is_reported(report: &PendingReport, end: Option<RevokedBy>, mark: Option<&RevokedBy>) -> bool {
     end.is_some_and(|by| {
-        by.is_for_ever()
+        by.is_permanent()
             && report.covers(by.position)
             && mark.is_none_or(|mark| mark.position != by.position)
     })
 }
 
-fn session_for_receivers(
+fn report_session_to_receivers(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     report: &PendingReport,
     session: SessionId,
 ) -> RowsResult<()> {
-    let Some(loaded) = session::load(ctx.rows_of(tenant), &session)? else { return Ok(()) };
+    let Some(loaded) = session::load(ctx.tenant_rows(tenant), &session)? else { return Ok(()) };
     if is_reported(report, loaded.ended(ctx.now), loaded.row.dead.as_ref()) {
-        list(ctx, &tenant.id, report, |ended| ended.sessions.push(session));
+        append_to_listing(ctx, &tenant.id, report, |ended| ended.sessions.push(session));
     }
     Ok(())
 }
 
-fn family_for_receivers(
+fn report_family_to_receivers(
     ctx: &mut Context<'_>,
     tenant: &Tenant,
     report: &PendingReport,
     family: FamilyId,
 ) -> RowsResult<()> {
-    let Some(loaded) = family::load(ctx.rows_of(tenant), family)? else { return Ok(()) };
+    let Some(loaded) = family::load(ctx.tenant_rows(tenant), family)? else { return Ok(()) };
     let end = loaded.revoked.filter(|by| by.at < loaded.row.idle_expires_at);
     if is_reported(report, end, loaded.row.dead.as_ref()) {
-        list(ctx, &tenant.id, report, |ended| ended.families.push(family));
+        append_to_listing(ctx, &tenant.id, report, |ended| ended.families.push(family));
     }
     Ok(())
 }
 
 /// Adds a login to the command's last list for receivers, or to a new list.
-fn list(
+fn append_to_listing(
     ctx: &mut Context<'_>,
     id: &TenantId,
     report: &PendingReport,

@@ -12,49 +12,54 @@
 
 use crate::ids::{KeyDigest, RecordKind, TenantId, UnixMs};
 
-use super::{kind as row, name_of, push_text, split_tenant, start, take_text};
+use super::{kind as row, parse_name, push_text, split_tenant, start, take_text};
 
 const BY_INDEX_KEY: u8 = 0;
 const BY_EXPIRY: u8 = 1;
 
 /// Returns the key prefix of a record kind, with capacity for the digests that follow.
-fn of_kind(row: u8, tenant: &TenantId, kind: &RecordKind) -> Vec<u8> {
+fn kind_prefix(row: u8, tenant: &TenantId, kind: &RecordKind) -> Vec<u8> {
     let mut key = start(row, tenant, 2 + kind.as_str().len() + 40);
     push_text(&mut key, kind.as_str().as_bytes());
     key
 }
 
-fn with(mut key: Vec<u8>, digest: &KeyDigest) -> Vec<u8> {
+fn append_digest(mut key: Vec<u8>, digest: &KeyDigest) -> Vec<u8> {
     key.extend_from_slice(&digest.0);
     key
 }
 
 /// Returns the prefix of the entries of an index key.
-pub(crate) fn index_of(tenant: &TenantId, kind: &RecordKind, index: &KeyDigest) -> Vec<u8> {
-    let mut key = of_kind(row::RECORD_INDEX, tenant, kind);
+pub(crate) fn index_prefix(tenant: &TenantId, kind: &RecordKind, index: &KeyDigest) -> Vec<u8> {
+    let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_INDEX_KEY);
-    with(key, index)
+    append_digest(key, index)
 }
 
-pub(crate) fn indexed(
+pub(crate) fn index_entry(
     tenant: &TenantId,
     kind: &RecordKind,
     index: &KeyDigest,
     key: &KeyDigest,
 ) -> Vec<u8> {
-    with(index_of(tenant, kind, index), key)
+    append_digest(index_prefix(tenant, kind, index), key)
 }
 
 /// Returns the start of the entries for kept records that expire at `at` or later.
-pub(crate) fn kept_from(tenant: &TenantId, kind: &RecordKind, at: UnixMs) -> Vec<u8> {
-    let mut key = of_kind(row::RECORD_INDEX, tenant, kind);
+pub(crate) fn collectable_from(tenant: &TenantId, kind: &RecordKind, at: UnixMs) -> Vec<u8> {
+    let mut key = kind_prefix(row::RECORD_INDEX, tenant, kind);
     key.push(BY_EXPIRY);
     key.extend_from_slice(&at.0.to_be_bytes());
     key
 }
 
-pub(crate) fn kept(tenant: &TenantId, kind: &RecordKind, at: UnixMs, key: &KeyDigest) -> Vec<u8> {
-    with(kept_from(tenant, kind, at), key)
+pub(crate) fn collectable_entry(
+    tenant: &TenantId,
+    kind: &RecordKind,
+    at: UnixMs,
+    key: &KeyDigest,
+) -> Vec<u8> {
+    append_digest(collectable_from(tenant, kind, at), key)
 }
 
 /// Returns the key of the record that an entry of either index leads to: its last 16 bytes.
@@ -63,8 +68,8 @@ pub(crate) fn indexed_key(entry: &[u8]) -> Option<KeyDigest> {
 }
 
 /// Parses the record kind from the key of its settings row.
-pub(crate) fn kind_of(key: &[u8]) -> Option<RecordKind> {
-    RecordKind::new(name_of(key)?.1).ok()
+pub(crate) fn parse_kind(key: &[u8]) -> Option<RecordKind> {
+    RecordKind::new(parse_name(key)?.1).ok()
 }
 
 /// Returns the key that counts the failed lookups of a caller, or of the whole tenant if `None`.
@@ -73,15 +78,15 @@ pub(crate) fn attempts(
     kind: &RecordKind,
     guesser: Option<&KeyDigest>,
 ) -> Vec<u8> {
-    let key = of_kind(row::ATTEMPTS, tenant, kind);
+    let key = kind_prefix(row::ATTEMPTS, tenant, kind);
     match guesser {
-        Some(guesser) => with(key, guesser),
+        Some(guesser) => append_digest(key, guesser),
         None => key,
     }
 }
 
 /// Returns the tenant, the kind and the key of a record from its row's key. Also works for cuts.
-pub(crate) fn record_of(key: &[u8]) -> Option<(TenantId, RecordKind, KeyDigest)> {
+pub(crate) fn parse_record(key: &[u8]) -> Option<(TenantId, RecordKind, KeyDigest)> {
     let (tenant, rest) = split_tenant(key)?;
     let (kind, digest) = take_text(rest)?;
     Some((tenant, RecordKind::new(kind).ok()?, KeyDigest(digest.try_into().ok()?)))

@@ -17,9 +17,9 @@ use crate::limits;
 use crate::tables::digest::bytes_digest;
 
 /// The width of a key name's hash, in bits.
-const PLACE_BITS: u32 = 48;
-pub(crate) const PLACES: u64 = 1 << PLACE_BITS;
-const PLACE_BYTES: usize = PLACE_BITS as usize / 8;
+const HASH_BITS: u32 = 48;
+pub(crate) const HASH_SPACE_SIZE: u64 = 1 << HASH_BITS;
+const HASH_BYTES: usize = HASH_BITS as usize / 8;
 
 /// Returns the prefix of the keys of all rows of a database.
 pub(crate) fn database(tenant: &TenantId, db: u8) -> Vec<u8> {
@@ -29,20 +29,20 @@ pub(crate) fn database(tenant: &TenantId, db: u8) -> Vec<u8> {
 }
 
 /// Returns the lower bound of the rows with this hash or higher, or `None` if it is out of range.
-pub(crate) fn from_place(tenant: &TenantId, db: u8, place: u64) -> Option<Vec<u8>> {
-    let bytes = place.to_be_bytes();
-    let (none, place) = bytes.split_at(bytes.len() - PLACE_BYTES);
-    let is_place = none.iter().all(|byte| *byte == 0);
-    is_place.then(|| [&database(tenant, db), place].concat())
+pub(crate) fn hash_prefix(tenant: &TenantId, db: u8, hash: u64) -> Option<Vec<u8>> {
+    let bytes = hash.to_be_bytes();
+    let (high_bytes, hash) = bytes.split_at(bytes.len() - HASH_BYTES);
+    let is_in_range = high_bytes.iter().all(|byte| *byte == 0);
+    is_in_range.then(|| [&database(tenant, db), hash].concat())
 }
 
 pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
     let digest = (name.len() > limits::KEY_SHORT_NAME_BYTES).then(|| Sha256::digest(name));
     let name = digest.as_ref().map_or(name, |digest| &digest[..]);
-    let place = (bytes_digest(name) >> (u128::BITS - PLACE_BITS)) as u64;
+    let hash = (bytes_digest(name) >> (u128::BITS - HASH_BITS)) as u64;
     // Flip a bit, so that a long name never collides with a short name that equals its digest.
-    let place = place ^ u64::from(digest.is_some());
-    let mut key = from_place(tenant, db, place).expect("the hash fits in HASH_BITS");
+    let hash = hash ^ u64::from(digest.is_some());
+    let mut key = hash_prefix(tenant, db, hash).expect("the hash fits in HASH_BITS");
     key.extend_from_slice(name);
     key
 }
@@ -51,17 +51,17 @@ pub(crate) fn key(tenant: &TenantId, db: u8, name: &[u8]) -> Vec<u8> {
 pub(crate) struct RedisKey<'a> {
     pub(crate) tenant: TenantId,
     pub(crate) db: u8,
-    pub(crate) place: u64,
+    pub(crate) hash: u64,
     pub(crate) name: &'a [u8],
 }
 
 impl<'a> RedisKey<'a> {
-    pub(crate) fn of(key: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(key: &'a [u8]) -> Option<Self> {
         let (tenant, rest) = split_tenant(key)?;
         let (db, rest) = rest.split_first()?;
-        let (place, name) = rest.split_first_chunk::<PLACE_BYTES>()?;
-        let place = place.iter().fold(0, |place, byte| place << 8 | u64::from(*byte));
-        Some(Self { tenant, db: *db, place, name })
+        let (hash, name) = rest.split_first_chunk::<HASH_BYTES>()?;
+        let hash = hash.iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte));
+        Some(Self { tenant, db: *db, hash, name })
     }
 }
 
@@ -82,24 +82,24 @@ pub(crate) fn flush(tenant: &TenantId, db: u8) -> Vec<u8> {
 }
 
 /// Parses the tenant and the database from the key of a flush row.
-pub(crate) fn flush_of(key: &[u8]) -> Option<(TenantId, u8)> {
+pub(crate) fn parse_flush(key: &[u8]) -> Option<(TenantId, u8)> {
     let (tenant, rest) = split_tenant(key)?;
     let [db] = rest else { return None };
     Some((tenant, *db))
 }
 
-pub(crate) fn page(tenant: &TenantId, (created, nth): (Position, u64), number: u64) -> Vec<u8> {
-    super::redis_page(tenant, created, nth, number)
+pub(crate) fn page(tenant: &TenantId, (created, index): (Position, u64), number: u64) -> Vec<u8> {
+    super::redis_page(tenant, created, index, number)
 }
 
 /// Returns the key of the row that schedules a collection's pages for removal.
-pub(crate) fn dropped(tenant: &TenantId, (created, nth): (Position, u64)) -> Vec<u8> {
-    super::redis_dropped(tenant, created, nth)
+pub(crate) fn dropped(tenant: &TenantId, (created, index): (Position, u64)) -> Vec<u8> {
+    super::redis_dropped(tenant, created, index)
 }
 
 /// Parses the tenant and the collection id from a key that [`dropped`] built.
-pub(crate) fn dropped_of(key: &[u8]) -> Option<(TenantId, (Position, u64))> {
+pub(crate) fn parse_dropped(key: &[u8]) -> Option<(TenantId, (Position, u64))> {
     let (tenant, rest) = split_tenant(key)?;
-    let ([created, nth], []) = rest.as_chunks() else { return None };
-    Some((tenant, (Position(u64::from_be_bytes(*created)), u64::from_be_bytes(*nth))))
+    let ([created, index], []) = rest.as_chunks() else { return None };
+    Some((tenant, (Position(u64::from_be_bytes(*created)), u64::from_be_bytes(*index))))
 }

@@ -2,16 +2,16 @@
 
 use crate::ids::{Position, TenantId};
 
-use super::{all_of_tenant, split_tenant, take_number};
+use super::{split_tenant, take_number, tenant_range};
 
 /// Returns the range of the rows of a kind, in all tenants after this one.
-pub(crate) fn behind_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
-    let end_of = |tenant| all_of_tenant(kind, tenant).1;
-    (tenant.map_or(vec![kind], end_of), vec![kind + 1])
+pub(crate) fn range_after_tenant(kind: u8, tenant: Option<&TenantId>) -> (Vec<u8>, Vec<u8>) {
+    let range_end = |tenant| tenant_range(kind, tenant).1;
+    (tenant.map_or(vec![kind], range_end), vec![kind + 1])
 }
 
 /// Returns the tenant and the position in the key of an active predicate.
-pub(crate) fn active_of(key: &[u8]) -> Option<(TenantId, Position)> {
+pub(crate) fn parse_active(key: &[u8]) -> Option<(TenantId, Position)> {
     let (tenant, position) = split_tenant(key)?;
     Some((tenant, Position(take_number(position)?)))
 }

@@ -11,56 +11,57 @@
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    SessionIndex, expiry_target, index, kind, push_text, split_tenant, start, take_text, tenant_of,
+    SessionIndex, expiry_target, index, kind, parse_tenant, push_text, split_tenant, start,
+    take_text,
 };
 use crate::ids::{FamilyId, SessionId, SubjectId, TenantId};
 
-const NAME_BYTES: usize = 16;
+const NAME_DIGEST_BYTES: usize = 16;
 
 /// The digest under which the index lists rows. Callers choose names, so it is cryptographic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NameDigest([u8; NAME_BYTES]);
+pub(crate) struct NameDigest([u8; NAME_DIGEST_BYTES]);
 
 impl NameDigest {
-    pub(crate) fn of_subject(subject: impl AsRef<str>) -> Self {
+    pub(crate) fn from_subject(subject: impl AsRef<str>) -> Self {
         Self::new(1, subject.as_ref().as_bytes())
     }
 
-    pub(crate) fn of_session(session: &SessionId) -> Self {
+    pub(crate) fn from_session(session: &SessionId) -> Self {
         Self::new(2, session.as_str().as_bytes())
     }
 
-    pub(crate) fn of_family(family: FamilyId) -> Self {
+    pub(crate) fn from_family(family: FamilyId) -> Self {
         Self::new(3, &family.0)
     }
 
     /// Returns the digest of the subject in an expiry index entry, if an erasure may remove its
     /// row.
-    pub(crate) fn in_expiry(entry: &[u8]) -> Option<Self> {
-        split_at_subject(entry).map(|(_, subject, _)| Self::of_subject(subject))
+    pub(crate) fn from_expiry_entry(entry: &[u8]) -> Option<Self> {
+        split_at_subject(entry).map(|(_, subject, _)| Self::from_subject(subject))
     }
 
-    fn new(what: u8, name: &[u8]) -> Self {
-        let digest = Sha256::new().chain_update([what]).chain_update(name).finalize();
+    fn new(tag: u8, name: &[u8]) -> Self {
+        let digest = Sha256::new().chain_update([tag]).chain_update(name).finalize();
         Self(*digest.first_chunk().expect("it has 32 bytes"))
     }
 }
 
 /// Returns the prefix of the entries that lead from a name to the rows of one kind.
 pub(crate) fn entries(tenant: &TenantId, name: NameDigest, kind: u8) -> Vec<u8> {
-    of_tenant(tenant, name, &[kind])
+    build_key(tenant, name, &[kind])
 }
 
 /// Returns the key of the entry that leads from a name to the row `target`.
 pub(crate) fn entry(name: NameDigest, target: &[u8]) -> Vec<u8> {
     let row = if target[0] == kind::EXPIRY { expiry_target(target) } else { Some(target) };
-    let tenant = row.and_then(tenant_of).expect("only rows of tenants have names");
-    of_tenant(&tenant, name, &with_subject(target, ""))
+    let tenant = row.and_then(parse_tenant).expect("only rows of tenants have names");
+    build_key(&tenant, name, &with_subject(target, ""))
 }
 
 /// Returns the key of the row that an entry of this subject leads to.
 pub(crate) fn target(entry: &[u8], subject: &SubjectId) -> Option<Vec<u8>> {
-    Some(with_subject(split_tenant(entry)?.1.get(NAME_BYTES..)?, subject.as_str()))
+    Some(with_subject(split_tenant(entry)?.1.get(NAME_DIGEST_BYTES..)?, subject.as_str()))
 }
 
 /// Returns the key of the only row of kind [`kind::SUBJECT_BACKFILL`].
@@ -68,8 +69,8 @@ pub(crate) fn backfill() -> [u8; 3] {
     [kind::SUBJECT_BACKFILL, 0, 0]
 }
 
-fn of_tenant(tenant: &TenantId, name: NameDigest, target: &[u8]) -> Vec<u8> {
-    let mut key = start(kind::SUBJECT_INDEX, tenant, NAME_BYTES + target.len());
+fn build_key(tenant: &TenantId, name: NameDigest, target: &[u8]) -> Vec<u8> {
+    let mut key = start(kind::SUBJECT_INDEX, tenant, NAME_DIGEST_BYTES + target.len());
     key.extend_from_slice(&name.0);
     key.extend_from_slice(target);
     key
@@ -88,13 +89,13 @@ fn with_subject(key: &[u8], subject: &str) -> Vec<u8> {
 fn split_at_subject(key: &[u8]) -> Option<(&[u8], &str, &[u8])> {
     let target = expiry_target(key).filter(|_| key[0] == kind::EXPIRY)?;
     let (_, rest) = take_text(&target[1..])?;
-    let (what, names) = rest.split_first()?;
-    let names = match (target[0], *what) {
+    let (tag, names) = rest.split_first()?;
+    let names = match (target[0], *tag) {
         // The subject is the lowest bit of a mask, and the first name.
         (kind::CUTOFF, mask) if mask & 1 != 0 => names,
         (kind::REAUTHENTICATION, _) => rest,
         (kind::FAMILY_INDEX, index::ROSTER | index::ROSTER_CLIENT) => names,
-        (kind::SESSION_INDEX, what) if what == SessionIndex::OfSubject as u8 => names,
+        (kind::SESSION_INDEX, tag) if tag == SessionIndex::BySubject as u8 => names,
         _ => return None,
     };
     let (subject, after) = take_text(names)?;

@@ -3,20 +3,20 @@
 use jeton_core::level::Level;
 
 use super::*;
-use crate::bootstrap::{FIRST_MEMBERS_MAX, Invitation, JoinError, node_id_at, offer_place};
+use crate::bootstrap::{FIRST_MEMBERS_MAX, Invitation, JoinError, node_id_at, offer_membership};
 use crate::peer::join_handler::{Offer, OfferRefused, Purpose};
 
 const CLUSTER: ClusterId = ClusterId([5; 16]);
 
 /// Starts a member of a formed cluster of `members`, listening at `address`.
 async fn formed_member(address: &str, members: &[(NodeId, String)]) -> Node {
-    let disk = stamped(Identity { cluster: CLUSTER, node: members[0].0 });
+    let disk = stamped_disk(Identity { cluster: CLUSTER, node: members[0].0 });
     let node = Node::start(address, &disk, true).await;
     node.run(members);
     node
 }
 
-fn place(members: &[(NodeId, String)]) -> Invitation {
+fn new_invitation(members: &[(NodeId, String)]) -> Invitation {
     Invitation {
         cluster: CLUSTER,
         leader_address: members[0].1.clone(),
@@ -27,17 +27,17 @@ fn place(members: &[(NodeId, String)]) -> Invitation {
 }
 
 async fn offer(
-    place: &Invitation,
+    invitation: &Invitation,
     address: &str,
     index: u64,
 ) -> Result<(NodeId, Member), JoinError> {
     let connector = Arc::new(TcpConnector);
     let fresh_id = || async move { Ok(node_id_at(index)) };
-    timeout(PATIENCE, offer_place(connector, place, address, fresh_id)).await.unwrap()
+    timeout(TEST_TIMEOUT, offer_membership(connector, invitation, address, fresh_id)).await.unwrap()
 }
 
 #[tokio::test]
-async fn an_empty_disk_at_a_remembered_address_is_refused_in_words() {
+async fn empty_disk_at_a_member_address_is_refused_with_advice() {
     let addresses = addresses(3).await;
     let members: Vec<_> = addresses.iter().cloned().enumerate().collect();
     let members: Vec<_> = members.into_iter().map(|(i, a)| (i as NodeId + 1, a)).collect();
@@ -47,14 +47,12 @@ async fn an_empty_disk_at_a_remembered_address_is_refused_in_words() {
     for lost in [0, 2] {
         let disk = MemDisk::new();
         let node = Node::start(&addresses[lost], &disk, false).await;
-        let error = failed(node.form(flags(&addresses))).await;
-        let BootstrapError::Remembered { cluster, node: id, .. } = &error else {
-            panic!("{error}")
-        };
+        let error = expect_failure(node.form(flags(&addresses))).await;
+        let BootstrapError::LostDisk { cluster, node: id, .. } = &error else { panic!("{error}") };
         assert_eq!((*cluster, *id), (CLUSTER, lost as NodeId + 1));
         assert!(error.to_string().contains("jeton cluster remove"), "{error}");
         node.crash(None).await;
-        assert_eq!(stamp_of(&disk), None);
+        assert_eq!(read_stamp(&disk), None);
     }
 }
 
@@ -68,14 +66,15 @@ async fn a_node_that_finds_a_cluster_which_does_not_know_it_waits_to_be_added() 
     let _third = formed_member(&addresses[2], &members).await;
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let forming = node.form(flags(&addresses));
-    until("the cluster was seen", || node.join_handler.foreign() == Some(CLUSTER)).await;
+    wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
+        .await;
     assert_eq!(node.join_handler.identity(), None);
 
-    let (id, added) = offer(&place(&members), &addresses[0], 57).await.unwrap();
+    let (id, added) = offer(&new_invitation(&members), &addresses[0], 57).await.unwrap();
     assert_eq!((id, added), (FIRST_MEMBERS_MAX + 57, member(&addresses[0])));
-    let formed = formed(forming).await;
+    let formed = expect_formed(forming).await;
     let identity = Identity { cluster: CLUSTER, node: id };
-    assert_eq!(formed, Formed { identity, first_members: None });
+    assert_eq!(formed, BootstrapOutcome { identity, first_members: None });
 }
 
 /// A crash between the stamp and the membership: the same node gets the same id.
@@ -84,27 +83,27 @@ async fn an_addition_that_was_interrupted_can_be_repeated() {
     let addresses = addresses(2).await;
     let mut members = vec![(2, addresses[0].clone())];
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
-    let (first, _) = offer(&place(&members), &addresses[1], 57).await.unwrap();
-    let (again, _) = offer(&place(&members), &addresses[1], 58).await.unwrap();
+    let (first, _) = offer(&new_invitation(&members), &addresses[1], 57).await.unwrap();
+    let (again, _) = offer(&new_invitation(&members), &addresses[1], 58).await.unwrap();
     assert_eq!((first, again), (node_id_at(57), node_id_at(57)));
     members.push((first, addresses[1].clone()));
-    let error = offer(&place(&members), &addresses[1], 59).await.unwrap_err();
+    let error = offer(&new_invitation(&members), &addresses[1], 59).await.unwrap_err();
     assert!(matches!(error, JoinError::AlreadyMember { node, .. } if node == first), "{error}");
     assert_eq!(node.join_handler.identity(), Some(Identity { cluster: CLUSTER, node: first }));
 }
 
 #[tokio::test]
-async fn no_node_gets_the_id_of_another() {
+async fn wiped_or_removed_node_cannot_rejoin_with_its_old_id() {
     let addresses = addresses(3).await;
     let members = [(2, addresses[0].clone()), (3, addresses[1].clone())];
     // The cluster still knows this node, but its disk is empty.
     let _lost = Node::start(&addresses[1], &MemDisk::new(), false).await;
-    let error = offer(&place(&members), &addresses[1], 60).await.unwrap_err();
+    let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::LostDisk { node: 3, .. }), "{error}");
     // The node was removed, but its disk still has its data.
-    let disk = stamped(Identity { cluster: CLUSTER, node: 4 });
+    let disk = stamped_disk(Identity { cluster: CLUSTER, node: 4 });
     let _removed = Node::start(&addresses[2], &disk, true).await;
-    let error = offer(&place(&members), &addresses[2], 60).await.unwrap_err();
+    let error = offer(&new_invitation(&members), &addresses[2], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::WasMember { node: 4, .. }), "{error}");
 }
 
@@ -113,9 +112,9 @@ async fn a_node_of_another_cluster_is_not_added() {
     let addresses = addresses(2).await;
     let members = [(2, addresses[0].clone())];
     let other = ClusterId([6; 16]);
-    let disk = stamped(Identity { cluster: other, node: 1 });
+    let disk = stamped_disk(Identity { cluster: other, node: 1 });
     let _node = Node::start(&addresses[1], &disk, false).await;
-    let error = offer(&place(&members), &addresses[1], 60).await.unwrap_err();
+    let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::OtherCluster { cluster, .. } if cluster == other));
 }
 
@@ -125,7 +124,7 @@ async fn a_node_is_added_under_the_address_that_it_advertises() {
     let members = [(2, addresses[0].clone())];
     let _node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let alias = addresses[1].replace("127.0.0.1", "localhost");
-    let error = offer(&place(&members), &alias, 60).await.unwrap_err();
+    let error = offer(&new_invitation(&members), &alias, 60).await.unwrap_err();
     assert!(
         matches!(&error, JoinError::OtherAddress { advertised, .. }
         if *advertised == addresses[1]),
@@ -145,32 +144,33 @@ fn bootstrap_offer(addresses: &[String], node: NodeId, boot_id: u64) -> Offer {
 
 /// An offer was in flight when its receiver lost its disk. It must not stamp the new disk.
 #[tokio::test]
-async fn an_offer_to_a_process_that_is_gone_is_refused() {
+async fn offer_with_a_stale_boot_id_is_refused() {
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.form(flags(&addresses));
-    until("the node knows its flags", || node.join_handler.expects().is_some()).await;
-    let delayed = bootstrap_offer(&addresses, 2, node.join_handler.visit().boot_id + 1_000_000);
+    wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
+    let delayed =
+        bootstrap_offer(&addresses, 2, node.join_handler.probe_response().boot_id + 1_000_000);
     let refused = node.join_handler.clone().offer(delayed).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::Restarted), "{refused}");
     assert_eq!(node.join_handler.identity(), None);
 }
 
 #[tokio::test]
-async fn an_offer_from_anyone_but_the_first_address_or_for_another_place_is_refused() {
+async fn offer_from_a_non_initiator_or_with_a_wrong_id_is_refused() {
     let addresses = addresses(2).await;
     let node = Node::start(&addresses[1], &MemDisk::new(), false).await;
     let _forming = node.form(flags(&addresses));
-    until("the node knows its flags", || node.join_handler.expects().is_some()).await;
-    let boot_id = node.join_handler.visit().boot_id;
+    wait_until("the node knows its flags", || node.join_handler.expected_members().is_some()).await;
+    let boot_id = node.join_handler.probe_response().boot_id;
     let good = bootstrap_offer(&addresses, 2, boot_id);
-    let stranger = Offer { caller: addresses[1].clone(), ..good.clone() };
-    let refused = node.join_handler.clone().offer(stranger).await.unwrap_err();
+    let from_non_initiator = Offer { caller: addresses[1].clone(), ..good.clone() };
+    let refused = node.join_handler.clone().offer(from_non_initiator).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::NotInitiator(_)), "{refused}");
-    let misplaced = bootstrap_offer(&addresses, 3, boot_id);
-    let refused = node.join_handler.clone().offer(misplaced).await.unwrap_err();
-    assert!(matches!(refused, OfferRefused::WrongPlace(3)), "{refused}");
-    node.join_handler.see(ClusterId([6; 16]), "elsewhere");
+    let wrong_id = bootstrap_offer(&addresses, 3, boot_id);
+    let refused = node.join_handler.clone().offer(wrong_id).await.unwrap_err();
+    assert!(matches!(refused, OfferRefused::WrongNodeId(3)), "{refused}");
+    node.join_handler.record_foreign_cluster(ClusterId([6; 16]), "elsewhere");
     let refused = node.join_handler.clone().offer(good).await.unwrap_err();
     assert!(matches!(refused, OfferRefused::ClusterExists { .. }), "{refused}");
     assert_eq!(node.join_handler.identity(), None);
@@ -184,36 +184,37 @@ async fn an_offer_that_can_not_be_made_durable_is_refused() {
     let disk = MemDisk::new();
     let node = Node::start(&addresses[1], &disk, false).await;
     disk.fail_syncs(true);
-    let error = offer(&place(&members), &addresses[1], 60).await.unwrap_err();
+    let error = offer(&new_invitation(&members), &addresses[1], 60).await.unwrap_err();
     assert!(matches!(error, JoinError::Refused { .. }), "{error}");
     assert_eq!(node.join_handler.identity(), None);
     // The offer is repeated once the disk works again.
     disk.fail_syncs(false);
-    let (id, _) = offer(&place(&members), &addresses[1], 61).await.unwrap();
+    let (id, _) = offer(&new_invitation(&members), &addresses[1], 61).await.unwrap();
     node.crash(None).await;
     disk.crash(jeton_storage::disk::Loss::Unsynced);
-    assert_eq!(stamp_of(&disk), Some(Identity { cluster: CLUSTER, node: id }));
+    assert_eq!(read_stamp(&disk), Some(Identity { cluster: CLUSTER, node: id }));
 }
 
 /// A node without a leader may have been removed, and its list of members may be out of date.
 #[tokio::test]
-async fn a_cluster_without_a_leader_is_waited_for() {
+async fn empty_node_waits_while_the_cluster_has_no_leader() {
     let addresses = addresses(2).await;
     let members = vec![(1, addresses[0].clone()), (2, addresses[1].clone())];
-    let disk = stamped(Identity { cluster: CLUSTER, node: 2 });
+    let disk = stamped_disk(Identity { cluster: CLUSTER, node: 2 });
     let second = Node::start(&addresses[1], &disk, true).await;
     let leaderless = ClusterView {
         members: members.iter().map(|(id, address)| (*id, member(address))).collect(),
         leader: None,
         ..ClusterView::default()
     };
-    second.join_handler.opened(Arc::new(move || leaderless.clone()));
+    second.join_handler.set_view_source(Arc::new(move || leaderless.clone()));
     let node = Node::start(&addresses[0], &MemDisk::new(), false).await;
     let forming = node.form(flags(&addresses));
-    until("the cluster was seen", || node.join_handler.foreign() == Some(CLUSTER)).await;
+    wait_until("the cluster was seen", || node.join_handler.foreign_cluster() == Some(CLUSTER))
+        .await;
     assert!(!forming.is_finished());
     assert_eq!(node.join_handler.identity(), None);
     // A member that knows a leader is trusted.
     second.run(&members);
-    assert!(matches!(failed(forming).await, BootstrapError::Remembered { node: 1, .. }));
+    assert!(matches!(expect_failure(forming).await, BootstrapError::LostDisk { node: 1, .. }));
 }

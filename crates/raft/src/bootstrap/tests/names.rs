@@ -4,35 +4,35 @@ use super::*;
 
 const SERVICE: &str = "dns+srv://_peer._tcp.jeton";
 
-async fn knowing(address: &str, names: &Arc<Names>) -> Node {
+async fn start_with_resolver(address: &str, names: &Arc<FakeResolver>) -> Node {
     let node = Node::start(address, &MemDisk::new(), false).await;
     Node { names: names.clone(), ..node }
 }
 
-fn flags_of(join: &str) -> Flags {
+fn discovery_flags(join: &str) -> Flags {
     Flags { expect: 3, join: vec![join.to_owned()] }
 }
 
 /// The nodes appear in the name service one after the other.
 #[tokio::test]
-async fn nodes_that_share_a_name_form_one_cluster_when_all_are_there() {
+async fn discovered_nodes_form_one_cluster_once_all_respond() {
     for join in ["jeton:0", SERVICE] {
         let addresses = addresses(3).await;
-        let names = Arc::new(Names::default());
+        let names = Arc::new(FakeResolver::default());
         let mut nodes = Vec::new();
         let mut forming = Vec::new();
         for address in addresses.iter().rev() {
             assert!(forming.iter().all(|forming: &JoinHandle<_>| !forming.is_finished()));
-            let node = knowing(address, &names).await;
+            let node = start_with_resolver(address, &names).await;
             names.0.lock().push(address.clone());
-            forming.push(node.form(flags_of(join)));
+            forming.push(node.form(discovery_flags(join)));
             nodes.push(node);
         }
         let mut clusters = std::collections::BTreeSet::new();
-        for (place, forming) in (1..=3).rev().zip(forming) {
-            let formed = formed(forming).await;
-            assert_eq!(formed.identity.node, place);
-            assert_eq!(formed.first_members.is_some(), place == 1, "the first one begins");
+        for (node_id, forming) in (1..=3).rev().zip(forming) {
+            let formed = expect_formed(forming).await;
+            assert_eq!(formed.identity.node, node_id);
+            assert_eq!(formed.first_members.is_some(), node_id == 1, "the first one begins");
             clusters.insert(formed.identity.cluster);
         }
         assert_eq!(clusters.len(), 1);
@@ -40,33 +40,41 @@ async fn nodes_that_share_a_name_form_one_cluster_when_all_are_there() {
 }
 
 #[tokio::test]
-async fn a_name_that_stands_for_more_nodes_than_expected_is_reported() {
+async fn name_that_resolves_to_too_many_nodes_is_reported() {
     let addresses = addresses(4).await;
-    let names = Arc::new(Names(parking_lot::Mutex::new(addresses.clone())));
+    let names = Arc::new(FakeResolver(parking_lot::Mutex::new(addresses.clone())));
     let mut nodes = Vec::new();
     for address in &addresses {
-        nodes.push(knowing(address, &names).await);
+        nodes.push(start_with_resolver(address, &names).await);
     }
-    let (progress, forming) = nodes[0].form_with_progress(flags_of("jeton:0"));
-    until("it says why", || progress.state().refusal.is_some()).await;
-    let words = progress.why();
-    assert!(words.contains("--bootstrap-expect is 3") && words.contains(&addresses[3]), "{words}");
+    let (progress, forming) = nodes[0].form_with_progress(discovery_flags("jeton:0"));
+    wait_until("it says why", || progress.state().refusal.is_some()).await;
+    let message = progress.not_ready_reason();
+    assert!(
+        message.contains("--bootstrap-expect is 3") && message.contains(&addresses[3]),
+        "{message}"
+    );
     assert!(!forming.is_finished() && nodes[0].join_handler.identity().is_none());
 }
 
 /// A cluster has grown from one node to three. Two are down, and the third has lost its disk.
 #[tokio::test]
-async fn a_node_forms_no_cluster_while_further_nodes_behind_its_name_are_silent() {
+async fn no_cluster_forms_while_extra_discovered_nodes_are_unreachable() {
     let addresses = addresses(3).await;
-    let names = Arc::new(Names(parking_lot::Mutex::new(vec![addresses[1].clone()])));
-    let node = knowing(&addresses[0], &names).await;
-    let (progress, forming) = node.form_with_progress(Flags { expect: 1, ..flags_of(SERVICE) });
-    until("it has probed the only name", || !progress.state().missing.is_empty()).await;
+    let names = Arc::new(FakeResolver(parking_lot::Mutex::new(vec![addresses[1].clone()])));
+    let node = start_with_resolver(&addresses[0], &names).await;
+    let (progress, forming) =
+        node.form_with_progress(Flags { expect: 1, ..discovery_flags(SERVICE) });
+    wait_until("it has probed the only name", || !progress.state().missing.is_empty()).await;
     names.0.lock().clone_from(&addresses);
-    until("it says why", || progress.state().refusal.is_some()).await;
-    assert!(progress.why().contains("--join names 3 nodes"), "{}", progress.why());
+    wait_until("it says why", || progress.state().refusal.is_some()).await;
+    assert!(
+        progress.not_ready_reason().contains("--join names 3 nodes"),
+        "{}",
+        progress.not_ready_reason()
+    );
     assert!(node.join_handler.identity().is_none());
 
     names.0.lock().truncate(1);
-    assert!(formed(forming).await.first_members.is_some());
+    assert!(expect_formed(forming).await.first_members.is_some());
 }

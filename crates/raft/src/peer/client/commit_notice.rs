@@ -15,22 +15,22 @@ use std::task::Context;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::peer::pb;
-use crate::store::follower_waiters::{FollowerWaiters, HOLD};
+use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
 
 /// The delayed commit notice of one replication stream.
 #[derive(Default)]
-pub(crate) struct HeldNotice {
+pub(crate) struct DelayedNotice {
     append: Option<pb::AppendRequest>,
     /// Fires when the notice must be sent. May outlive a notice that an append has replaced.
-    leaves: Option<Pin<Box<Sleep>>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl HeldNotice {
+impl DelayedNotice {
     /// Delays a notice, and replaces any pending notice.
-    pub(crate) fn hold(&mut self, append: pb::AppendRequest) {
-        let leaves = self.leaves.get_or_insert_with(|| Box::pin(sleep(HOLD)));
+    pub(crate) fn delay(&mut self, append: pb::AppendRequest) {
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(APPEND_DELAY)));
         if self.append.replace(append).is_none() {
-            leaves.as_mut().reset(Instant::now() + HOLD);
+            timer.as_mut().reset(Instant::now() + APPEND_DELAY);
         }
     }
 
@@ -40,17 +40,18 @@ impl HeldNotice {
     }
 
     /// Takes the notice if it is due.
-    pub(crate) fn due(
+    pub(crate) fn take_if_due(
         &mut self,
-        waited: &FollowerWaiters,
+        waiters: &FollowerWaiters,
         cx: &mut Context<'_>,
     ) -> Option<pb::AppendRequest> {
-        let late = self.leaves.as_mut().is_some_and(|at| at.as_mut().poll(cx).is_ready());
-        if late {
-            self.leaves = None;
+        let is_expired =
+            self.timer.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
+        if is_expired {
+            self.timer = None;
         }
         self.append.as_ref()?;
-        if late || waited.now(cx.waker()) { self.append.take() } else { None }
+        if is_expired || waiters.has_waiters(cx.waker()) { self.append.take() } else { None }
     }
 }
 
@@ -63,28 +64,31 @@ mod tests {
 
     use super::*;
 
-    async fn sent(held: &mut HeldNotice, waited: &FollowerWaiters) -> pb::AppendRequest {
-        poll_fn(|cx| held.due(waited, cx).map_or(Poll::Pending, Poll::Ready)).await
+    async fn wait_until_sent(
+        notice: &mut DelayedNotice,
+        waiters: &FollowerWaiters,
+    ) -> pb::AppendRequest {
+        poll_fn(|cx| notice.take_if_due(waiters, cx).map_or(Poll::Pending, Poll::Ready)).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_notice_leaves_after_a_moment_and_at_once_if_a_request_waits() {
-        let mut held = HeldNotice::default();
-        let waited = Arc::new(FollowerWaiters::default());
-        let began = Instant::now();
-        held.hold(pb::AppendRequest::default());
-        sent(&mut held, &waited).await;
-        assert!(began.elapsed() >= HOLD);
+    async fn commit_notice_is_delayed_unless_a_request_waits() {
+        let mut notice = DelayedNotice::default();
+        let waiters = Arc::new(FollowerWaiters::default());
+        let start = Instant::now();
+        notice.delay(pb::AppendRequest::default());
+        wait_until_sent(&mut notice, &waiters).await;
+        assert!(start.elapsed() >= APPEND_DELAY);
         // Something begins to wait while the notice is delayed.
-        held.hold(pb::AppendRequest::default());
-        let began = Instant::now();
-        let other = Arc::clone(&waited);
-        tokio::spawn(async move { other.begin() });
-        sent(&mut held, &waited).await;
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        notice.delay(pb::AppendRequest::default());
+        let start = Instant::now();
+        let other = Arc::clone(&waiters);
+        tokio::spawn(async move { other.record_waiter() });
+        wait_until_sent(&mut notice, &waiters).await;
+        assert_eq!(start.elapsed(), Duration::ZERO);
         // The awaited entry is committed a little later.
-        held.hold(pb::AppendRequest::default());
-        sent(&mut held, &waited).await;
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        notice.delay(pb::AppendRequest::default());
+        wait_until_sent(&mut notice, &waiters).await;
+        assert_eq!(start.elapsed(), Duration::ZERO);
     }
 }

@@ -9,7 +9,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jeton_tls::Dial;
+use jeton_tls::Dialer;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -48,7 +48,7 @@ pub struct TcpConnector;
 
 impl Connector for TcpConnector {
     fn connect(&self, endpoint: Endpoint) -> Channel {
-        endpoint.connect_with_connector_lazy(Dial::plain())
+        endpoint.connect_with_connector_lazy(Dialer::plain())
     }
 }
 
@@ -60,16 +60,16 @@ pub enum PeerCallError {
     Address { address: String },
     /// The connection failed or the request timed out.
     #[error("{address} can't be reached: {reason}")]
-    Unreachable { address: String, why: String },
+    Unreachable { address: String, reason: String },
     /// The host refused the connection.
     #[error("{address} can't be reached: no process listens there")]
     Closed { address: String },
     /// The responding node is not the intended peer, or is not ready for the call.
     #[error("{address} refused: {reason}")]
-    Refused { address: String, why: String },
+    Refused { address: String, reason: String },
     /// The peer's response can't be decoded.
     #[error("{address} sent a malformed answer: {reason}")]
-    Broken { address: String, why: String },
+    Malformed { address: String, reason: String },
 }
 
 impl PeerCallError {
@@ -77,26 +77,26 @@ impl PeerCallError {
     pub(crate) fn from_status(address: &str, status: &tonic::Status) -> Self {
         use tonic::Code;
         let address = address.to_owned();
-        let why = status.message().to_owned();
+        let reason = status.message().to_owned();
         match status.code() {
             Code::FailedPrecondition | Code::PermissionDenied | Code::Unauthenticated => {
-                Self::Refused { address, why }
+                Self::Refused { address, reason }
             }
             Code::InvalidArgument | Code::OutOfRange | Code::DataLoss | Code::Unimplemented => {
-                Self::Broken { address, why }
+                Self::Malformed { address, reason }
             }
-            _ if was_refused(status) => Self::Closed { address },
-            code => Self::Unreachable { address, why: format!("{why} ({code:?})") },
+            _ if is_connection_refused(status) => Self::Closed { address },
+            code => Self::Unreachable { address, reason: format!("{reason} ({code:?})") },
         }
     }
 
     /// Creates the error for a malformed response from `address`.
-    pub(crate) fn broken(address: &str, why: impl ToString) -> Self {
-        Self::Broken { address: address.to_owned(), why: why.to_string() }
+    pub(crate) fn malformed(address: &str, reason: impl ToString) -> Self {
+        Self::Malformed { address: address.to_owned(), reason: reason.to_string() }
     }
 
-    pub(crate) fn unreachable(address: &str, why: impl Into<String>) -> Self {
-        Self::Unreachable { address: address.to_owned(), why: why.into() }
+    pub(crate) fn unreachable(address: &str, reason: impl Into<String>) -> Self {
+        Self::Unreachable { address: address.to_owned(), reason: reason.into() }
     }
 
     pub(crate) fn timeout(address: &str, after: Duration) -> Self {
@@ -105,7 +105,7 @@ impl PeerCallError {
 }
 
 /// Whether the connection failed because the other machine's port is closed.
-fn was_refused(status: &tonic::Status) -> bool {
+fn is_connection_refused(status: &tonic::Status) -> bool {
     std::iter::successors(status.source(), |&cause| cause.source())
         .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
         .any(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
@@ -150,7 +150,8 @@ impl Connections {
     pub(crate) fn replace(&self, address: &str, member: NodeId, lane: Lane) {
         let key = (address.to_owned(), Some(member), lane);
         let mut channels = self.channels.lock();
-        if channels.get(&key).is_some_and(|(_, since)| since.elapsed() >= CONNECT_TIMEOUT) {
+        if channels.get(&key).is_some_and(|(_, created_at)| created_at.elapsed() >= CONNECT_TIMEOUT)
+        {
             channels.remove(&key);
         }
     }

@@ -26,18 +26,18 @@ use tokio::time::Instant;
 use tonic::Streaming;
 
 use super::connect::{Lane, PeerCallError};
-use super::{Peers, within};
+use super::{Peers, call_with_timeout};
 use crate::peer::convert::log_id_from_pb;
-use crate::peer::handler::{ForwardAnswers, Forwarded};
+use crate::peer::handler::{ForwardSink, Forwarded};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 use crate::types::NodeId;
 use crate::types::errors::ProposeError;
-use crate::types::reply_sink::CommandPlace;
+use crate::types::reply_sink::CommandLocation;
 
 /// Timeout for opening the stream to the leader.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the send queue, in messages.
-const QUEUE_MESSAGES: usize = 2;
+const SEND_QUEUE_CAPACITY: usize = 2;
 
 /// The stream broke before any of the commands was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -47,20 +47,20 @@ pub struct LinkBroken;
 /// The sending end of a stream to the leader. Dropping it closes the stream, but commands already
 /// sent are still answered.
 pub struct ForwardLink {
-    requests: mpsc::Sender<HeldCommands>,
+    requests: mpsc::Sender<QueuedCommands>,
     gate: Arc<SendGate>,
 }
 
 /// A batch of commands in the send queue.
-struct HeldCommands {
-    since: Instant,
+struct QueuedCommands {
+    queued_at: Instant,
     commands: Vec<Forwarded>,
 }
 
-impl HeldCommands {
+impl QueuedCommands {
     /// Builds the request, and adds the queueing time to each command's age.
-    fn leave(mut self, now: Instant) -> pb::ForwardRequest {
-        let waited = millis(now.saturating_duration_since(self.since));
+    fn into_request(mut self, now: Instant) -> pb::ForwardRequest {
+        let waited = millis(now.saturating_duration_since(self.queued_at));
         for command in &mut self.commands {
             command.timeout_ms = command.timeout_ms.saturating_sub(waited);
             command.held_ms = command.held_ms.saturating_add(waited);
@@ -75,18 +75,18 @@ impl ForwardLink {
     /// # Errors
     /// Returns [`LinkBroken`] if the stream is closed. None of `commands` was sent then.
     pub async fn send(&self, commands: Vec<Forwarded>) -> Result<(), LinkBroken> {
-        let since = Instant::now();
+        let queued_at = Instant::now();
         let mut closed = self.gate.closed.subscribe();
         let permit = tokio::select! {
             biased;
             _ = closed.wait_for(|closed| *closed) => return Err(LinkBroken),
             permit = self.requests.reserve() => permit.map_err(|_| LinkBroken)?,
         };
-        let _passing = self.gate.pass.lock();
+        let _guard = self.gate.has_sent.lock();
         if *self.gate.closed.borrow() {
             return Err(LinkBroken);
         }
-        permit.send(HeldCommands { since, commands });
+        permit.send(QueuedCommands { queued_at, commands });
         Ok(())
     }
 }
@@ -94,14 +94,14 @@ impl ForwardLink {
 /// Decides whether a command may have been sent: no message passes once the gate is closed.
 struct SendGate {
     /// Whether any message has reached the transport. The lock serializes sending and closing.
-    pass: Mutex<bool>,
+    has_sent: Mutex<bool>,
     closed: watch::Sender<bool>,
 }
 
 impl SendGate {
     /// Closes the gate permanently. Returns whether any message has passed.
     fn close(&self) -> bool {
-        let passed = self.pass.lock();
+        let passed = self.has_sent.lock();
         self.closed.send_replace(true);
         *passed
     }
@@ -109,7 +109,7 @@ impl SendGate {
 
 /// The messages on their way to the transport.
 struct OutgoingMessages {
-    queue: mpsc::Receiver<HeldCommands>,
+    queue: mpsc::Receiver<QueuedCommands>,
     gate: Arc<SendGate>,
 }
 
@@ -118,12 +118,12 @@ impl Stream for OutgoingMessages {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let message = ready!(self.queue.poll_recv(cx));
-        let mut passed = self.gate.pass.lock();
+        let mut passed = self.gate.has_sent.lock();
         if *self.gate.closed.borrow() {
             return Poll::Ready(None);
         }
         *passed |= message.is_some();
-        Poll::Ready(message.map(|held| held.leave(Instant::now())))
+        Poll::Ready(message.map(|queued| queued.into_request(Instant::now())))
     }
 }
 
@@ -132,47 +132,49 @@ pub(crate) fn open(
     peers: Peers,
     leader: NodeId,
     address: String,
-    answers: Arc<dyn ForwardAnswers>,
+    sink: Arc<dyn ForwardSink>,
 ) -> ForwardLink {
-    let (requests, queue) = mpsc::channel(QUEUE_MESSAGES);
-    let gate = Arc::new(SendGate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
+    let (requests, queue) = mpsc::channel(SEND_QUEUE_CAPACITY);
+    let gate =
+        Arc::new(SendGate { has_sent: Mutex::new(false), closed: watch::Sender::new(false) });
     let outgoing = OutgoingMessages { queue, gate: gate.clone() };
     let task_gate = gate.clone();
     tokio::spawn(async move {
-        if let Err(error) = converse(&peers, leader, &address, outgoing, &answers).await {
+        if let Err(error) = run_stream(&peers, leader, &address, outgoing, &sink).await {
             tracing::debug!(leader, %error, "the stream of forwarded commands broke");
         }
-        answers.broken(task_gate.close());
+        sink.on_closed(task_gate.close());
     });
     ForwardLink { requests, gate }
 }
 
 /// Runs the stream until it ends, and passes each reply to `sink`.
-async fn converse(
+async fn run_stream(
     peers: &Peers,
     leader: NodeId,
     address: &str,
     outgoing: OutgoingMessages,
-    answers: &Arc<dyn ForwardAnswers>,
+    sink: &Arc<dyn ForwardSink>,
 ) -> Result<(), PeerCallError> {
     let mut client = peers.leader_client(leader, address, Lane::Log)?;
-    let call = client.forward(peers.addressed(outgoing, leader));
-    let mut incoming: Streaming<pb::ForwardResponse> = within(OPEN_TIMEOUT, address, call).await?;
+    let call = client.forward(peers.request_to(outgoing, leader));
+    let mut incoming: Streaming<pb::ForwardResponse> =
+        call_with_timeout(STREAM_OPEN_TIMEOUT, address, call).await?;
     loop {
         let message = incoming.message().await;
         let message = message.map_err(|status| PeerCallError::from_status(address, &status))?;
         let Some(message) = message else { return Ok(()) };
         for pb::ForwardedPlace { tag, entry, place } in message.places {
-            let entry =
-                entry.ok_or_else(|| PeerCallError::broken(address, "a place without its entry"))?;
-            let place = CommandPlace { entry: log_id_from_pb(entry), place: place as usize };
-            Arc::clone(answers).placed(tag, place);
+            let entry = entry
+                .ok_or_else(|| PeerCallError::malformed(address, "a place without its entry"))?;
+            let place = CommandLocation { entry: log_id_from_pb(entry), offset: place as usize };
+            Arc::clone(sink).placed(tag, place);
         }
         for reply in message.replies {
             let tag = reply.tag;
-            let result =
-                result_from_pb(reply).map_err(|why| PeerCallError::broken(address, why))?;
-            answers.reply(tag, result);
+            let result = result_from_pb(reply)
+                .map_err(|reason| PeerCallError::malformed(address, reason))?;
+            sink.reply(tag, result);
         }
     }
 }
@@ -200,7 +202,7 @@ fn result_from_pb(reply: pb::ForwardedReply) -> Result<Result<Reply, ProposeErro
             // The sender knows the command's size.
             ProposeError::TooLarge { bytes: 0, max }
         }
-        Case::Rejected(why) => ProposeError::Rejected { why: why.into() },
+        Case::Rejected(reason) => ProposeError::Rejected { why: reason.into() },
     }))
 }
 
@@ -213,10 +215,10 @@ mod tests {
     /// Commands must age while the leader doesn't read. Otherwise their tokens would be evaluated
     /// as if they had been presented later.
     #[tokio::test]
-    async fn what_waits_for_the_stream_grows_older() {
+    async fn queueing_time_is_added_to_command_age() {
         let (requests, queue) = mpsc::channel(1);
         let gate =
-            Arc::new(SendGate { pass: Mutex::new(false), closed: watch::Sender::new(false) });
+            Arc::new(SendGate { has_sent: Mutex::new(false), closed: watch::Sender::new(false) });
         let link = ForwardLink { requests, gate: Arc::clone(&gate) };
         let mut outgoing = OutgoingMessages { queue, gate };
         let command = |tag| Forwarded {
@@ -227,7 +229,7 @@ mod tests {
             caller: 0,
         };
         link.send(vec![command(1)]).await.unwrap();
-        let waits = tokio::spawn(async move { link.send(vec![command(2)]).await });
+        let blocked_send = tokio::spawn(async move { link.send(vec![command(2)]).await });
         // Let the second command block on the full queue.
         tokio::task::yield_now().await;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -238,6 +240,6 @@ mod tests {
             assert!(command.held_ms >= 50, "{tag}: {} ms", command.held_ms);
             assert_eq!(command.timeout_ms + command.held_ms, 10_000);
         }
-        waits.await.unwrap().unwrap();
+        blocked_send.await.unwrap().unwrap();
     }
 }

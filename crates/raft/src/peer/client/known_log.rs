@@ -17,7 +17,7 @@ use crate::store::log_store::LogStore;
 use crate::types::{AppendRequest, LogId, NodeId, Vote};
 
 /// Number of parallel probes, for the entries 1, 2, 4 and so on before the leader's last entry.
-const QUESTIONS: u32 = 11;
+const PROBE_COUNT: u32 = 11;
 
 /// The log prefix that a follower has confirmed as durable to the leader of `vote`.
 #[derive(Debug, Clone, Copy)]
@@ -28,35 +28,35 @@ pub(super) struct KnownLog {
 
 impl KnownLog {
     /// Probes a follower with empty appends. openraft's binary search covers any failed probes.
-    pub(super) async fn ask(
+    pub(super) async fn probe(
         peers: &Peers,
         log: &LogStore,
         (node, address): (NodeId, &str),
         vote: Vote,
-        wait: Duration,
+        timeout: Duration,
     ) -> Self {
-        let entries = (0..QUESTIONS).filter_map(|power| log.id_before_last(1 << power));
+        let entries = (0..PROBE_COUNT).filter_map(|power| log.id_before_last(1 << power));
         let confirmed = entries.map(async |entry| {
             let prev_log_id = Some(entry);
             let entries = Vec::new();
             let append = AppendRequest { vote, prev_log_id, entries, leader_commit: None };
-            peers.heartbeat(node, address, append_to_pb(&append), wait).await.ok()?.ok()?
+            peers.heartbeat(node, address, append_to_pb(&append), timeout).await.ok()?.ok()?
         });
         Self { vote, last: join_all(confirmed).await.into_iter().flatten().max() }
     }
 
     /// Returns whether the follower has confirmed any entry.
-    pub(super) fn is_some(&self) -> bool {
+    pub(super) fn has_match(&self) -> bool {
         self.last.is_some()
     }
 
     /// Whether the follower has everything up to the end of this request already.
     pub(super) fn covers(&self, request: &AppendRequest) -> bool {
-        self.is_some() && request.vote == self.vote && end_of(request) <= self.last
+        self.has_match() && request.vote == self.vote && last_log_id(request) <= self.last
     }
 }
 
 /// The newest entry that a follower has once it accepts this request.
-pub(super) fn end_of(request: &AppendRequest) -> Option<LogId> {
+pub(super) fn last_log_id(request: &AppendRequest) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }

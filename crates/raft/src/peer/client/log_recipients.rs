@@ -24,7 +24,7 @@ pub(crate) struct LogRecipients {
 
 impl LogRecipients {
     /// Updates the recipients from the memberships. `newest` may not be committed yet.
-    pub(crate) fn take_over(&self, newest: &StoredMembership, committed: &StoredMembership) {
+    pub(crate) fn update(&self, newest: &StoredMembership, committed: &StoredMembership) {
         // A voter was a learner before, or is one of the first members.
         let nodes = newest.voter_ids().chain(committed.nodes().map(|(node, _)| *node)).collect();
         self.nodes.send_if_modified(|known| {
@@ -41,11 +41,11 @@ impl LogRecipients {
         &self,
         node: NodeId,
         address: &str,
-        wait: Duration,
+        max_wait: Duration,
     ) -> Result<(), PeerCallError> {
         let mut nodes = self.nodes.subscribe();
-        let admitted = nodes.wait_for(|nodes| nodes.as_ref().is_none_or(|it| it.contains(&node)));
-        match timeout(wait, admitted).await {
+        let admitted = nodes.wait_for(|nodes| nodes.as_ref().is_none_or(|ids| ids.contains(&node)));
+        match timeout(max_wait, admitted).await {
             Ok(_) => Ok(()),
             Err(_) => Err(PeerCallError::unreachable(address, "its addition is not committed yet")),
         }

@@ -18,10 +18,10 @@ use openraft::raft::{AppendEntriesResponse, SnapshotResponse, StreamAppendError}
 use openraft::{OptionalSend, RaftNetworkV2};
 
 use super::connect::{Lane, PeerCallError};
-use super::known_log::{KnownLog, end_of};
-use super::replicate::{PIPELINE_REQUESTS, Pipeline, check_size};
-use super::rests::Rests;
-use super::{Peers, send_snapshot, within};
+use super::known_log::{KnownLog, last_log_id};
+use super::replicate::{PIPELINE_QUEUE_CAPACITY, Pipeline, check_size};
+use super::throttle::AppendThrottle;
+use super::{Peers, call_with_timeout, send_snapshot};
 use crate::peer::convert::{
     append_to_pb, required, transfer_result_from_pb, transfer_to_pb, vote_request_to_pb,
     vote_response_from_pb,
@@ -36,115 +36,133 @@ use crate::types::{
 
 /// Timeout for opening a pipeline, which may need a new connection. openraft's per-request timeout
 /// is too short for that.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+const PIPELINE_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that opens no pipeline within this many RPC timeouts is replaced, once.
-const SILENT_ANSWERS: u32 = 3;
+const RECONNECT_TIMEOUT_FACTOR: u32 = 3;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type VoteResult = Result<VoteResponse, PeerCallError>;
-type AppendAnswers<'s> = BoxStream<'s, RpcResult<AppendResult>>;
+type AppendResponses<'s> = BoxStream<'s, RpcResult<AppendResult>>;
 
 /// The connection of openraft to one peer, over one lane.
 pub struct PeerNetwork {
     peers: Peers,
     target: NodeId,
     /// The peer's address in the log when this client was created.
-    logged: String,
+    logged_address: String,
     lane: Lane,
     /// Whether a failed transfer of a base file was logged: openraft tries again twice a second.
-    complained: bool,
+    snapshot_failure_logged: bool,
     /// Whether the connection was replaced, and has opened no pipeline since.
-    replaced: bool,
+    has_reconnected: bool,
     /// The log prefix that the peer has confirmed. `None` until the peer is probed.
-    known: Option<KnownLog>,
+    known_log: Option<KnownLog>,
 }
 
 impl PeerNetwork {
-    pub(crate) fn new(peers: Peers, target: NodeId, logged: String, lane: Lane) -> Self {
-        Self { peers, target, logged, lane, complained: false, replaced: false, known: None }
+    pub(crate) fn new(peers: Peers, target: NodeId, logged_address: String, lane: Lane) -> Self {
+        Self {
+            peers,
+            target,
+            logged_address,
+            lane,
+            snapshot_failure_logged: false,
+            has_reconnected: false,
+            known_log: None,
+        }
     }
 
     /// Returns the peer's current address, which may differ from the logged address.
     fn address(&self) -> String {
-        self.peers.address(self.target, &self.logged)
+        self.peers.address(self.target, &self.logged_address)
     }
 
     /// Awaits a heartbeat or vote response, and reconnects if the peer is unreachable.
-    async fn answer<T>(
+    async fn await_response<T>(
         &self,
         address: &str,
         call: impl Future<Output = Result<T, PeerCallError>>,
     ) -> Result<T, PeerCallError> {
-        let answer = call.await;
-        if matches!(answer, Err(PeerCallError::Unreachable { .. })) {
+        let response = call.await;
+        if matches!(response, Err(PeerCallError::Unreachable { .. })) {
             self.peers.reconnect(self.target, address, Lane::Liveness);
         }
-        answer
+        response
     }
 
-    async fn ask_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
+    async fn request_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let message = vote_request_to_pb(rpc);
-        let call = client.vote(self.peers.addressed(message, self.target));
-        let response = self.answer(address, within(option.hard_ttl(), address, call)).await?;
-        vote_response_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
+        let call = client.vote(self.peers.request_to(message, self.target));
+        let response = self
+            .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
+            .await?;
+        vote_response_from_pb(response).map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
-    async fn ask_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
+    async fn request_pre_vote(&self, rpc: &VoteRequest, option: &RPCOption) -> VoteResult {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
         let message = pb::PreVoteRequest { vote: Some(vote_request_to_pb(rpc)) };
-        let call = client.pre_vote(self.peers.addressed(message, self.target));
-        let vote = self.answer(address, within(option.hard_ttl(), address, call)).await?.vote;
+        let call = client.pre_vote(self.peers.request_to(message, self.target));
+        let vote = self
+            .await_response(address, call_with_timeout(option.hard_ttl(), address, call))
+            .await?
+            .vote;
         let vote = required(vote, "a pre-vote answer without one");
-        vote.and_then(vote_response_from_pb).map_err(|why| PeerCallError::broken(address, why))
+        vote.and_then(vote_response_from_pb)
+            .map_err(|reason| PeerCallError::malformed(address, reason))
     }
 
     /// Whether the peer is known to have everything in the first request of a stream.
-    async fn is_known(&mut self, first: &AppendRequest, wait: Duration) -> bool {
-        if self.known.is_none()
+    async fn is_replicated(&mut self, first: &AppendRequest, timeout: Duration) -> bool {
+        if self.known_log.is_none()
             && let Some(log) = &self.peers.log
             // Only openraft's binary search starts this far back in the log.
-            && log.id_before_last(1).is_some_and(|recent| end_of(first) <= Some(recent))
+            && log.id_before_last(1).is_some_and(|recent| last_log_id(first) <= Some(recent))
         {
             let address = self.address();
             let peer = (self.target, address.as_str());
-            self.known = Some(KnownLog::ask(&self.peers, log, peer, first.vote, wait).await);
+            self.known_log =
+                Some(KnownLog::probe(&self.peers, log, peer, first.vote, timeout).await);
         }
-        self.known.is_some_and(|known| known.covers(first))
+        self.known_log.is_some_and(|known| known.covers(first))
     }
 
     async fn open_pipeline<S>(
         &mut self,
         first: &AppendRequest,
         input: S,
-        answer: Duration,
+        rpc_timeout: Duration,
     ) -> RpcResult<Pipeline<S>> {
         let address = &self.address();
-        self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await?;
+        self.peers.recipients().wait(self.target, address, PIPELINE_OPEN_TIMEOUT).await?;
         let mut client = self.peers.raft_client(self.target, address, self.lane)?;
-        let (mut requests, body) = mpsc::channel(PIPELINE_REQUESTS);
+        let (mut requests, body) = mpsc::channel(PIPELINE_QUEUE_CAPACITY);
         // Sending the first request with the call saves a round trip. A new channel is never full.
         let first = append_to_pb(first);
         check_size(address, &first)?;
         let _ = requests.try_send(first);
-        let call = client.append(self.peers.addressed(body, self.target));
-        let wait =
-            if self.replaced { OPEN_TIMEOUT } else { OPEN_TIMEOUT.min(answer * SILENT_ANSWERS) };
-        let answers = within(wait, address, call).await;
-        self.replaced = matches!(answers, Err(PeerCallError::Unreachable { .. }));
-        if self.replaced {
+        let call = client.append(self.peers.request_to(body, self.target));
+        let timeout = if self.has_reconnected {
+            PIPELINE_OPEN_TIMEOUT
+        } else {
+            PIPELINE_OPEN_TIMEOUT.min(rpc_timeout * RECONNECT_TIMEOUT_FACTOR)
+        };
+        let responses = call_with_timeout(timeout, address, call).await;
+        self.has_reconnected = matches!(responses, Err(PeerCallError::Unreachable { .. }));
+        if self.has_reconnected {
             self.peers.reconnect(self.target, address, self.lane);
         }
-        if answers.is_err() {
+        if responses.is_err() {
             // Probe an unreachable peer again when it returns.
-            self.known = self.known.filter(KnownLog::is_some);
+            self.known_log = self.known_log.filter(KnownLog::has_match);
         }
-        let answers = answers?;
-        let waited = Arc::clone(&self.peers.waited);
-        let rests = Rests::new(Arc::clone(&self.peers.sent_by_resting));
-        Ok(Pipeline::new(address.clone(), input, requests, answers, waited, rests))
+        let responses = responses?;
+        let waiters = Arc::clone(&self.peers.waiters);
+        let throttle = AppendThrottle::new(Arc::clone(&self.peers.throttled_index));
+        Ok(Pipeline::new(address.clone(), input, requests, responses, waiters, throttle))
     }
 }
 
@@ -163,12 +181,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendRequest,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        let sent = end_of(&rpc);
+        let sent = last_log_id(&rpc);
         let address = &self.address();
         let request = append_to_pb(&rpc);
         check_size(address, &request)?;
         let call = self.peers.heartbeat(self.target, address, request, option.hard_ttl());
-        match self.answer(address, call).await? {
+        match self.await_response(address, call).await? {
             Ok(matched) if matched == sent => Ok(AppendEntriesResponse::Success),
             Ok(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched)),
             Err(StreamAppendError::Conflict(_)) => Ok(AppendEntriesResponse::Conflict),
@@ -180,7 +198,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<AppendAnswers<'s>>>
+    ) -> BoxFuture<'s, RpcResult<AppendResponses<'s>>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
@@ -192,10 +210,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             // openraft delays the first request by its backoff. To connect before that request
             // arrives would mean to retry an unreachable peer in a tight loop.
             let Some(first) = input.next().await else {
-                return Ok(Box::pin(stream::empty()) as AppendAnswers<'s>);
+                return Ok(Box::pin(stream::empty()) as AppendResponses<'s>);
             };
-            if self.is_known(&first, option.hard_ttl()).await {
-                return Ok(Box::pin(stream::iter([Ok(Ok(end_of(&first)))])) as _);
+            if self.is_replicated(&first, option.hard_ttl()).await {
+                return Ok(Box::pin(stream::iter([Ok(Ok(last_log_id(&first)))])) as _);
             }
             let pipeline = self.open_pipeline(&first, input, option.hard_ttl()).await?;
             Ok(Box::pin(pipeline) as _)
@@ -203,14 +221,14 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
-        let vote = self.ask_vote(&rpc, &option).await;
-        self.peers.note_vote(self.target, &vote);
+        let vote = self.request_vote(&rpc, &option).await;
+        self.peers.log_vote_failure(self.target, &vote);
         Ok(vote?)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
-        let vote = self.ask_pre_vote(&rpc, &option).await;
-        self.peers.note_vote(self.target, &vote);
+        let vote = self.request_pre_vote(&rpc, &option).await;
+        self.peers.log_vote_failure(self.target, &vote);
         Ok(vote?)
     }
 
@@ -222,8 +240,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let address = &self.address();
-        let admitted = self.peers.admitted().wait(self.target, address, OPEN_TIMEOUT).await;
-        admitted.map_err(|early| StreamingError::Unreachable(Unreachable::new(&early)))?;
+        let admitted =
+            self.peers.recipients().wait(self.target, address, PIPELINE_OPEN_TIMEOUT).await;
+        admitted.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let send = send_snapshot::send(&self.peers, self.target, address, &vote, &snapshot);
         let sent = tokio::select! {
             biased;
@@ -231,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             sent = send => sent,
         };
         sent.map(SnapshotResponse::new).map_err(|error| {
-            if !std::mem::replace(&mut self.complained, true) {
+            if !std::mem::replace(&mut self.snapshot_failure_logged, true) {
                 tracing::warn!(peer = self.target, %error, "a base file was not installed");
             }
             StreamingError::Unreachable(Unreachable::new(&error))
@@ -245,8 +264,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> RpcResult<TransferResponse> {
         let address = &self.address();
         let mut client = self.peers.raft_client(self.target, address, Lane::Liveness)?;
-        let call = client.transfer_leader(self.peers.addressed(transfer_to_pb(&req), self.target));
-        let response = within(option.soft_ttl(), address, call).await?;
-        Ok(transfer_result_from_pb(response).map_err(|why| PeerCallError::broken(address, why))?)
+        let call = client.transfer_leader(self.peers.request_to(transfer_to_pb(&req), self.target));
+        let response = call_with_timeout(option.soft_ttl(), address, call).await?;
+        Ok(transfer_result_from_pb(response)
+            .map_err(|reason| PeerCallError::malformed(address, reason))?)
     }
 }

@@ -22,18 +22,18 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use prost::Message;
 use tonic::Streaming;
 
-use super::commit_notice::HeldNotice;
+use super::commit_notice::DelayedNotice;
 use super::connect::PeerCallError;
-use super::rests::{Append, Rests};
+use super::throttle::{AppendIndexes, AppendThrottle};
 use crate::peer::convert::{append_result_from_pb, append_to_pb};
 use crate::peer::{MESSAGE_BYTES_MAX, pb};
 use crate::store::follower_waiters::FollowerWaiters;
 use crate::types::TypeConfig;
 
-type AppendAnswer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Capacity of the request queue in front of the transport's flow-control window.
-pub(crate) const PIPELINE_REQUESTS: usize = 2;
+pub(crate) const PIPELINE_QUEUE_CAPACITY: usize = 2;
 
 /// The append pipeline to one peer. It sends requests without waiting for earlier responses.
 pub(crate) struct Pipeline<S> {
@@ -42,14 +42,14 @@ pub(crate) struct Pipeline<S> {
     input: Option<S>,
     /// `None` once the last request was passed to the transport.
     requests: Option<mpsc::Sender<pb::AppendRequest>>,
-    answers: Streaming<pb::AppendResponse>,
+    responses: Streaming<pb::AppendResponse>,
     /// Whether the stream has ended with an error or a rejection.
-    over: bool,
+    is_finished: bool,
     /// The number of requests that await a response.
-    unanswered: usize,
-    notice: HeldNotice,
-    rests: Rests,
-    waited: Arc<FollowerWaiters>,
+    in_flight: usize,
+    notice: DelayedNotice,
+    throttle: AppendThrottle,
+    waiters: Arc<FollowerWaiters>,
 }
 
 impl<S> Pipeline<S> {
@@ -58,23 +58,33 @@ impl<S> Pipeline<S> {
         address: String,
         input: S,
         requests: mpsc::Sender<pb::AppendRequest>,
-        answers: Streaming<pb::AppendResponse>,
-        waited: Arc<FollowerWaiters>,
-        rests: Rests,
+        responses: Streaming<pb::AppendResponse>,
+        waiters: Arc<FollowerWaiters>,
+        throttle: AppendThrottle,
     ) -> Self {
         let input = Some(input);
         let requests = Some(requests);
-        let over = false;
-        let notice = HeldNotice::default();
-        Self { address, input, requests, answers, over, unanswered: 1, notice, rests, waited }
+        let is_finished = false;
+        let notice = DelayedNotice::default();
+        Self {
+            address,
+            input,
+            requests,
+            responses,
+            is_finished,
+            in_flight: 1,
+            notice,
+            throttle,
+            waiters,
+        }
     }
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     /// Passes requests to the transport until the transport is full or openraft has none ready.
-    fn feed(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
+    fn send_requests(&mut self, cx: &mut Context<'_>) -> Result<(), PeerCallError> {
         while let (Some(input), Some(requests)) = (&mut self.input, &mut self.requests) {
-            if self.rests.now(&self.waited, cx) {
+            if self.throttle.is_delayed(&self.waiters, cx) {
                 return Ok(());
             }
             match requests.poll_ready(cx) {
@@ -88,14 +98,14 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
             }
             let request = match Pin::new(input).poll_next(cx) {
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
-                    self.rests.note_append(indexes(&request), 0);
-                    self.notice.hold(append_to_pb(&request));
+                    self.throttle.record_append(indexes(&request), 0);
+                    self.notice.delay(append_to_pb(&request));
                     continue;
                 }
                 Poll::Ready(Some(request)) => {
                     self.notice.take();
                     let message = append_to_pb(&request);
-                    self.rests.note_append(indexes(&request), message.encoded_len());
+                    self.throttle.record_append(indexes(&request), message.encoded_len());
                     message
                 }
                 Poll::Ready(None) => {
@@ -104,12 +114,14 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
                     notice
                 }
                 Poll::Pending => {
-                    let Some(notice) = self.notice.due(&self.waited, cx) else { return Ok(()) };
+                    let Some(notice) = self.notice.take_if_due(&self.waiters, cx) else {
+                        return Ok(());
+                    };
                     notice
                 }
             };
             check_size(&self.address, &request)?;
-            self.unanswered += 1;
+            self.in_flight += 1;
             if requests.start_send(request).is_err() {
                 self.requests = None;
             }
@@ -121,18 +133,18 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Pipeline<S> {
     }
 
     /// Ends the stream with `last`, a rejection or a failure.
-    fn end(&mut self, last: AppendAnswer) -> Poll<Option<AppendAnswer>> {
-        self.over = true;
+    fn end(&mut self, last: AppendOutcome) -> Poll<Option<AppendOutcome>> {
+        self.is_finished = true;
         self.input = None;
         self.requests = None;
         Poll::Ready(Some(last))
     }
 }
 
-fn indexes(request: &AppendEntriesRequest<TypeConfig>) -> Append {
-    let [before, committed] =
+fn indexes(request: &AppendEntriesRequest<TypeConfig>) -> AppendIndexes {
+    let [previous, committed] =
         [request.prev_log_id, request.leader_commit].map(|id| id.map_or(0, |id| id.index()));
-    Append { before, last: before + request.entries.len() as u64, committed }
+    AppendIndexes { previous, last: previous + request.entries.len() as u64, committed }
 }
 
 /// Rejects an oversized request locally, because sending it would break the connection.
@@ -141,39 +153,40 @@ pub(crate) fn check_size(address: &str, request: &pb::AppendRequest) -> Result<(
     if bytes <= MESSAGE_BYTES_MAX {
         return Ok(());
     }
-    let why = format!("an append request of {bytes} bytes: the limit is {MESSAGE_BYTES_MAX}");
-    Err(PeerCallError::broken(address, why))
+    let reason = format!("an append request of {bytes} bytes: the limit is {MESSAGE_BYTES_MAX}");
+    Err(PeerCallError::malformed(address, reason))
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Stream for Pipeline<S> {
-    type Item = AppendAnswer;
+    type Item = AppendOutcome;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendAnswer>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<AppendOutcome>> {
         let this = &mut *self;
-        if this.over {
+        if this.is_finished {
             return Poll::Ready(None);
         }
-        if let Err(error) = this.feed(cx) {
+        if let Err(error) = this.send_requests(cx) {
             return this.end(Err(error.into()));
         }
         // Waiting for the peer to close the stream would cost another round trip.
-        if this.input.is_none() && this.unanswered == 0 {
+        if this.input.is_none() && this.in_flight == 0 {
             return Poll::Ready(None);
         }
         let address = &this.address;
-        let answer = match ready!(Pin::new(&mut this.answers).poll_next(cx)) {
+        let outcome = match ready!(Pin::new(&mut this.responses).poll_next(cx)) {
             // The peer ends the stream after the last request, or when it goes down.
             None if this.input.is_none() => return Poll::Ready(None),
             None => Err(PeerCallError::unreachable(address, "it ended the stream")),
             Some(Err(status)) => Err(PeerCallError::from_status(address, &status)),
             Some(Ok(response)) => {
-                this.unanswered = this.unanswered.saturating_sub(1);
-                append_result_from_pb(response).map_err(|why| PeerCallError::broken(address, why))
+                this.in_flight = this.in_flight.saturating_sub(1);
+                append_result_from_pb(response)
+                    .map_err(|reason| PeerCallError::malformed(address, reason))
             }
         };
-        match answer {
+        match outcome {
             Ok(Ok(matched)) => {
-                this.rests.note_answer(matched.map_or(0, |id| id.index()));
+                this.throttle.record_ack(matched.map_or(0, |id| id.index()));
                 Poll::Ready(Some(Ok(Ok(matched))))
             }
             last => this.end(last.map_err(RPCError::from)),

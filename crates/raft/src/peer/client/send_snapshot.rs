@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::connect::{Lane, PeerCallError};
-use super::{Peers, within};
+use super::{Peers, call_with_timeout};
 use crate::host::worker;
 use crate::peer::convert::{snapshot_begin_to_pb, vote_from_pb};
 use crate::peer::pb;
@@ -31,7 +31,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// Bytes read from the disk at once.
 const READ_BYTES: usize = 16 * CHUNK_BYTES;
 /// Capacity of the send queue, in messages.
-const QUEUE_MESSAGES: usize = 2;
+const SEND_QUEUE_CAPACITY: usize = 2;
 
 /// Why a base file was not installed.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub(crate) enum TransferError {
     Stalled { address: String },
     /// The peer refused the file.
     #[error("{address} refused the base file: {reason}")]
-    Refused { address: String, why: String },
+    Refused { address: String, reason: String },
     /// The local base file can't be read.
     #[error("the base file can't be read")]
     Read(#[source] std::io::Error),
@@ -52,7 +52,7 @@ pub(crate) enum TransferError {
 
 /// Returns a unique name for a snapshot file, from its log id, its length, and the node that wrote
 /// it.
-pub(crate) fn name(snapshot: &Snapshot, node: NodeId) -> String {
+pub(crate) fn snapshot_name(snapshot: &Snapshot, node: NodeId) -> String {
     let bytes = snapshot.snapshot.bytes;
     match &snapshot.meta.last_log_id {
         Some(id) => {
@@ -64,7 +64,7 @@ pub(crate) fn name(snapshot: &Snapshot, node: NodeId) -> String {
 }
 
 /// Parses the log index from a file name that begins with a [`snapshot_name`].
-pub(crate) fn index_in(name: &str) -> Option<u64> {
+pub(crate) fn parse_snapshot_index(name: &str) -> Option<u64> {
     name.split('-').nth(3)?.parse().ok()
 }
 
@@ -82,84 +82,86 @@ pub(crate) async fn send(
     let opened = worker::run("base-open", move || disk.open(&path)).await;
     let file = opened.and_then(|file| file).map_err(TransferError::Read)?;
 
-    let (requests, body) = mpsc::channel(QUEUE_MESSAGES);
-    let file_id = name(snapshot, peers.identity.node);
+    let (requests, body) = mpsc::channel(SEND_QUEUE_CAPACITY);
+    let file_id = snapshot_name(snapshot, peers.identity.node);
     let begin = snapshot_begin_to_pb(vote, &snapshot.meta, file_id, bytes_total);
     // The queue is empty and open, so this can't fail.
     let _ = requests.try_send(step(Step::Begin(begin)));
     let mut client = peers.raft_client(target, address, Lane::Bulk)?;
-    let call = client.snapshot(peers.addressed(ReceiverStream::new(body), target));
-    let answers = within(STALL_TIMEOUT, address, call).await?;
+    let call = client.snapshot(peers.request_to(ReceiverStream::new(body), target));
+    let responses = call_with_timeout(STALL_TIMEOUT, address, call).await?;
     let address = address.to_owned();
-    Sending { address, file, bytes_total, requests: Some(requests), answers }.run().await
+    SnapshotSender { address, file, bytes_total, requests: Some(requests), responses }.run().await
 }
 
 fn step(step: Step) -> pb::SnapshotRequest {
     pb::SnapshotRequest { step: Some(step) }
 }
 
-struct Sending {
+struct SnapshotSender {
     address: String,
     file: Arc<dyn DiskFile>,
     bytes_total: u64,
     /// `None` once the end was sent.
     requests: Option<mpsc::Sender<pb::SnapshotRequest>>,
-    answers: Streaming<pb::SnapshotResponse>,
+    responses: Streaming<pb::SnapshotResponse>,
 }
 
 /// Waits until the send queue has capacity. Never returns once the end was sent or the queue is
 /// closed; the response stream then reports the outcome.
-async fn wait_for_room(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>) {
+async fn wait_for_capacity(requests: Option<&mpsc::Sender<pb::SnapshotRequest>>) {
     let Some(requests) = requests else { return std::future::pending().await };
     if requests.reserve().await.is_err() {
         std::future::pending().await
     }
 }
 
-impl Sending {
+impl SnapshotSender {
     async fn run(mut self) -> Result<Vote, TransferError> {
         // `None` until the peer has reported its offset.
         let mut offset = None;
         let mut received = 0;
         let mut buffer = Bytes::new();
-        let mut stalled_at = Instant::now() + STALL_TIMEOUT;
+        let mut stall_deadline = Instant::now() + STALL_TIMEOUT;
         loop {
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                answer = self.answers.message() => answer,
-                () = wait_for_room(self.requests.as_ref()), if offset.is_some() => {
-                    let at = offset.unwrap_or_default();
-                    if buffer.is_empty() && at < self.bytes_total {
-                        buffer = self.read(at).await?;
+                response = self.responses.message() => response,
+                () = wait_for_capacity(self.requests.as_ref()), if offset.is_some() => {
+                    let start = offset.unwrap_or_default();
+                    if buffer.is_empty() && start < self.bytes_total {
+                        buffer = self.read(start).await?;
                     }
-                    offset = Some(at + self.send_chunk(at, &mut buffer));
+                    offset = Some(start + self.send_chunk(start, &mut buffer));
                     continue;
                 }
-                () = sleep_until(stalled_at) => {
+                () = sleep_until(stall_deadline) => {
                     return Err(TransferError::Stalled { address: self.address });
                 }
             };
-            let answer = answer.map_err(|it| PeerCallError::from_status(&self.address, &it))?;
-            let Some(answer) = answer else {
+            let response =
+                response.map_err(|status| PeerCallError::from_status(&self.address, &status))?;
+            let Some(response) = response else {
                 let ended = PeerCallError::unreachable(&self.address, "it ended the transfer");
                 return Err(ended.into());
             };
-            match answer.progress {
+            match response.progress {
                 Some(Progress::Done(vote)) => {
-                    return vote_from_pb(Some(vote)).map_err(|b| self.broken(&b.to_string()));
+                    return vote_from_pb(Some(vote))
+                        .map_err(|error| self.malformed(&error.to_string()));
                 }
-                Some(Progress::Refused(why)) => {
-                    return Err(TransferError::Refused { address: self.address, why });
+                Some(Progress::Refused(reason)) => {
+                    return Err(TransferError::Refused { address: self.address, reason });
                 }
-                Some(Progress::Installing(_)) => stalled_at = Instant::now() + STALL_TIMEOUT,
-                Some(Progress::ReceivedBytes(now)) => {
-                    if now > received || offset.is_none() {
-                        stalled_at = Instant::now() + STALL_TIMEOUT;
+                Some(Progress::Installing(_)) => stall_deadline = Instant::now() + STALL_TIMEOUT,
+                Some(Progress::ReceivedBytes(acked_bytes)) => {
+                    if acked_bytes > received || offset.is_none() {
+                        stall_deadline = Instant::now() + STALL_TIMEOUT;
                     }
-                    received = now;
-                    offset.get_or_insert(now.min(self.bytes_total));
+                    received = acked_bytes;
+                    offset.get_or_insert(acked_bytes.min(self.bytes_total));
                 }
-                None => return Err(self.broken("it does not report its progress")),
+                None => return Err(self.malformed("it does not report its progress")),
             }
         }
     }
@@ -181,15 +183,15 @@ impl Sending {
 
     async fn read(&self, offset: u64) -> Result<Bytes, TransferError> {
         let file = self.file.clone();
-        let left = usize::try_from(self.bytes_total - offset).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; left.min(READ_BYTES)];
+        let remaining = usize::try_from(self.bytes_total - offset).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; remaining.min(READ_BYTES)];
         let read = worker::run("base-read", move || {
             file.read_exact_at(&mut bytes, offset).map(|()| Bytes::from(bytes))
         });
         read.await.and_then(|bytes| bytes).map_err(TransferError::Read)
     }
 
-    fn broken(&self, why: &str) -> TransferError {
-        PeerCallError::broken(&self.address, why).into()
+    fn malformed(&self, reason: &str) -> TransferError {
+        PeerCallError::malformed(&self.address, reason).into()
     }
 }

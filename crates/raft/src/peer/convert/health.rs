@@ -6,7 +6,8 @@ use crate::types::NodeId;
 use crate::types::trouble::Trouble;
 
 pub(crate) fn health_to_pb(cluster: &ClusterHealth) -> pb::ClusterHealth {
-    let troubles = cluster.troubles.iter().map(|(node, it)| trouble_to_pb(*node, it.clone()));
+    let troubles =
+        cluster.troubles.iter().map(|(node, trouble)| trouble_to_pb(*node, trouble.clone()));
     pb::ClusterHealth {
         writes_refused_node: cluster.writes_refused.unwrap_or(0),
         members: cluster.members.clone(),
@@ -16,17 +17,18 @@ pub(crate) fn health_to_pb(cluster: &ClusterHealth) -> pb::ClusterHealth {
 }
 
 pub(crate) fn trouble_to_pb(node_id: NodeId, trouble: Trouble) -> pb::Trouble {
-    let Trouble { kind, what, advice } = trouble;
-    pb::Trouble { node_id, kind: kind.name().to_owned(), what, advice }
+    let Trouble { kind, description, advice } = trouble;
+    pb::Trouble { node_id, kind: kind.name().to_owned(), what: description, advice }
 }
 
 pub(crate) fn trouble_from_pb(trouble: pb::Trouble) -> Option<Trouble> {
-    Trouble::received(&trouble.kind, trouble.what, trouble.advice)
+    Trouble::from_peer(&trouble.kind, trouble.what, trouble.advice)
 }
 
 pub(crate) fn health_from_pb(cluster: pb::ClusterHealth) -> ClusterHealth {
     let troubles = cluster.troubles.into_iter();
-    let troubles = troubles.filter_map(|it| Some((it.node_id, trouble_from_pb(it)?)));
+    let troubles =
+        troubles.filter_map(|trouble| Some((trouble.node_id, trouble_from_pb(trouble)?)));
     let refused = cluster.writes_refused_node;
     ClusterHealth {
         writes_refused: (refused != 0).then_some(refused),

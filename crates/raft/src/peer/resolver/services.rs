@@ -19,17 +19,17 @@ use crate::host::random::random;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 /// Timeout for each name server.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(900);
+const DNS_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 /// Maximum size of a UDP response.
 const DATAGRAM_BYTES_MAX: usize = 4096;
 
 /// The name servers of this machine.
 pub(super) fn name_servers() -> io::Result<Vec<SocketAddr>> {
     let text = RealDisk.open_to_read(Path::new(RESOLV_CONF))?.read_all()?;
-    Ok(configured(&String::from_utf8_lossy(&text)))
+    Ok(parse_resolv_conf(&String::from_utf8_lossy(&text)))
 }
 
-fn configured(resolv_conf: &str) -> Vec<SocketAddr> {
+fn parse_resolv_conf(resolv_conf: &str) -> Vec<SocketAddr> {
     let servers = resolv_conf.lines().filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = words.next().filter(|word| *word == "nameserver").and(words.next())?;
@@ -42,7 +42,7 @@ fn configured(resolv_conf: &str) -> Vec<SocketAddr> {
 pub(super) async fn look_up(servers: &[SocketAddr], name: &str) -> io::Result<Vec<(String, u16)>> {
     let mut error = io::Error::other("there is no name server in /etc/resolv.conf");
     for server in servers {
-        match timeout(ANSWER_TIMEOUT, ask(*server, name)).await {
+        match timeout(DNS_QUERY_TIMEOUT, query_server(*server, name)).await {
             Ok(Ok(found)) => return Ok(found),
             Ok(Err(failed)) => error = failed,
             Err(_) => error = io::ErrorKind::TimedOut.into(),
@@ -52,45 +52,45 @@ pub(super) async fn look_up(servers: &[SocketAddr], name: &str) -> io::Result<Ve
 }
 
 /// A parsed DNS response.
-enum DnsAnswer {
+enum DnsResponse {
     Found(Vec<(String, u16)>),
     /// The response was truncated.
-    Cut,
+    Truncated,
     /// The packet is not a response to this query.
-    Foreign,
+    Unrelated,
 }
 
-async fn ask(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
+async fn query_server(server: SocketAddr, name: &str) -> io::Result<Vec<(String, u16)>> {
     let id = u16::from_ne_bytes(random()?);
-    let question = question(id, name)?;
+    let query = encode_query(id, name)?;
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
-    socket.send(&question).await?;
-    let mut answer = vec![0; DATAGRAM_BYTES_MAX];
+    socket.send(&query).await?;
+    let mut response = vec![0; DATAGRAM_BYTES_MAX];
     loop {
-        let length = socket.recv(&mut answer).await?;
-        match read(id, &answer[..length])? {
-            DnsAnswer::Found(found) => return Ok(found),
-            DnsAnswer::Cut => break,
-            DnsAnswer::Foreign => {}
+        let length = socket.recv(&mut response).await?;
+        match parse_response(id, &response[..length])? {
+            DnsResponse::Found(found) => return Ok(found),
+            DnsResponse::Truncated => break,
+            DnsResponse::Unrelated => {}
         }
     }
     let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(question.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes()[..], &question].concat()).await?;
-    let mut answer = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut answer).await?;
-    match read(id, &answer)? {
-        DnsAnswer::Found(found) => Ok(found),
-        DnsAnswer::Cut | DnsAnswer::Foreign => Err(io::ErrorKind::InvalidData.into()),
+    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes()[..], &query].concat()).await?;
+    let mut response = vec![0; usize::from(stream.read_u16().await?)];
+    stream.read_exact(&mut response).await?;
+    match parse_response(id, &response)? {
+        DnsResponse::Found(found) => Ok(found),
+        DnsResponse::Truncated | DnsResponse::Unrelated => Err(io::ErrorKind::InvalidData.into()),
     }
 }
 
-fn question(id: u16, name: &str) -> io::Result<Vec<u8>> {
+fn encode_query(id: u16, name: &str) -> io::Result<Vec<u8>> {
     let name = Name::new(name.trim_end_matches('.')).map_err(io::Error::other)?;
     let mut packet = Packet::new_query(id);
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
@@ -98,13 +98,13 @@ fn question(id: u16, name: &str) -> io::Result<Vec<u8>> {
     packet.build_bytes_vec().map_err(io::Error::other)
 }
 
-fn read(id: u16, answer: &[u8]) -> io::Result<DnsAnswer> {
-    let packet = Packet::parse(answer).map_err(io::Error::other)?;
+fn parse_response(id: u16, response: &[u8]) -> io::Result<DnsResponse> {
+    let packet = Packet::parse(response).map_err(io::Error::other)?;
     if packet.id() != id || !packet.has_flags(PacketFlag::RESPONSE) {
-        return Ok(DnsAnswer::Foreign);
+        return Ok(DnsResponse::Unrelated);
     }
     if packet.has_flags(PacketFlag::TRUNCATION) {
-        return Ok(DnsAnswer::Cut);
+        return Ok(DnsResponse::Truncated);
     }
     if packet.rcode() != RCODE::NoError {
         return Err(io::Error::other(format!("the name server answered {:?}", packet.rcode())));
@@ -113,7 +113,7 @@ fn read(id: u16, answer: &[u8]) -> io::Result<DnsAnswer> {
         RData::SRV(service) => Some((service.target.to_string(), service.port)),
         _ => None,
     });
-    Ok(DnsAnswer::Found(services.collect()))
+    Ok(DnsResponse::Found(services.collect()))
 }
 
 #[cfg(test)]
@@ -125,12 +125,12 @@ mod tests {
     use super::*;
 
     /// Builds a response with three nodes, or a truncated response.
-    fn reply(question: &[u8], cut: bool) -> Vec<u8> {
-        let asked = Packet::parse(question).unwrap();
-        let name = asked.questions[0].qname.clone();
+    fn reply(query: &[u8], truncated: bool) -> Vec<u8> {
+        let packet = Packet::parse(query).unwrap();
+        let name = packet.questions[0].qname.clone();
         assert_eq!(name.to_string(), "_peer._tcp.jeton");
-        let mut reply = asked.into_reply();
-        if cut {
+        let mut reply = packet.into_reply();
+        if truncated {
             reply.set_flags(PacketFlag::TRUNCATION);
             return reply.build_bytes_vec().unwrap();
         }
@@ -143,27 +143,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_records_of_a_service_are_asked_for_again_where_they_do_not_fit() {
-        for cut in [false, true] {
+    async fn truncated_srv_response_is_retried_over_tcp() {
+        for truncated in [false, true] {
             let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let server = tcp.local_addr().unwrap();
             let udp = UdpSocket::bind(server).await.unwrap();
             let serving = tokio::spawn(async move {
-                let mut question = vec![0; 512];
-                let (length, from) = udp.recv_from(&mut question).await.unwrap();
-                udp.send_to(&reply(&question[..length], cut), from).await.unwrap();
-                if cut {
+                let mut query = vec![0; 512];
+                let (length, from) = udp.recv_from(&mut query).await.unwrap();
+                udp.send_to(&reply(&query[..length], truncated), from).await.unwrap();
+                if truncated {
                     let (mut stream, _) = tcp.accept().await.unwrap();
-                    let mut question = vec![0; usize::from(stream.read_u16().await.unwrap())];
-                    stream.read_exact(&mut question).await.unwrap();
-                    let reply = reply(&question, false);
+                    let mut query = vec![0; usize::from(stream.read_u16().await.unwrap())];
+                    stream.read_exact(&mut query).await.unwrap();
+                    let reply = reply(&query, false);
                     stream.write_u16(reply.len() as u16).await.unwrap();
                     stream.write_all(&reply).await.unwrap();
                 }
             });
             // The first server is unreachable.
-            let gone = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-            let found = look_up(&[gone, server], "_peer._tcp.jeton.").await.unwrap();
+            let unreachable = UdpSocket::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+            let found = look_up(&[unreachable, server], "_peer._tcp.jeton.").await.unwrap();
             let hosts = [("a.jeton", 1), ("b.jeton", 2), ("c.jeton", 3)];
             assert_eq!(found, hosts.map(|(host, port)| (host.to_owned(), port)));
             serving.await.unwrap();
@@ -171,10 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn name_servers_are_read_from_the_usual_file() {
+    fn name_servers_are_parsed_from_resolv_conf() {
         let text =
             "# mine\nsearch x\nnameserver 10.0.0.2\nnameserver fd00::2 # two\nnameserver ?\n";
-        let servers = configured(text);
+        let servers = parse_resolv_conf(text);
         assert_eq!(servers, ["10.0.0.2:53".parse().unwrap(), "[fd00::2]:53".parse().unwrap()]);
     }
 }

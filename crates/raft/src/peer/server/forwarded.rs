@@ -21,8 +21,8 @@ use tonic::{Status, Streaming};
 use crate::peer::convert::log_id_to_pb;
 use crate::peer::handler::Forwarded;
 use crate::peer::pb;
-use crate::types::errors::{DISK_FULL_PAUSE, ProposeError};
-use crate::types::reply_sink::{CommandPlace, ReplySink};
+use crate::types::errors::{DISK_FULL_RETRY_DELAY, ProposeError};
+use crate::types::reply_sink::{CommandLocation, ReplySink};
 
 /// Maximum number of replies in one message.
 const REPLIES_PER_MESSAGE_MAX: usize = 4096;
@@ -38,7 +38,7 @@ pub(crate) struct Replies {
 #[derive(Default)]
 struct State {
     /// The tags of the commands without a reply.
-    waiting: BTreeSet<u64>,
+    pending_tags: BTreeSet<u64>,
     ready: Vec<pb::ForwardedReply>,
     places: Vec<pb::ForwardedPlace>,
     /// Wakes the transport's task when a reply is ready.
@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Takes as many replies as fit into one message, at least one.
-    fn ready_for_one_message(&mut self) -> Vec<pb::ForwardedReply> {
+    fn take_batch(&mut self) -> Vec<pb::ForwardedReply> {
         let mut bytes = 0;
         let fit = self.ready.iter().take(REPLIES_PER_MESSAGE_MAX).take_while(|reply| {
             bytes += reply.encoded_len();
@@ -68,7 +68,7 @@ impl ReplySink for Replies {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let reply = result_to_pb(tag, result);
         let mut state = self.state.lock();
-        if !state.waiting.remove(&tag) {
+        if !state.pending_tags.remove(&tag) {
             debug_assert!(false, "command {tag} was answered twice");
             return;
         }
@@ -76,9 +76,9 @@ impl ReplySink for Replies {
         state.wake();
     }
 
-    fn placed(&self, tag: u64, CommandPlace { entry, place }: CommandPlace) {
+    fn on_appended(&self, tag: u64, CommandLocation { entry, offset }: CommandLocation) {
         let entry = Some(log_id_to_pb(&entry));
-        let place = place as u32;
+        let place = offset as u32;
         let mut state = self.state.lock();
         // Dropping a log position is safe: the follower then waits for the reply.
         if state.places.len() < REPLIES_PER_MESSAGE_MAX {
@@ -105,7 +105,7 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
         }
         Err(ProposeError::DiskFull { node }) => {
             disk_full_node = node;
-            Case::OverloadedRetryAfterMs(millis(DISK_FULL_PAUSE))
+            Case::OverloadedRetryAfterMs(millis(DISK_FULL_RETRY_DELAY))
         }
         Err(ProposeError::DeadlineExceeded { sent }) => Case::DeadlineExceededSent(sent),
         Err(ProposeError::TooLarge { max, .. }) => {
@@ -120,28 +120,28 @@ fn result_to_pb(tag: u64, result: Result<Reply, ProposeError>) -> pb::ForwardedR
     pb::ForwardedReply { tag, outcome: Some(outcome), disk_full_node, command_bytes_max }
 }
 
-type TakeCommands = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
+type SubmitCommands = Box<dyn FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send>;
 
 /// Reads requests and writes replies: the body of the leader's response.
 pub(crate) struct ForwardedStream {
     /// `None` after the last request, or after the first invalid request.
     requests: Option<Streaming<pb::ForwardRequest>>,
     /// The error that ends the stream, once the queued replies are sent.
-    fault: Option<Status>,
-    take: TakeCommands,
+    error: Option<Status>,
+    submit: SubmitCommands,
     replies: Arc<Replies>,
-    over: bool,
+    is_finished: bool,
 }
 
 impl ForwardedStream {
     /// Passes each batch of commands to `submit`, in order.
     pub(crate) fn new(
         requests: Streaming<pb::ForwardRequest>,
-        take: impl FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send + 'static,
+        submit: impl FnMut(Vec<Forwarded>, Arc<dyn ReplySink>) + Send + 'static,
     ) -> Self {
-        let take = Box::new(take);
+        let submit = Box::new(submit);
         let replies = Arc::default();
-        Self { requests: Some(requests), fault: None, take, replies, over: false }
+        Self { requests: Some(requests), error: None, submit, replies, is_finished: false }
     }
 
     /// Reads until there are no more requests.
@@ -152,7 +152,7 @@ impl ForwardedStream {
                 Poll::Ready(None) => self.requests = None,
                 Poll::Ready(Some(Err(status))) => self.stop(status),
                 Poll::Ready(Some(Ok(request))) => match self.admit(&request) {
-                    Ok(()) => (self.take)(request.commands, self.replies.clone()),
+                    Ok(()) => (self.submit)(request.commands, self.replies.clone()),
                     Err(status) => self.stop(status),
                 },
             }
@@ -163,9 +163,9 @@ impl ForwardedStream {
     fn admit(&self, request: &pb::ForwardRequest) -> Result<(), Status> {
         let mut state = self.replies.state.lock();
         for command in &request.commands {
-            if !state.waiting.insert(command.tag) {
-                let words = format!("tag {} is already in use on this stream", command.tag);
-                return Err(Status::invalid_argument(words));
+            if !state.pending_tags.insert(command.tag) {
+                let message = format!("tag {} is already in use on this stream", command.tag);
+                return Err(Status::invalid_argument(message));
             }
         }
         Ok(())
@@ -175,7 +175,7 @@ impl ForwardedStream {
     fn stop(&mut self, status: Status) {
         self.requests = None;
         // The other commands of the broken message have not reached the node, and never will.
-        self.fault = Some(status);
+        self.error = Some(status);
     }
 }
 
@@ -184,7 +184,7 @@ impl Stream for ForwardedStream {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        if this.over {
+        if this.is_finished {
             return Poll::Ready(None);
         }
         // Register the waker before reading, so that no concurrent reply is missed.
@@ -192,13 +192,13 @@ impl Stream for ForwardedStream {
         this.read(cx);
         let mut state = this.replies.state.lock();
         if !state.ready.is_empty() || !state.places.is_empty() {
-            let replies = state.ready_for_one_message();
+            let replies = state.take_batch();
             let places = std::mem::take(&mut state.places);
             return Poll::Ready(Some(Ok(pb::ForwardResponse { replies, places })));
         }
-        if this.fault.is_some() || (this.requests.is_none() && state.waiting.is_empty()) {
-            this.over = true;
-            return Poll::Ready(this.fault.take().map(Err));
+        if this.error.is_some() || (this.requests.is_none() && state.pending_tags.is_empty()) {
+            this.is_finished = true;
+            return Poll::Ready(this.error.take().map(Err));
         }
         Poll::Pending
     }
@@ -208,7 +208,7 @@ impl Stream for ForwardedStream {
 mod tests {
     use super::*;
 
-    fn messages(sizes: &[usize]) -> Vec<usize> {
+    fn batch_lengths(sizes: &[usize]) -> Vec<usize> {
         let replies = Replies::default();
         let mut state = replies.state.lock();
         state.ready = sizes
@@ -218,16 +218,16 @@ mod tests {
             .collect();
         let mut counts = Vec::new();
         while !state.ready.is_empty() {
-            counts.push(state.ready_for_one_message().len());
+            counts.push(state.take_batch().len());
         }
         counts
     }
 
     #[test]
-    fn answers_share_messages_up_to_both_limits() {
-        assert_eq!(messages(&[10; 3]), [3]);
-        assert_eq!(messages(&[1; REPLIES_PER_MESSAGE_MAX + 5]), [REPLIES_PER_MESSAGE_MAX, 5]);
-        assert_eq!(messages(&[400 * 1024; 3]), [2, 1]);
-        assert_eq!(messages(&[3 * REPLY_BYTES_MAX, 1, 3 * REPLY_BYTES_MAX]), [1, 1, 1]);
+    fn reply_batches_respect_count_and_size_limits() {
+        assert_eq!(batch_lengths(&[10; 3]), [3]);
+        assert_eq!(batch_lengths(&[1; REPLIES_PER_MESSAGE_MAX + 5]), [REPLIES_PER_MESSAGE_MAX, 5]);
+        assert_eq!(batch_lengths(&[400 * 1024; 3]), [2, 1]);
+        assert_eq!(batch_lengths(&[3 * REPLY_BYTES_MAX, 1, 3 * REPLY_BYTES_MAX]), [1, 1, 1]);
     }
 }

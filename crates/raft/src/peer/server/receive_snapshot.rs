@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use jeton_storage::disk::{DiskFile, check_room, remove_if_exists};
+use jeton_storage::disk::{DiskFile, check_free_space, remove_if_exists};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, timeout};
 use tonic::{Status, Streaming};
@@ -39,46 +39,50 @@ use crate::store::snapshot::SnapshotFile;
 use crate::types::Vote;
 
 /// The suffix of incomplete files.
-const PART: &str = ".part";
+const PARTIAL_FILE_SUFFIX: &str = ".part";
 /// Size of the write buffer.
-const WRITE_BYTES: usize = 4 * 1024 * 1024;
+const WRITE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// While data arrives, the sender receives the progress at least this often.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of keepalives to the sender while the snapshot is being installed.
-const INSTALLING_INTERVAL: Duration = Duration::from_secs(1);
+const INSTALL_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The request and response streams of one snapshot transfer.
-struct Sender {
+struct TransferStream {
     requests: Streaming<pb::SnapshotRequest>,
-    answers: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    responses: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
 }
 
-impl Sender {
+impl TransferStream {
     /// Waits for the sender's next message.
     async fn next(&mut self) -> Result<Step, ReceiveError> {
         let request = timeout(STALL_TIMEOUT, self.requests.next()).await;
-        let request = request.map_err(|_| broken("the sender sent nothing for too long"))?;
-        let request = request.ok_or_else(|| broken("the transfer was interrupted"))?;
+        let request =
+            request.map_err(|_| protocol_error("the sender sent nothing for too long"))?;
+        let request = request.ok_or_else(|| protocol_error("the transfer was interrupted"))?;
         let request = request.map_err(ReceiveError::Broken)?;
-        request.step.ok_or_else(|| broken("a transfer message without a step"))
+        request.step.ok_or_else(|| protocol_error("a transfer message without a step"))
     }
 
     /// Reports this node's progress to the sender.
     async fn report(&self, progress: Progress) -> Result<(), ReceiveError> {
-        let sent = self.answers.send(Ok(say(progress))).await;
+        let sent = self.responses.send(Ok(progress_response(progress))).await;
         sent.map_err(|_| ReceiveError::Broken(Status::cancelled("the sender has disconnected")))
     }
 
     /// Runs `work`, and sends the sender a keepalive once a second meanwhile.
-    async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+    async fn with_keepalive<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
-        let mut tick = interval(INSTALLING_INTERVAL);
+        let mut tick = interval(INSTALL_KEEPALIVE_INTERVAL);
         loop {
             tokio::select! {
                 biased;
                 result = &mut work => return result,
                 // An install that has begun is completed, even if the sender is gone.
-                _ = tick.tick() => drop(self.answers.try_send(Ok(say(Progress::Installing(true))))),
+                _ = tick.tick() => {
+                    let response = progress_response(Progress::Installing(true));
+                    drop(self.responses.try_send(Ok(response)));
+                }
             }
         }
     }
@@ -90,27 +94,27 @@ pub(crate) async fn receive<H: PeerHandler>(
     handler: Arc<H>,
     raft: Arc<dyn RaftRpc>,
     requests: Streaming<pb::SnapshotRequest>,
-    answers: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    responses: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
     refused: &mut bool,
 ) {
-    let mut sender = Sender { requests, answers };
+    let mut sender = TransferStream { requests, responses };
     let last = match transfer(handler.as_ref(), raft.as_ref(), &mut sender).await {
         Ok(vote) => {
             tracing::info!("a base file was received");
             *refused = false;
-            Ok(say(Progress::Done(vote_to_pb(&vote))))
+            Ok(progress_response(Progress::Done(vote_to_pb(&vote))))
         }
         Err(ReceiveError::Refused(why)) => {
             // The sender tries again twice a second: log only the first refusal.
             if !std::mem::replace(refused, true) {
                 tracing::warn!(why, "a base file was refused");
             }
-            Ok(say(Progress::Refused(why)))
+            Ok(progress_response(Progress::Refused(why)))
         }
         Err(ReceiveError::Broken(status)) => Err(status),
     };
     // Fails only if the sender is gone.
-    let _ = sender.answers.send(last).await;
+    let _ = sender.responses.send(last).await;
 }
 
 enum ReceiveError {
@@ -126,25 +130,25 @@ impl From<io::Error> for ReceiveError {
     }
 }
 
-fn say(progress: Progress) -> pb::SnapshotResponse {
+fn progress_response(progress: Progress) -> pb::SnapshotResponse {
     pb::SnapshotResponse { progress: Some(progress) }
 }
 
 async fn transfer<H: PeerHandler>(
     handler: &H,
     raft: &dyn RaftRpc,
-    sender: &mut Sender,
+    sender: &mut TransferStream,
 ) -> Result<Vote, ReceiveError> {
     let Step::Begin(begin) = sender.next().await? else {
-        return Err(broken("a transfer without a beginning"));
+        return Err(protocol_error("a transfer without a beginning"));
     };
     let (vote, meta, file_id, bytes_total) =
-        snapshot_begin_from_pb(begin).map_err(|b| ReceiveError::Broken(b.into()))?;
+        snapshot_begin_from_pb(begin).map_err(|error| ReceiveError::Broken(error.into()))?;
     let mut part = PartialFile::open(handler, &file_id, bytes_total).await?;
     let disk = handler.disk();
     let path = part.path.clone();
     let received = async {
-        let collected = part.collect(sender).await;
+        let collected = part.receive_chunks(sender).await;
         // Also write the data that arrived before a disconnect, so that each attempt makes
         // progress.
         part.write().await?;
@@ -156,10 +160,10 @@ async fn transfer<H: PeerHandler>(
             let index = received.meta.last_log_id.map_or(0, |last| last.index());
             let installed = raft.install(vote, received).await;
             let vote = installed.map_err(|stopped| ReceiveError::Refused(stopped.to_string()))?;
-            handler.synced(index).await.map_err(ReceiveError::Refused)?;
+            handler.wait_synced(index).await.map_err(ReceiveError::Refused)?;
             Ok(vote)
         };
-        sender.wait_for(install).await
+        sender.with_keepalive(install).await
     };
     let result = received.await;
     // An installed file was renamed, and a refused or outdated one is useless. An interrupted
@@ -174,8 +178,8 @@ async fn transfer<H: PeerHandler>(
     result
 }
 
-fn broken(why: &str) -> ReceiveError {
-    ReceiveError::Broken(Status::invalid_argument(why.to_owned()))
+fn protocol_error(reason: &str) -> ReceiveError {
+    ReceiveError::Broken(Status::invalid_argument(reason.to_owned()))
 }
 
 /// An incomplete base file.
@@ -193,17 +197,18 @@ impl PartialFile {
         file_id: &str,
         bytes_total: u64,
     ) -> Result<Self, ReceiveError> {
-        let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
-        if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(plain) {
-            return Err(broken("a base file of no valid name"));
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-';
+        if file_id.is_empty() || file_id.len() > 200 || !file_id.chars().all(is_allowed) {
+            return Err(protocol_error("a base file of no valid name"));
         }
         let disk = handler.disk();
         let dir = handler.incoming_dir();
-        let name = format!("{file_id}{PART}");
+        let name = format!("{file_id}{PARTIAL_FILE_SUFFIX}");
         let path = dir.join(&name);
         let opened_path = path.clone();
         let opened = worker::run("base-open", move || -> io::Result<_> {
-            let parts = disk.list(&dir)?.into_iter().filter(|other| other.ends_with(PART));
+            let parts =
+                disk.list(&dir)?.into_iter().filter(|other| other.ends_with(PARTIAL_FILE_SUFFIX));
             for other in parts.filter(|other| *other != name) {
                 remove_if_exists(disk.as_ref(), &dir.join(other))?;
             }
@@ -213,7 +218,7 @@ impl PartialFile {
                 file.set_len(0)?;
             }
             let written = file.len()?;
-            if let Err(full) = check_room(disk.as_ref(), &dir, bytes_total - written) {
+            if let Err(full) = check_free_space(disk.as_ref(), &dir, bytes_total - written) {
                 remove_if_exists(disk.as_ref(), &opened_path)?;
                 return Err(full);
             }
@@ -228,33 +233,33 @@ impl PartialFile {
     }
 
     /// Receives chunks up to the end. Reports progress, however slowly they arrive.
-    async fn collect(&mut self, sender: &mut Sender) -> Result<(), ReceiveError> {
+    async fn receive_chunks(&mut self, sender: &mut TransferStream) -> Result<(), ReceiveError> {
         sender.report(Progress::ReceivedBytes(self.written)).await?;
         let mut reported = Instant::now();
         loop {
             match sender.next().await? {
-                Step::Begin(_) => return Err(broken("a second beginning")),
-                Step::Chunk(chunk) => self.take(chunk)?,
+                Step::Begin(_) => return Err(protocol_error("a second beginning")),
+                Step::Chunk(chunk) => self.append_chunk(chunk)?,
                 Step::End(_) => return Ok(()),
             }
-            let full = self.buffer.len() >= WRITE_BYTES;
+            let full = self.buffer.len() >= WRITE_BUFFER_BYTES;
             if full {
                 self.write().await?;
             }
-            if full || reported.elapsed() >= REPORT_INTERVAL {
+            if full || reported.elapsed() >= PROGRESS_REPORT_INTERVAL {
                 sender.report(Progress::ReceivedBytes(self.received())).await?;
                 reported = Instant::now();
             }
         }
     }
 
-    fn take(&mut self, chunk: pb::SnapshotChunk) -> Result<(), ReceiveError> {
-        let here = self.received();
-        if chunk.offset != here {
-            return Err(broken("a chunk that does not follow the one before"));
+    fn append_chunk(&mut self, chunk: pb::SnapshotChunk) -> Result<(), ReceiveError> {
+        let expected_offset = self.received();
+        if chunk.offset != expected_offset {
+            return Err(protocol_error("a chunk that does not follow the one before"));
         }
-        if here + chunk.data.len() as u64 > self.bytes_total {
-            return Err(broken("more bytes than were announced"));
+        if expected_offset + chunk.data.len() as u64 > self.bytes_total {
+            return Err(protocol_error("more bytes than were announced"));
         }
         self.buffer.extend_from_slice(&chunk.data);
         Ok(())
@@ -263,12 +268,12 @@ impl PartialFile {
     async fn write(&mut self) -> Result<(), ReceiveError> {
         let bytes: Bytes = self.buffer.split().freeze();
         let file = self.file.clone();
-        let at = self.written;
+        let offset = self.written;
         let len = bytes.len() as u64;
         let write = move || {
-            file.write_at(&bytes, at)?;
+            file.write_at(&bytes, offset)?;
             // One fsync of gigabytes would stall everything else on this disk.
-            if bytes.len() >= WRITE_BYTES { file.sync() } else { Ok(()) }
+            if bytes.len() >= WRITE_BUFFER_BYTES { file.sync() } else { Ok(()) }
         };
         worker::run("base-write", write).await??;
         self.written += len;
@@ -277,7 +282,7 @@ impl PartialFile {
 
     async fn complete(self) -> Result<SnapshotFile, ReceiveError> {
         if self.written != self.bytes_total {
-            return Err(broken("the transfer ended before all bytes had arrived"));
+            return Err(protocol_error("the transfer ended before all bytes had arrived"));
         }
         let file = self.file.clone();
         worker::run("base-sync", move || file.sync()).await??;

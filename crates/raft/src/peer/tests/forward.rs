@@ -3,7 +3,7 @@
 use jeton_core::reply::{Done, Reply};
 
 use super::*;
-use crate::peer::handler::ForwardAnswers;
+use crate::peer::handler::ForwardSink;
 use crate::peer::{ForwardLink, LinkBroken};
 use crate::types::errors::ProposeError;
 
@@ -18,12 +18,12 @@ enum LinkEvent {
 
 struct EventChannel(mpsc::UnboundedSender<LinkEvent>);
 
-impl ForwardAnswers for EventChannel {
+impl ForwardSink for EventChannel {
     fn reply(&self, tag: u64, result: Result<Reply, ProposeError>) {
         let _ = self.0.send(LinkEvent::Reply(tag, result));
     }
 
-    fn broken(&self, sent_anything: bool) {
+    fn on_closed(&self, sent_anything: bool) {
         let _ = self.0.send(LinkEvent::Broken(sent_anything));
     }
 }
@@ -34,7 +34,7 @@ fn link(peers: &Peers, member: &Member) -> (ForwardLink, mpsc::UnboundedReceiver
 }
 
 async fn next_event(events: &mut mpsc::UnboundedReceiver<LinkEvent>) -> Option<LinkEvent> {
-    timeout(PATIENCE, events.recv()).await.unwrap()
+    timeout(TEST_TIMEOUT, events.recv()).await.unwrap()
 }
 
 fn command(tag: u64, bytes: usize) -> Forwarded {
@@ -44,19 +44,19 @@ fn command(tag: u64, bytes: usize) -> Forwarded {
 }
 
 #[tokio::test]
-async fn commands_arrive_in_order_and_every_kind_of_outcome_comes_back() {
-    let mut served = Served::running(0).await;
-    let (link, mut events) = link(&peers(), &served.member());
+async fn commands_arrive_in_order_and_all_outcomes_round_trip() {
+    let mut fixture = TestServer::running(0).await;
+    let (link, mut events) = link(&peers(), &fixture.member());
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
     link.send((3..=7).map(|tag| command(tag, 10)).collect()).await.unwrap();
 
     let mut arrived = Vec::new();
     let mut replies = None;
     while arrived.len() < 7 {
-        let (from, commands, to) = served.next_batch().await;
+        let (from, commands, sink) = fixture.next_batch().await;
         assert_eq!(from, CLIENT);
         arrived.extend(commands);
-        replies = Some(to);
+        replies = Some(sink);
     }
     let seen: Vec<_> = arrived
         .iter()
@@ -92,11 +92,11 @@ async fn commands_arrive_in_order_and_every_kind_of_outcome_comes_back() {
 }
 
 #[tokio::test]
-async fn a_closed_link_is_still_answered() {
-    let mut served = Served::running(0).await;
-    let (link, mut events) = link(&peers(), &served.member());
+async fn replies_are_delivered_after_link_is_dropped() {
+    let mut fixture = TestServer::running(0).await;
+    let (link, mut events) = link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
-    let (_, _, replies) = served.next_batch().await;
+    let (_, _, replies) = fixture.next_batch().await;
     drop(link);
     replies.reply(1, NOT_PROPOSED);
     assert!(matches!(
@@ -108,14 +108,14 @@ async fn a_closed_link_is_still_answered() {
 
 /// The leader stops with pending commands: their outcome is unknown, and no reply follows.
 #[tokio::test]
-async fn a_broken_stream_is_reported_once_and_takes_nothing_any_more() {
-    let mut served = Served::running(0).await;
-    let (link, mut events) = link(&peers(), &served.member());
+async fn broken_stream_is_reported_once_and_rejects_new_commands() {
+    let mut fixture = TestServer::running(0).await;
+    let (link, mut events) = link(&peers(), &fixture.member());
     link.send(vec![command(1, 10), command(2, 10)]).await.unwrap();
-    let (_, _, replies) = served.next_batch().await;
+    let (_, _, replies) = fixture.next_batch().await;
     replies.reply(1, NOT_PROPOSED);
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Reply(1, _))));
-    served.stop().await;
+    fixture.stop().await;
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
     assert_eq!(link.send(vec![command(3, 10)]).await, Err(LinkBroken));
     // A late reply is dropped.
@@ -126,10 +126,10 @@ async fn a_broken_stream_is_reported_once_and_takes_nothing_any_more() {
 
 /// The leader's port is closed. No byte was sent, so no command can take effect.
 #[tokio::test]
-async fn without_a_connection_nothing_was_sent() {
-    let mut served = Served::running(0).await;
-    served.stop().await;
-    let (link, mut events) = link(&peers(), &served.member());
+async fn connection_failure_reports_that_nothing_was_sent() {
+    let mut fixture = TestServer::running(0).await;
+    fixture.stop().await;
+    let (link, mut events) = link(&peers(), &fixture.member());
     // Whether or not the command is accepted, it is not sent.
     let _ = link.send(vec![command(1, 10)]).await;
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(false))));
@@ -140,23 +140,23 @@ async fn without_a_connection_nothing_was_sent() {
 #[tokio::test]
 async fn unanswered_commands_dont_block_the_stream() {
     const COMMANDS: u64 = 24;
-    let mut served = Served::running(0).await;
-    let (link, _events) = link(&peers(), &served.member());
+    let mut fixture = TestServer::running(0).await;
+    let (link, _events) = link(&peers(), &fixture.member());
     for tag in 0..COMMANDS {
-        timeout(PATIENCE, link.send(vec![command(tag, 1024 * 1024)])).await.unwrap().unwrap();
-        let (_, commands, _) = served.next_batch().await;
+        timeout(TEST_TIMEOUT, link.send(vec![command(tag, 1024 * 1024)])).await.unwrap().unwrap();
+        let (_, commands, _) = fixture.next_batch().await;
         assert_eq!(commands[0].tag, tag);
     }
 }
 
 #[tokio::test]
-async fn a_tag_that_is_in_use_breaks_the_stream() {
-    let mut served = Served::running(0).await;
-    let (link, mut events) = link(&peers(), &served.member());
+async fn duplicate_tag_breaks_the_stream() {
+    let mut fixture = TestServer::running(0).await;
+    let (link, mut events) = link(&peers(), &fixture.member());
     link.send(vec![command(1, 10)]).await.unwrap();
     link.send(vec![command(1, 10)]).await.unwrap();
     assert!(matches!(next_event(&mut events).await, Some(LinkEvent::Broken(true))));
-    let (_, commands, _) = served.next_batch().await;
+    let (_, commands, _) = fixture.next_batch().await;
     assert_eq!(commands.len(), 1);
-    assert!(served.batches.try_recv().is_err(), "the second one must not arrive");
+    assert!(fixture.batches.try_recv().is_err(), "the second one must not arrive");
 }

@@ -19,7 +19,7 @@ use crate::types::StoredMembership;
 const FILE_BYTES: usize = 9 * 1024 * 1024 + 17;
 
 /// Writes a base file to `disk`. Returns its snapshot and its content.
-fn base(disk: &MemDisk) -> (Snapshot, Vec<u8>) {
+fn write_base_file(disk: &MemDisk) -> (Snapshot, Vec<u8>) {
     let path = PathBuf::from("/sender/base-41");
     disk.create_dir_all(Path::new("/sender")).unwrap();
     let content: Vec<u8> = (0..FILE_BYTES).map(|i| (i * 31 % 251) as u8).collect();
@@ -31,166 +31,179 @@ fn base(disk: &MemDisk) -> (Snapshot, Vec<u8>) {
 }
 
 async fn send(
-    served: &Served,
+    fixture: &TestServer,
     disk: &MemDisk,
     snapshot: &Snapshot,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-    let mut network = peers_of(CLUSTER, disk).new_snapshot_client(SERVER, &served.member()).await;
+    let mut network =
+        peers_in_cluster(CLUSTER, disk).new_snapshot_client(SERVER, &fixture.member()).await;
     let file = SnapshotFile::new(snapshot.snapshot.path.clone(), snapshot.snapshot.bytes);
     let snapshot = Snapshot { meta: snapshot.meta.clone(), snapshot: file };
     let cancel = std::future::pending::<ReplicationClosed>();
-    let sent = network.full_snapshot(leader_vote(), snapshot, cancel, option());
-    timeout(PATIENCE, sent).await.expect("a transfer must end")
+    let sent = network.full_snapshot(leader_vote(), snapshot, cancel, rpc_option());
+    timeout(TEST_TIMEOUT, sent).await.expect("a transfer must end")
 }
 
-fn part(snapshot: &Snapshot) -> PathBuf {
-    incoming().join(format!("{}.part", send_snapshot::name(snapshot, CLIENT)))
+fn partial_path(snapshot: &Snapshot) -> PathBuf {
+    incoming().join(format!("{}.part", send_snapshot::snapshot_name(snapshot, CLIENT)))
 }
 
 #[tokio::test]
-async fn a_file_arrives_whole_is_verified_installed_and_cleaned_up() {
-    let served = Served::running(0).await;
+async fn snapshot_is_received_verified_installed_and_cleaned_up() {
+    let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
-    let (snapshot, content) = base(&disk);
-    let rubbish = incoming().join("of-another-transfer.part");
-    served.handler.disk.create_new(&rubbish).unwrap();
-    let response = send(&served, &disk, &snapshot).await.unwrap();
+    let (snapshot, content) = write_base_file(&disk);
+    let stale_file = incoming().join("of-another-transfer.part");
+    fixture.handler.disk.create_new(&stale_file).unwrap();
+    let response = send(&fixture, &disk, &snapshot).await.unwrap();
     assert_eq!(response.vote, leader_vote());
-    let installed = served.raft.installed.lock();
+    let installed = fixture.raft.installed.lock();
     let (meta, received) = installed.first().unwrap();
     assert_eq!(*meta, snapshot.meta);
     assert!(*received == content, "the file must arrive as it was sent");
-    assert!(served.handler.disk.list(&incoming()).unwrap().is_empty());
+    assert!(fixture.handler.disk.list(&incoming()).unwrap().is_empty());
 }
 
 /// Consensus skips a file that contains no more than its log. The end of that log may not be on
 /// disk yet.
 #[tokio::test]
-async fn a_file_is_acknowledged_when_the_log_has_as_much_on_disk() {
-    let served = Served::running(0).await;
+async fn snapshot_is_acknowledged_only_after_log_fsync() {
+    let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
-    let (snapshot, _) = base(&disk);
-    served.handler.synced.send_replace(40);
-    let mut sent = std::pin::pin!(send(&served, &disk, &snapshot));
-    while served.raft.installed.lock().is_empty() {
+    let (snapshot, _) = write_base_file(&disk);
+    fixture.handler.synced.send_replace(40);
+    let mut sent = std::pin::pin!(send(&fixture, &disk, &snapshot));
+    while fixture.raft.installed.lock().is_empty() {
         let early = timeout(Duration::from_millis(10), &mut sent).await;
         assert!(early.is_err(), "{early:?}");
     }
     let early = timeout(Duration::from_millis(200), &mut sent).await;
     assert!(early.is_err(), "{early:?}");
-    served.handler.synced.send_replace(41);
+    fixture.handler.synced.send_replace(41);
     sent.await.unwrap();
 }
 
 /// Bytes that have already arrived are not sent again. Here the part that has arrived differs from
 /// the sender's file, so the installed file shows where each byte came from.
 #[tokio::test]
-async fn a_transfer_goes_on_where_it_broke_off() {
-    const THERE: usize = 5 * 1024 * 1024 + 3;
-    let served = Served::running(0).await;
+async fn transfer_resumes_at_received_offset() {
+    const RECEIVED_BYTES: usize = 5 * 1024 * 1024 + 3;
+    let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
-    let (snapshot, content) = base(&disk);
-    let file = served.handler.disk.create_new(&part(&snapshot)).unwrap();
-    file.write_at(&vec![0xEE; THERE], 0).unwrap();
-    send(&served, &disk, &snapshot).await.unwrap();
-    let installed = served.raft.installed.lock();
+    let (snapshot, content) = write_base_file(&disk);
+    let file = fixture.handler.disk.create_new(&partial_path(&snapshot)).unwrap();
+    file.write_at(&vec![0xEE; RECEIVED_BYTES], 0).unwrap();
+    send(&fixture, &disk, &snapshot).await.unwrap();
+    let installed = fixture.raft.installed.lock();
     let received = &installed.first().unwrap().1;
     assert_eq!(received.len(), FILE_BYTES);
-    assert!(received[..THERE].iter().all(|byte| *byte == 0xEE), "sent again from the start");
-    assert!(received[THERE..] == content[THERE..], "the rest must be the sender's");
+    assert!(
+        received[..RECEIVED_BYTES].iter().all(|byte| *byte == 0xEE),
+        "sent again from the start"
+    );
+    assert!(
+        received[RECEIVED_BYTES..] == content[RECEIVED_BYTES..],
+        "the rest must be the sender's"
+    );
 }
 
 /// A sender disconnects midway. The next transfer resumes at the received offset.
 #[tokio::test]
-async fn what_a_broken_transfer_has_written_stays() {
-    let served = Served::running(0).await;
+async fn interrupted_transfer_keeps_received_data() {
+    let fixture = TestServer::running(0).await;
     let peers = peers();
     let disk = MemDisk::new();
-    let (snapshot, content) = base(&disk);
-    let mut client = peers.raft_client(SERVER, &served.address, Lane::Bulk).unwrap();
+    let (snapshot, content) = write_base_file(&disk);
+    let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
     let (sender, body) = mpsc::channel(16);
-    let name = send_snapshot::name(&snapshot, CLIENT);
+    let name = send_snapshot::snapshot_name(&snapshot, CLIENT);
     let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, name, FILE_BYTES as u64);
     let step = |step| pb::SnapshotRequest { step: Some(step) };
     sender.send(step(Step::Begin(begin))).await.unwrap();
     let chunk_bytes = 1024 * 1024;
-    for (place, chunk) in content.chunks(chunk_bytes).take(4).enumerate() {
-        let offset = (place * chunk_bytes) as u64;
+    for (index, chunk) in content.chunks(chunk_bytes).take(4).enumerate() {
+        let offset = (index * chunk_bytes) as u64;
         let data = Bytes::copy_from_slice(chunk);
         sender.send(step(Step::Chunk(pb::SnapshotChunk { offset, data }))).await.unwrap();
     }
-    let request = peers.addressed(ReceiverStream::new(body), SERVER);
-    let mut answers = client.snapshot(request).await.unwrap().into_inner();
+    let request = peers.request_to(ReceiverStream::new(body), SERVER);
+    let mut responses = client.snapshot(request).await.unwrap().into_inner();
     let mut received = Vec::new();
     while received.last() != Some(&(4 * chunk_bytes as u64)) {
-        let answer = timeout(PATIENCE, answers.message()).await.unwrap().unwrap().unwrap();
-        let Some(Progress::ReceivedBytes(bytes)) = answer.progress else { panic!("{answer:?}") };
+        let response = timeout(TEST_TIMEOUT, responses.message()).await.unwrap().unwrap().unwrap();
+        let Some(Progress::ReceivedBytes(bytes)) = response.progress else {
+            panic!("{response:?}")
+        };
         received.push(bytes);
     }
     assert_eq!(received.first(), Some(&0));
-    drop((sender, answers));
+    drop((sender, responses));
     // Another transfer is possible as soon as the receiver has noticed the break. Until then it is
     // refused.
-    let deadline = Instant::now() + PATIENCE;
-    while let Err(error) = send(&served, &disk, &snapshot).await {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while let Err(error) = send(&fixture, &disk, &snapshot).await {
         assert!(error.to_string().contains("another base file is arriving"), "{error}");
         assert!(Instant::now() < deadline);
         tokio::task::yield_now().await;
     }
-    assert!(served.raft.installed.lock().first().unwrap().1 == content);
+    assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
 }
 
 #[tokio::test]
-async fn a_file_without_room_is_refused_before_it_is_sent_and_takes_none() {
-    let served = Served::running(0).await;
+async fn snapshot_exceeding_free_space_is_refused_and_partial_file_removed() {
+    let fixture = TestServer::running(0).await;
     let sender = MemDisk::new();
-    let disk = &served.handler.disk;
-    let (snapshot, content) = base(&sender);
+    let disk = &fixture.handler.disk;
+    let (snapshot, content) = write_base_file(&sender);
     // Half of the file has arrived, and the disk has one byte too few for the rest.
-    disk.create_new(&part(&snapshot)).unwrap().write_at(&content[..FILE_BYTES / 2], 0).unwrap();
+    disk.create_new(&partial_path(&snapshot))
+        .unwrap()
+        .write_at(&content[..FILE_BYTES / 2], 0)
+        .unwrap();
     disk.limit(Some(FILE_BYTES as u64 - 1));
-    let error = send(&served, &sender, &snapshot).await.unwrap_err();
+    let error = send(&fixture, &sender, &snapshot).await.unwrap_err();
     assert!(error.to_string().contains("are free"), "{error}");
     assert_eq!(disk.used(), 0, "its part must go as well");
     disk.limit(Some(FILE_BYTES as u64));
-    send(&served, &sender, &snapshot).await.unwrap();
-    assert!(served.raft.installed.lock().first().unwrap().1 == content);
+    send(&fixture, &sender, &snapshot).await.unwrap();
+    assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
 }
 
 /// After a failed fsync, a second fsync would falsely report success.
 #[tokio::test]
-async fn a_file_that_could_not_be_synced_is_sent_again_from_the_start() {
-    let served = Served::running(0).await;
+async fn failed_fsync_discards_partial_file() {
+    let fixture = TestServer::running(0).await;
     let sender = MemDisk::new();
-    let disk = &served.handler.disk;
-    let (snapshot, _) = base(&sender);
+    let disk = &fixture.handler.disk;
+    let (snapshot, _) = write_base_file(&sender);
     disk.fail_syncs(true);
-    send(&served, &sender, &snapshot).await.unwrap_err();
+    send(&fixture, &sender, &snapshot).await.unwrap_err();
     assert!(disk.list(&incoming()).unwrap().is_empty());
-    assert!(served.raft.installed.lock().is_empty());
+    assert!(fixture.raft.installed.lock().is_empty());
 }
 
 /// The fsync of a large file may take longer than the sender's stall timeout.
 #[tokio::test]
-async fn a_sender_learns_that_its_file_is_still_being_synced() {
-    let (held, mut syncs) = mpsc::unbounded_channel::<background::Work>();
+async fn receiver_sends_keepalives_during_fsync() {
+    let (deferred, mut syncs) = mpsc::unbounded_channel::<background::Work>();
     background::simulate(move |name, work| match name {
-        "base-sync" => held.send(work).unwrap(),
+        "base-sync" => deferred.send(work).unwrap(),
         _ => work(),
     });
-    let served = Served::running(0).await;
+    let fixture = TestServer::running(0).await;
     let peers = peers();
-    let (snapshot, _) = base(&MemDisk::new());
+    let (snapshot, _) = write_base_file(&MemDisk::new());
     let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, "a".to_owned(), 1);
     let chunk = pb::SnapshotChunk { offset: 0, data: Bytes::from_static(b"a") };
     let steps = [Step::Begin(begin), Step::Chunk(chunk), Step::End(pb::SnapshotEnd {})];
     let body = steps.map(|step| pb::SnapshotRequest { step: Some(step) });
-    let mut client = peers.raft_client(SERVER, &served.address, Lane::Bulk).unwrap();
-    let request = peers.addressed(futures::stream::iter(body), SERVER);
-    let mut answers = client.snapshot(request).await.unwrap().into_inner();
+    let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
+    let request = peers.request_to(futures::stream::iter(body), SERVER);
+    let mut responses = client.snapshot(request).await.unwrap().into_inner();
     let mut next = async || {
-        let answer = timeout(PATIENCE, answers.message()).await.expect("news").unwrap().unwrap();
-        answer.progress.unwrap()
+        let response =
+            timeout(TEST_TIMEOUT, responses.message()).await.expect("news").unwrap().unwrap();
+        response.progress.unwrap()
     };
     while next().await != Progress::Installing(true) {}
     syncs.try_recv().expect("the sync is still to be done")();
@@ -199,27 +212,27 @@ async fn a_sender_learns_that_its_file_is_still_being_synced() {
 
 #[tokio::test]
 async fn a_file_that_fails_its_verification_is_thrown_away_and_never_installed() {
-    let served = Served::running(0).await;
+    let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
-    let (snapshot, content) = base(&disk);
-    *served.handler.answer.lock() = Err("the digest differs".to_owned());
-    let error = send(&served, &disk, &snapshot).await.unwrap_err();
+    let (snapshot, content) = write_base_file(&disk);
+    *fixture.handler.verify_result.lock() = Err("the digest differs".to_owned());
+    let error = send(&fixture, &disk, &snapshot).await.unwrap_err();
     assert!(matches!(error, StreamingError::Unreachable(_)), "openraft must back off");
     assert!(error.to_string().contains("the digest differs"), "{error}");
-    assert!(served.raft.installed.lock().is_empty());
-    assert!(served.handler.disk.list(&incoming()).unwrap().is_empty());
+    assert!(fixture.raft.installed.lock().is_empty());
+    assert!(fixture.handler.disk.list(&incoming()).unwrap().is_empty());
     // So the next transfer starts over.
-    *served.handler.answer.lock() = Ok(());
-    send(&served, &disk, &snapshot).await.unwrap();
-    assert!(served.raft.installed.lock().first().unwrap().1 == content);
+    *fixture.handler.verify_result.lock() = Ok(());
+    send(&fixture, &disk, &snapshot).await.unwrap();
+    assert!(fixture.raft.installed.lock().first().unwrap().1 == content);
 }
 
 #[tokio::test]
-async fn a_chunk_out_of_place_breaks_the_transfer() {
-    let served = Served::running(0).await;
+async fn invalid_message_sequence_aborts_transfer() {
+    let fixture = TestServer::running(0).await;
     let peers = peers();
-    let (snapshot, _) = base(&MemDisk::new());
-    let mut client = peers.raft_client(SERVER, &served.address, Lane::Bulk).unwrap();
+    let (snapshot, _) = write_base_file(&MemDisk::new());
+    let mut client = peers.raft_client(SERVER, &fixture.address, Lane::Bulk).unwrap();
     let begin = |name: &str| {
         let begin = snapshot_begin_to_pb(&leader_vote(), &snapshot.meta, name.to_owned(), 100);
         pb::SnapshotRequest { step: Some(Step::Begin(begin)) }
@@ -236,12 +249,12 @@ async fn a_chunk_out_of_place_breaks_the_transfer() {
         (vec![chunk(0, 10)], "without a beginning"),
     ];
     for (messages, expected) in cases {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TEST_TIMEOUT;
         let error = loop {
             let body = futures::stream::iter(messages.clone());
-            let answers = client.snapshot(peers.addressed(body, SERVER)).await;
-            let error = match answers {
-                Ok(answers) => last_error(answers.into_inner()).await,
+            let responses = client.snapshot(peers.request_to(body, SERVER)).await;
+            let error = match responses {
+                Ok(responses) => last_error(responses.into_inner()).await,
                 Err(status) => status,
             };
             // The previous transfer may not have ended yet.
@@ -253,12 +266,12 @@ async fn a_chunk_out_of_place_breaks_the_transfer() {
         };
         assert!(error.message().contains(expected), "{expected}: {error}");
     }
-    assert!(served.raft.installed.lock().is_empty());
+    assert!(fixture.raft.installed.lock().is_empty());
 }
 
-async fn last_error(mut answers: tonic::Streaming<pb::SnapshotResponse>) -> tonic::Status {
+async fn last_error(mut responses: tonic::Streaming<pb::SnapshotResponse>) -> tonic::Status {
     loop {
-        match timeout(PATIENCE, answers.message()).await.unwrap() {
+        match timeout(TEST_TIMEOUT, responses.message()).await.unwrap() {
             Ok(Some(_)) => {}
             Ok(None) => panic!("the transfer ended in peace"),
             Err(status) => return status,
@@ -268,11 +281,12 @@ async fn last_error(mut answers: tonic::Streaming<pb::SnapshotResponse>) -> toni
 
 #[tokio::test]
 async fn a_cancelled_transfer_ends_at_once() {
-    let served = Served::running(0).await;
+    let fixture = TestServer::running(0).await;
     let disk = MemDisk::new();
-    let (snapshot, _) = base(&disk);
-    let mut network = peers_of(CLUSTER, &disk).new_snapshot_client(SERVER, &served.member()).await;
+    let (snapshot, _) = write_base_file(&disk);
+    let mut network =
+        peers_in_cluster(CLUSTER, &disk).new_snapshot_client(SERVER, &fixture.member()).await;
     let cancel = std::future::ready(ReplicationClosed::new("the leader was deposed"));
-    let sent = network.full_snapshot(leader_vote(), snapshot, cancel, option()).await;
+    let sent = network.full_snapshot(leader_vote(), snapshot, cancel, rpc_option()).await;
     assert!(matches!(sent, Err(StreamingError::Closed(_))));
 }

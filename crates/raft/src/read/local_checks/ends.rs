@@ -10,88 +10,91 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use jeton_core::command::Operation;
 use jeton_core::ids::{Position, RecordKind};
-use jeton_core::local_checks::end_of;
+use jeton_core::local_checks::invalidation_position;
 use jeton_core::planted::Fault;
 use jeton_core::reply::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{FRESH_FOR, LocalChecks};
+use super::{LOCAL_CHECK_WINDOW, LocalChecks};
 
 /// Longest wait for the members. A clock that runs 5 % slow takes 1.053 s for
 /// [`LOCAL_CHECK_WINDOW`].
-const WAIT_MAX: Duration = Duration::from_millis(1_100);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_100);
 /// Delay per query in flight before the next query, which limits the load on an unresponsive
 /// member.
-const QUESTION_PAUSE: Duration = Duration::from_millis(2);
+const QUERY_BACKOFF_STEP: Duration = Duration::from_millis(2);
 
-fn wait_max() -> Duration {
-    if Fault::ShortWait.is_planted() { FRESH_FOR } else { WAIT_MAX }
+fn propagation_timeout() -> Duration {
+    if Fault::ShortWait.is_planted() { LOCAL_CHECK_WINDOW } else { PROPAGATION_TIMEOUT }
 }
 
-fn raise(known: &watch::Sender<Position>, to: Position) {
+fn advance_position(known: &watch::Sender<Position>, to: Position) {
     known.send_if_modified(|known| std::mem::replace(known, to.max(*known)) < to);
 }
 
 impl LocalChecks {
     /// The position that a reply from this node's own state must [wait](Self::wait) for, if any.
     pub(crate) fn awaited_by(&self, operation: &Operation, reply: &Reply) -> Option<Position> {
-        self.awaited(|is_local| end_of(operation, reply, is_local))
+        self.position_to_await(|is_local| invalidation_position(operation, reply, is_local))
     }
 
     /// Waits until all local checks see `position`. Call this before reporting that there was
     /// nothing left to revoke.
     pub async fn wait_for_end(&self, position: Position) {
-        if let Some(position) = self.awaited(|_| Some(position)) {
+        if let Some(position) = self.position_to_await(|_| Some(position)) {
             self.wait(position).await;
         }
     }
 
     /// Returns the position to wait for, if any. `end` returns the position of the revocation,
     /// given a predicate for the record kinds that are checked locally.
-    fn awaited(
+    fn position_to_await(
         &self,
         end: impl Fn(&dyn Fn(&RecordKind) -> bool) -> Option<Position>,
     ) -> Option<Position> {
         let checks = self.replica.progress().checks.borrow();
         let setting = &checks.setting;
-        let by_this = setting.is_on.then(|| end(&|kind| setting.covers(Some(kind)))).flatten();
+        let for_current_setting =
+            setting.is_on.then(|| end(&|kind| setting.covers(Some(kind)))).flatten();
         // Until other nodes apply this setting, they use an earlier one that may cover any kind.
-        let is_new = checks.changed_at.is_some_and(|at| at.elapsed() < wait_max())
+        let is_new = checks.changed_at.is_some_and(|at| at.elapsed() < propagation_timeout())
             && !Fault::ForgottenSetting.is_planted();
-        let by_earlier = (is_new && end(&|_| true).is_some()).then_some(setting.changed);
-        by_this.max(by_earlier).filter(|position| *position > *self.everywhere.borrow())
+        let for_earlier_setting = (is_new && end(&|_| true).is_some()).then_some(setting.changed);
+        for_current_setting
+            .max(for_earlier_setting)
+            .filter(|position| *position > *self.visible_position.borrow())
     }
 
     /// Waits until the local checks of all nodes see `position`, which this node has applied.
     pub(crate) async fn wait(&self, position: Position) {
-        raise(&self.wanted, position);
-        let mut everywhere = self.everywhere.subscribe();
+        advance_position(&self.awaited_position, position);
+        let mut visible = self.visible_position.subscribe();
         // After the timeout, all earlier rounds have expired.
-        let _ = timeout(wait_max(), everywhere.wait_for(|known| *known >= position)).await;
+        let _ = timeout(propagation_timeout(), visible.wait_for(|known| *known >= position)).await;
     }
 
     /// Queries the members on behalf of all waiting revocations. Queries outlive cancelled callers,
     /// so that a retry doesn't restart the wait.
-    pub(crate) async fn run_questions(&self) {
-        let mut wanted = self.wanted.subscribe();
-        let mut open = FuturesUnordered::new();
-        let mut asked = Position(0);
-        let mut last = Instant::now();
+    pub(crate) async fn run_member_queries(&self) {
+        let mut wanted = self.awaited_position.subscribe();
+        let mut in_flight = FuturesUnordered::new();
+        let mut queried = Position(0);
+        let mut last_sent = Instant::now();
         loop {
-            let pause = QUESTION_PAUSE * open.len() as u32;
+            let delay = QUERY_BACKOFF_STEP * in_flight.len() as u32;
             let next = async {
-                if last.elapsed() < pause {
-                    sleep_until(last + pause).await;
+                if last_sent.elapsed() < delay {
+                    sleep_until(last_sent + delay).await;
                 }
-                wanted.wait_for(|wanted| *wanted > asked).await.map(|wanted| *wanted)
+                wanted.wait_for(|wanted| *wanted > queried).await.map(|wanted| *wanted)
             };
             tokio::select! {
                 biased;
-                Some(()) = open.next() => {}
+                Some(()) = in_flight.next() => {}
                 Ok(position) = next => {
-                    open.push(self.ask_members(position));
-                    (asked, last) = (position, Instant::now());
+                    in_flight.push(self.query_members(position));
+                    (queried, last_sent) = (position, Instant::now());
                 }
             }
         }
@@ -99,32 +102,32 @@ impl LocalChecks {
 
     /// Waits for all members to apply `position`. A member that joins later needs no query: it
     /// serves checks only after applying its own membership entry.
-    async fn ask_members(&self, position: Position) {
+    async fn query_members(&self, position: Position) {
         let progress = self.replica.progress();
-        let begun = Instant::now();
+        let start = Instant::now();
         let members = progress.members();
-        let until = begun + wait_max();
+        let deadline = start + propagation_timeout();
         let removed_at = progress.checks.borrow().removed_at;
         let others = members.nodes().filter(|(node, _)| **node != self.replica.id());
         let times = others.map(|(node, member)| async move {
             // Only a confirmation shortens the wait: an unreachable member may still have callers.
-            if !self.reads.applied_at(*node, member, position, until).await {
-                sleep_until(until).await;
+            if !self.reads.wait_for_member(*node, member, position, deadline).await {
+                sleep_until(deadline).await;
             }
-            (begun.elapsed().min(wait_max()), *node)
+            (start.elapsed().min(propagation_timeout()), *node)
         });
-        if let Some((took, slowest)) = join_all(times).await.into_iter().max() {
+        if let Some((elapsed, slowest)) = join_all(times).await.into_iter().max() {
             let mut waits = self.waits.lock();
             let (count, time) = waits.by_member.entry(slowest).or_default();
-            (*count, *time) = (*count + 1, *time + took);
-            waits.latest = Some((slowest, took));
+            (*count, *time) = (*count + 1, *time + elapsed);
+            waits.latest = Some((slowest, elapsed));
         }
         // A removed member serves checks until its last round before the removal has expired.
-        if let Some(removed_at) = removed_at.filter(|at| at.elapsed() < wait_max())
+        if let Some(removed_at) = removed_at.filter(|at| at.elapsed() < propagation_timeout())
             && !Fault::ForgottenMember.is_planted()
         {
-            sleep_until(removed_at + wait_max()).await;
+            sleep_until(removed_at + propagation_timeout()).await;
         }
-        raise(&self.everywhere, position);
+        advance_position(&self.visible_position, position);
     }
 }

@@ -21,13 +21,13 @@ use crate::write::apply_speed::ApplySpeed;
 use crate::write::pacing::Pacer;
 
 /// Slots of a batch that are reserved for costly commands.
-const COSTLY_PLACES: usize = BATCH_COMMANDS_MAX / 8;
+const COSTLY_SLOTS: usize = BATCH_COMMANDS_MAX / 8;
 
 /// Whether to shed a throttled command. That happens after three quarters of its timeout, so that
 /// its caller learns that it was not executed. Revocations wait until their deadline.
-fn is_late(waiting: &PendingCommand, now: Instant) -> bool {
-    let time = waiting.deadline.saturating_duration_since(waiting.since);
-    !is_urgent(&waiting.command) && waiting.since + time / 4 * 3 <= now
+fn should_shed(pending: &PendingCommand, now: Instant) -> bool {
+    let timeout = pending.deadline.saturating_duration_since(pending.age_updated_at);
+    !is_urgent(&pending.command) && pending.age_updated_at + timeout / 4 * 3 <= now
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +60,7 @@ pub(super) struct Lanes {
     /// lanes are removed, so that former callers cost nothing.
     lanes: BTreeMap<LaneKey, Lane>,
     /// The lanes of each class, in round-robin order.
-    turns: [VecDeque<LaneKey>; 3],
+    round_robin: [VecDeque<LaneKey>; 3],
     pub(super) pacer: Pacer,
     pub(super) len: usize,
     pub(super) bytes: usize,
@@ -68,75 +68,75 @@ pub(super) struct Lanes {
 
 /// A batch under construction, with its size in bytes.
 #[derive(Default)]
-struct TakenCommands {
+struct BatchBuilder {
     commands: Vec<PendingCommand>,
     bytes: usize,
 }
 
-impl TakenCommands {
-    fn push(&mut self, waiting: PendingCommand) {
-        self.bytes += waiting.bytes;
-        self.commands.push(waiting);
+impl BatchBuilder {
+    fn push(&mut self, pending: PendingCommand) {
+        self.bytes += pending.bytes;
+        self.commands.push(pending);
     }
 
-    fn has_room(&self, next: &PendingCommand, commands_max: usize, bytes_max: usize) -> bool {
+    fn has_capacity(&self, next: &PendingCommand, commands_max: usize, bytes_max: usize) -> bool {
         self.commands.is_empty()
             || self.commands.len() < commands_max && self.bytes + next.bytes <= bytes_max
     }
 }
 
 impl Lanes {
-    fn key_of(&self, waiting: &PendingCommand) -> LaneKey {
-        let is_urgent = is_urgent(&waiting.command);
-        let class = match self.pacer.estimate(waiting) {
+    fn lane_key(&self, pending: &PendingCommand) -> LaneKey {
+        let is_urgent = is_urgent(&pending.command);
+        let class = match self.pacer.estimate(pending) {
             Some(_) => Class::Costly,
             None if is_urgent => Class::Urgent,
             None => Class::Ordinary,
         };
-        let origin = waiting.origin;
-        let caller = waiting.caller;
-        LaneKey { class, is_urgent, origin, caller, tenant: waiting.command.tenant.clone() }
+        let origin = pending.origin;
+        let caller = pending.caller;
+        LaneKey { class, is_urgent, origin, caller, tenant: pending.command.tenant.clone() }
     }
 
     /// Counts a command, and returns the lane to put it in.
-    fn enter(&mut self, waiting: &mut PendingCommand) -> &mut VecDeque<PendingCommand> {
-        waiting.prepaid = Work::NONE;
-        self.pacer.note_tenant(waiting);
-        let lane = self.lanes.entry(self.key_of(waiting)).or_insert_with_key(|key| {
-            self.turns[key.class as usize].push_back(key.clone());
+    fn reserve_lane(&mut self, pending: &mut PendingCommand) -> &mut VecDeque<PendingCommand> {
+        pending.prepaid = Work::NONE;
+        self.pacer.record_tenant(pending);
+        let lane = self.lanes.entry(self.lane_key(pending)).or_insert_with_key(|key| {
+            self.round_robin[key.class as usize].push_back(key.clone());
             Lane::default()
         });
         self.len += 1;
-        self.bytes += waiting.bytes;
-        lane.bytes += waiting.bytes;
+        self.bytes += pending.bytes;
+        lane.bytes += pending.bytes;
         &mut lane.commands
     }
 
-    pub(super) fn push_back(&mut self, mut waiting: PendingCommand) {
-        self.enter(&mut waiting).push_back(waiting);
+    pub(super) fn push_back(&mut self, mut pending: PendingCommand) {
+        self.reserve_lane(&mut pending).push_back(pending);
     }
 
-    pub(super) fn push_front(&mut self, mut waiting: PendingCommand) {
-        self.enter(&mut waiting).push_front(waiting);
+    pub(super) fn push_front(&mut self, mut pending: PendingCommand) {
+        self.reserve_lane(&mut pending).push_front(pending);
     }
 
     /// Whether the command's lane uses less than its fair share of the given capacity.
-    pub(super) fn has_less_than_share(
+    pub(super) fn is_below_fair_share(
         &self,
-        waiting: &PendingCommand,
+        pending: &PendingCommand,
         commands: usize,
         bytes: usize,
     ) -> bool {
         let shares = self.lanes.len() + 1;
-        let lane = self.lanes.get(&self.key_of(waiting));
+        let lane = self.lanes.get(&self.lane_key(pending));
         lane.is_none_or(|lane| {
             lane.commands.len() < commands / shares && lane.bytes < bytes / shares
         })
     }
 
     /// Returns the next command of a class without removing it.
-    fn next(&self, class: Class) -> Option<&PendingCommand> {
-        self.lanes.get(self.turns[class as usize].front()?)?.commands.front()
+    fn peek(&self, class: Class) -> Option<&PendingCommand> {
+        self.lanes.get(self.round_robin[class as usize].front()?)?.commands.front()
     }
 
     /// Removes the next command of a class if `is_wanted`, and advances to the next lane.
@@ -145,29 +145,29 @@ impl Lanes {
         class: Class,
         is_wanted: impl FnOnce(&PendingCommand) -> bool,
     ) -> Option<PendingCommand> {
-        let turns = &mut self.turns[class as usize];
-        let lane = self.lanes.get_mut(turns.front()?)?;
-        let waiting = lane.commands.pop_front_if(|next| is_wanted(next))?;
-        lane.bytes -= waiting.bytes;
-        let key = turns.pop_front()?;
+        let round_robin = &mut self.round_robin[class as usize];
+        let lane = self.lanes.get_mut(round_robin.front()?)?;
+        let pending = lane.commands.pop_front_if(|next| is_wanted(next))?;
+        lane.bytes -= pending.bytes;
+        let key = round_robin.pop_front()?;
         if lane.commands.is_empty() {
             self.lanes.remove(&key);
         } else {
-            turns.push_back(key);
+            round_robin.push_back(key);
         }
         self.len -= 1;
-        self.bytes -= waiting.bytes;
-        Some(waiting)
+        self.bytes -= pending.bytes;
+        Some(pending)
     }
 
     /// Takes commands in their order, whatever they cost.
     pub(super) fn take(&mut self, commands_max: usize, bytes_max: usize) -> Vec<PendingCommand> {
-        let mut taken = TakenCommands::default();
+        let mut taken = BatchBuilder::default();
         for class in [Class::Urgent, Class::Ordinary, Class::Costly] {
-            while let Some(waiting) =
-                self.pop_if(class, |next| taken.has_room(next, commands_max, bytes_max))
+            while let Some(pending) =
+                self.pop_if(class, |next| taken.has_capacity(next, commands_max, bytes_max))
             {
-                taken.push(waiting);
+                taken.push(pending);
             }
         }
         taken.commands
@@ -181,28 +181,28 @@ impl Lanes {
         is_crowded: impl FnOnce() -> bool,
     ) -> (Vec<PendingCommand>, Vec<PendingCommand>) {
         let commands = Vec::with_capacity(self.len.min(BATCH_COMMANDS_MAX));
-        let mut batch = TakenCommands { commands, bytes: 0 };
-        let has_costly = !self.turns[Class::Costly as usize].is_empty();
-        let mut places = BATCH_COMMANDS_MAX - if has_costly { COSTLY_PLACES } else { 0 };
-        let mut urgent_places = places;
+        let mut batch = BatchBuilder { commands, bytes: 0 };
+        let has_costly = !self.round_robin[Class::Costly as usize].is_empty();
+        let mut slots = BATCH_COMMANDS_MAX - if has_costly { COSTLY_SLOTS } else { 0 };
+        let mut urgent_slots = slots;
         if self.pacer.is_shared(now) {
-            places = places.min(speed.shared_batch_commands());
+            slots = slots.min(speed.shared_batch_commands());
             // One tenant's flood of revocations must not keep the others from logging in.
-            let has_ordinary = !self.turns[Class::Ordinary as usize].is_empty();
-            urgent_places = places - if has_ordinary { places / 8 } else { 0 };
+            let has_ordinary = !self.round_robin[Class::Ordinary as usize].is_empty();
+            urgent_slots = slots - if has_ordinary { slots / 8 } else { 0 };
         }
-        for (class, places) in [(Class::Urgent, urgent_places), (Class::Ordinary, places)] {
-            while let Some(waiting) =
-                self.pop_if(class, |next| batch.has_room(next, places, BATCH_BYTES_MAX))
+        for (class, slots) in [(Class::Urgent, urgent_slots), (Class::Ordinary, slots)] {
+            while let Some(pending) =
+                self.pop_if(class, |next| batch.has_capacity(next, slots, BATCH_BYTES_MAX))
             {
-                match self.pacer.estimate(&waiting) {
+                match self.pacer.estimate(&pending) {
                     // Similar commands have proved costly since this one was queued.
-                    Some(_) => self.push_back(waiting),
-                    None => batch.push(waiting),
+                    Some(_) => self.push_back(pending),
+                    None => batch.push(pending),
                 }
             }
         }
-        let shed = if self.turns[Class::Costly as usize].is_empty() {
+        let shed = if self.round_robin[Class::Costly as usize].is_empty() {
             Vec::new()
         } else {
             self.add_costly(&mut batch, now, is_crowded())
@@ -214,39 +214,40 @@ impl Lanes {
     /// tenants are in debt. Returns the commands to shed.
     fn add_costly(
         &mut self,
-        batch: &mut TakenCommands,
+        batch: &mut BatchBuilder,
         now: Instant,
         is_crowded: bool,
     ) -> Vec<PendingCommand> {
         let mut shed = Vec::new();
         let mut work = Work::NONE;
         let mut skipped = 0;
-        let turns = Class::Costly as usize;
-        while let Some(next) = self.next(Class::Costly) {
-            let waits = work >= Work::STEP
-                || self.pacer.holds_back(next, now)
+        let class_index = Class::Costly as usize;
+        while let Some(next) = self.peek(Class::Costly) {
+            let must_wait = work >= Work::STEP
+                || self.pacer.is_throttled(next, now)
                 || is_crowded && !is_urgent(&next.command);
-            if waits {
-                if let Some(late) = self.pop_if(Class::Costly, |next| is_late(next, now)) {
+            if must_wait {
+                if let Some(late) = self.pop_if(Class::Costly, |next| should_shed(next, now)) {
                     shed.push(late);
                     skipped = 0;
                     continue;
                 }
                 skipped += 1;
-                if skipped >= self.turns[turns].len() {
+                if skipped >= self.round_robin[class_index].len() {
                     break;
                 }
-                self.turns[turns].rotate_left(1);
+                self.round_robin[class_index].rotate_left(1);
                 continue;
             }
             // The first costly command is exempt from the byte limit.
             let bytes_max = if work == Work::NONE { usize::MAX } else { BATCH_BYTES_MAX };
-            let fits = |next: &PendingCommand| batch.has_room(next, BATCH_COMMANDS_MAX, bytes_max);
-            let Some(mut waiting) = self.pop_if(Class::Costly, fits) else { break };
-            self.pacer.prepay(&mut waiting, now);
-            work += waiting.prepaid.max(Work::rows(1));
+            let fits =
+                |next: &PendingCommand| batch.has_capacity(next, BATCH_COMMANDS_MAX, bytes_max);
+            let Some(mut pending) = self.pop_if(Class::Costly, fits) else { break };
+            self.pacer.prepay(&mut pending, now);
+            work += pending.prepaid.max(Work::rows(1));
             skipped = 0;
-            batch.push(waiting);
+            batch.push(pending);
         }
         shed
     }

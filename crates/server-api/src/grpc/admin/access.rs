@@ -10,7 +10,7 @@ use jeton_wire::identity::RequestedKey;
 use jeton_wire::pb::admin_v1 as pb;
 use jeton_wire::{Failure, Violation, identity as wire, refusal};
 
-use super::owned_streams::release_of_identity;
+use super::owned_streams::release_identity_streams;
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 pub fn methods(table: MethodTable) -> MethodTable {
@@ -18,74 +18,77 @@ pub fn methods(table: MethodTable) -> MethodTable {
 }
 
 async fn set_identity(call: Call<pb::SetIdentityRequest>) -> MethodResult<pb::SetIdentityResponse> {
-    let asked = wire::asked(call.asked.identity.as_ref())?;
-    let before = call.read_rows(|rows, _| identity::of(rows, &asked.name)).await?;
-    let version = before.as_ref().map_or(0, |kept| kept.version);
-    if version != asked.version {
+    let requested = wire::from_pb(call.request.identity.as_ref())?;
+    let existing = call.read_rows(|rows, _| identity::get(rows, &requested.name)).await?;
+    let version = existing.as_ref().map_or(0, |stored| stored.version);
+    if version != requested.version {
         return Err(refusal::failure(Refusal::VersionMismatch { version }));
     }
-    let changes_roles = before.as_ref().is_none_or(|kept| kept.identity.grants != asked.grants);
-    let keys = before.map(|kept| kept.identity.keys).unwrap_or_default();
+    let changes_roles =
+        existing.as_ref().is_none_or(|stored| stored.identity.grants != requested.grants);
+    let keys = existing.map(|stored| stored.identity.keys).unwrap_or_default();
     let identity = Identity {
-        keys: merged(&call.services.node, "identity.keys", &keys, &asked.keys)?,
-        certificates: asked.certificates,
-        grants: asked.grants,
+        keys: merge_api_keys(&call.services.node, "identity.keys", &keys, &requested.keys)?,
+        certificates: requested.certificates,
+        grants: requested.grants,
     };
-    let set = SetIdentity { name: asked.name.clone(), identity: Some(identity.clone()), version };
+    let set =
+        SetIdentity { name: requested.name.clone(), identity: Some(identity.clone()), version };
     let set = Operation::SetIdentity(Box::new(set));
     let mut streams = Vec::new();
     if changes_roles {
         // First release the streams that the new roles would reactivate.
-        streams = release_of_identity(&call, &asked.name).await?;
+        streams = release_identity_streams(&call, &requested.name).await?;
     }
     let version = call.change(set).await?;
     if changes_roles {
-        streams.extend(release_of_identity(&call, &asked.name).await?);
+        streams.extend(release_identity_streams(&call, &requested.name).await?);
     }
-    let identity = wire::to_pb(&asked.name, &KeptIdentity { identity, version });
+    let identity = wire::to_pb(&requested.name, &KeptIdentity { identity, version });
     Ok(pb::SetIdentityResponse { identity: Some(identity), streams })
 }
 
 async fn remove_identity(
     call: Call<pb::RemoveIdentityRequest>,
 ) -> MethodResult<pb::RemoveIdentityResponse> {
-    let name = wire::name("name", &call.asked.name)?;
-    let set = SetIdentity { name: name.clone(), identity: None, version: call.asked.version };
+    let name = wire::name("name", &call.request.name)?;
+    let set = SetIdentity { name: name.clone(), identity: None, version: call.request.version };
     call.change(Operation::SetIdentity(Box::new(set))).await?;
-    Ok(pb::RemoveIdentityResponse { streams: release_of_identity(&call, &name).await? })
+    Ok(pb::RemoveIdentityResponse { streams: release_identity_streams(&call, &name).await? })
 }
 
 async fn list_identities(
     call: Call<pb::ListIdentitiesRequest>,
 ) -> MethodResult<pb::ListIdentitiesResponse> {
-    let all = call.read_rows(|rows, _| identity::identities(rows)).await?;
-    let identities = all.iter().map(|(name, kept)| wire::to_pb(name, kept)).collect();
+    let stored_identities = call.read_rows(|rows, _| identity::identities(rows)).await?;
+    let identities =
+        stored_identities.iter().map(|(name, stored)| wire::to_pb(name, stored)).collect();
     Ok(pb::ListIdentitiesResponse { identities })
 }
 
 async fn who_am_i(call: Call<pb::WhoAmIRequest>) -> MethodResult<pb::WhoAmIResponse> {
-    Ok(leader::response(call.services.access.who(&call.caller)?))
+    Ok(leader::who_am_i_response(call.services.access.resolve_identity(&call.caller)?))
 }
 
 /// Returns the API keys of an updated identity or client: the retained keys, and the new keys with
 /// the next free numbers.
-pub fn merged(
+pub fn merge_api_keys(
     node: &Node,
     field: &str,
-    before: &[ApiKey],
-    asked: &[RequestedKey],
+    existing: &[ApiKey],
+    requested: &[RequestedKey],
 ) -> Result<Vec<ApiKey>, Failure> {
     let made_at = read_state(node, |_, meta| Ok(meta.clock))?;
-    let mut next = before.iter().map(|key| key.number).max().unwrap_or(0);
-    let keys = asked.iter().map(|key| match *key {
+    let mut last_number = existing.iter().map(|key| key.number).max().unwrap_or(0);
+    let keys = requested.iter().map(|key| match *key {
         RequestedKey::New { hash, ends_at } => {
-            next += 1;
-            Ok(ApiKey { number: next, hash, made_at, ends_at })
+            last_number += 1;
+            Ok(ApiKey { number: last_number, hash, made_at, ends_at })
         }
-        RequestedKey::Kept { number, ends_at } => {
-            let kept = before.iter().find(|key| key.number == number);
+        RequestedKey::Existing { number, ends_at } => {
+            let stored = existing.iter().find(|key| key.number == number);
             let problem = || Violation::new(field, format!("has no number {number}"));
-            Ok(ApiKey { ends_at, ..kept.ok_or_else(problem)?.clone() })
+            Ok(ApiKey { ends_at, ..stored.ok_or_else(problem)?.clone() })
         }
     });
     keys.collect()

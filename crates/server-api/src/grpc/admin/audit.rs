@@ -22,14 +22,14 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-use crate::grpc::method_table::{Call, MethodResult, MethodTable, Parts};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable, ResponseStream};
 
 /// Maximum number of lines that one call may verify.
 const LINES_MAX: usize = 4_096;
 /// Bytes of the audit log that are read for each response message.
-const PART_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Maximum number of response messages buffered for the transport.
-const PARTS_WAITING: usize = 2;
+const RESPONSE_CHANNEL_CAPACITY: usize = 2;
 
 pub fn methods(table: MethodTable) -> MethodTable {
     let table = table.method(check_audit_lines);
@@ -39,19 +39,19 @@ pub fn methods(table: MethodTable) -> MethodTable {
 async fn check_audit_lines(
     call: Call<pb::CheckAuditLinesRequest>,
 ) -> MethodResult<pb::CheckAuditLinesResponse> {
-    let lines = &call.asked.lines;
+    let lines = &call.request.lines;
     if lines.len() > LINES_MAX {
         let problem = format!("has {} entries: the limit is {LINES_MAX}", lines.len());
         return Err(Violation::new("lines", problem).into());
     }
     let chains = call.read_rows(|rows, _| audit::chains(rows)).await?;
-    let known: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
-    let genuine = |line: &pb::AuditLine| {
+    let chain_keys: BTreeMap<_, _> = chains.iter().map(|(id, chain)| (*id, &chain.key)).collect();
+    let verify_line = |line: &pb::AuditLine| {
         let chain = <[u8; 8]>::try_from(&*line.chain).ok().map(ChainId)?;
-        let key = known.get(&chain)?;
+        let key = chain_keys.get(&chain)?;
         let sha256 = <[u8; 32]>::try_from(&*line.sha256).ok()?;
-        let code = Mac(<[u8; 16]>::try_from(&*line.code).ok()?);
-        Some(audit::code(key, &sha256) == code)
+        let mac = Mac(<[u8; 16]>::try_from(&*line.code).ok()?);
+        Some(audit::line_mac(key, &sha256) == mac)
     };
     let chain = |(id, chain): &(ChainId, audit::Chain)| pb::AuditChain {
         chain: Bytes::copy_from_slice(&id.0),
@@ -61,13 +61,13 @@ async fn check_audit_lines(
         code: Bytes::copy_from_slice(&chain.code.0),
     };
     Ok(pb::CheckAuditLinesResponse {
-        genuine: lines.iter().map(|line| genuine(line).unwrap_or(false)).collect(),
+        genuine: lines.iter().map(|line| verify_line(line).unwrap_or(false)).collect(),
         chains: chains.iter().map(chain).collect(),
     })
 }
 
 /// Opens all files of a log. A file that is renamed meanwhile stays open under its new name.
-fn open(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
+fn open_log_files(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
     loop {
         let names = files(&RealDisk, log)?;
         let opened: io::Result<Vec<_>> = names.iter().map(|file| RealDisk.open(file)).collect();
@@ -78,45 +78,45 @@ fn open(log: &Path) -> io::Result<Vec<Arc<dyn DiskFile>>> {
 }
 
 /// Decrypts the encrypted lines, and copies all other lines unchanged.
-fn in_clear(lines: &[u8], key: &KeyMaterial) -> Bytes {
-    let mut clear = Vec::with_capacity(lines.len());
+fn decrypt_lines(lines: &[u8], key: &KeyMaterial) -> Bytes {
+    let mut plaintext = Vec::with_capacity(lines.len());
     for line in lines.split_inclusive(|byte| *byte == b'\n') {
         match sealed::open(line.strip_suffix(b"\n").unwrap_or(line), key) {
             Some(opened) => {
-                clear.extend_from_slice(&opened);
-                clear.push(b'\n');
+                plaintext.extend_from_slice(&opened);
+                plaintext.push(b'\n');
             }
-            None => clear.extend_from_slice(line),
+            None => plaintext.extend_from_slice(line),
         }
     }
-    clear.into()
+    plaintext.into()
 }
 
 /// Streams all files of the audit log. Stops early if the caller disconnects.
-fn send(
+fn send_log(
     log: &Path,
     key: &KeyMaterial,
-    parts: &mpsc::Sender<Result<pb::ReadAuditLogResponse, Status>>,
+    sender: &mpsc::Sender<Result<pb::ReadAuditLogResponse, Status>>,
 ) -> io::Result<()> {
-    for file in open(log)? {
-        let mut at = 0;
+    for file in open_log_files(log)? {
+        let mut offset = 0;
         let mut read = 1;
-        let mut rest = Vec::new();
+        let mut buffer = Vec::new();
         while read > 0 {
-            let mut data = vec![0; PART_BYTES];
-            read = file.read_at(&mut data, at)?;
-            at += read as u64;
-            rest.extend_from_slice(&data[..read]);
+            let mut data = vec![0; CHUNK_BYTES];
+            read = file.read_at(&mut data, offset)?;
+            offset += read as u64;
+            buffer.extend_from_slice(&data[..read]);
             // Send only complete lines, except at the end of the file.
-            let whole = match rest.iter().rposition(|byte| *byte == b'\n') {
+            let complete_len = match buffer.iter().rposition(|byte| *byte == b'\n') {
                 Some(end) if read > 0 => end + 1,
                 None if read > 0 => 0,
-                _ => rest.len(),
+                _ => buffer.len(),
             };
-            let data = in_clear(&rest[..whole], key);
-            rest.drain(..whole);
+            let data = decrypt_lines(&buffer[..complete_len], key);
+            buffer.drain(..complete_len);
             if !data.is_empty()
-                && parts.blocking_send(Ok(pb::ReadAuditLogResponse { data })).is_err()
+                && sender.blocking_send(Ok(pb::ReadAuditLogResponse { data })).is_err()
             {
                 return Ok(());
             }
@@ -127,21 +127,21 @@ fn send(
 
 async fn read_audit_log(
     call: Call<pb::ReadAuditLogRequest>,
-) -> MethodResult<Parts<pb::ReadAuditLogResponse>> {
+) -> MethodResult<ResponseStream<pb::ReadAuditLogResponse>> {
     let audit = &call.services.access.audit;
     let Some((file, key)) = audit.file().map(Path::to_owned).zip(audit.key()) else {
-        let words = "this node keeps no audit log: set audit_log";
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+        let message = "this node keeps no audit log: set audit_log";
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     };
-    let (parts, taken) = mpsc::channel(PARTS_WAITING);
+    let (sender, receiver) = mpsc::channel(RESPONSE_CHANNEL_CAPACITY);
     let started = background::thread("jeton-audit-read", move || {
-        if let Err(error) = send(&file, &key, &parts) {
-            let words = format!("the audit log can't be read: {error}");
-            let failure = Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words);
+        if let Err(error) = send_log(&file, &key, &sender) {
+            let message = format!("the audit log can't be read: {error}");
+            let failure = Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message);
             // The caller may have disconnected.
-            let _ = parts.blocking_send(Err(failure.into()));
+            let _ = sender.blocking_send(Err(failure.into()));
         }
     });
     started.map_err(|error| Failure::from(&Status::unavailable(error.to_string())))?;
-    Ok(ReceiverStream::new(taken).boxed())
+    Ok(ReceiverStream::new(receiver).boxed())
 }

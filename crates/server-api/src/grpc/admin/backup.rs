@@ -14,10 +14,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tracing::{error, info};
 
-use crate::grpc::method_table::{Call, MethodResult, MethodTable, Parts};
+use crate::grpc::method_table::{Call, MethodResult, MethodTable, ResponseStream};
 
 /// Timeout of the read barrier, which ensures that the backup contains every acknowledged change.
-const BARRIER_TIME: Duration = Duration::from_secs(10);
+const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn methods(table: MethodTable) -> MethodTable {
     table.stream("/jeton.admin.v1.BackupService/CreateBackup", create_backup)
@@ -25,32 +25,32 @@ pub fn methods(table: MethodTable) -> MethodTable {
 
 async fn create_backup(
     call: Call<pb::CreateBackupRequest>,
-) -> MethodResult<Parts<pb::CreateBackupResponse>> {
-    let deadline = Instant::now() + BARRIER_TIME;
-    let at = catch_up(&call.services.node, deadline).await?;
-    let backup = call.services.node.backup(call.asked.encrypt).await;
-    let backup = backup.map_err(|source| failed(&source))?;
+) -> MethodResult<ResponseStream<pb::CreateBackupResponse>> {
+    let deadline = Instant::now() + READ_BARRIER_TIMEOUT;
+    let backup_time = catch_up(&call.services.node, deadline).await?;
+    let backup = call.services.node.backup(call.request.encrypt).await;
+    let backup = backup.map_err(|source| backup_failure(&source))?;
     let total_bytes = backup.bytes;
     let position = backup.header.meta.position.0;
     info!(position, bytes = total_bytes, "sending a backup");
-    let pieces = ReceiverStream::new(backup.stream().map_err(|source| failed(&source))?);
+    let chunks = ReceiverStream::new(backup.stream().map_err(|source| backup_failure(&source))?);
     let metrics = Arc::clone(&call.services.metrics);
     let mut sent_bytes = 0;
-    let parts = pieces.map(move |piece| match piece {
+    let responses = chunks.map(move |chunk| match chunk {
         Ok(data) => {
             sent_bytes += data.len() as u64;
             if sent_bytes == total_bytes {
-                metrics.backup_ms.store(at.0, Ordering::Relaxed);
+                metrics.backup_ms.store(backup_time.0, Ordering::Relaxed);
             }
             Ok(pb::CreateBackupResponse { data, total_bytes })
         }
-        Err(source) => Err(failed(&source).into()),
+        Err(source) => Err(backup_failure(&source).into()),
     });
-    Ok(parts.boxed())
+    Ok(responses.boxed())
 }
 
-fn failed(source: &std::io::Error) -> Failure {
+fn backup_failure(source: &std::io::Error) -> Failure {
     error!(error = %source, "a backup failed");
-    let words = format!("the backup failed: {source}; check the disk, and try again");
-    Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words)
+    let message = format!("the backup failed: {source}; check the disk, and try again");
+    Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message)
 }

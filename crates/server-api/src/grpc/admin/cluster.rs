@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use jeton_core::release;
 use jeton_raft::{Member, MemberStatus, MembersError, Problem, Severity, Status};
-use jeton_server_base::calls::failures::{of_members, unexecuted};
+use jeton_server_base::calls::failures::{from_members_error, unexecuted};
 use jeton_server_base::calls::local_state::read_state;
 use jeton_server_base::resources::memory;
 use jeton_server_base::services::Services;
 use jeton_wire::codec::decode_message;
 use jeton_wire::failure::reason;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 use jeton_wire::{Failure, Violation};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
@@ -25,9 +25,9 @@ use crate::grpc::admin::local_checks::{self, set_local_checks};
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 /// Interval between attempts to promote a learner that is catching up.
-const PROMOTE_EVERY: Duration = Duration::from_millis(100);
+const PROMOTION_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Time reserved before the deadline for responding that a learner has not caught up.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
 /// Registers the service's methods. `recent_log` returns this process's latest log lines.
 pub fn methods(table: MethodTable, recent_log: fn() -> String) -> MethodTable {
@@ -60,7 +60,7 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         committed_index: status.committed,
         applied_index: status.applied,
         position: status.position.0,
-        members: status.members.iter().map(|m| member(m, status.leader)).collect(),
+        members: status.members.iter().map(|m| member_to_pb(m, status.leader)).collect(),
         digests: digests.collect(),
         log_syncs: status.log.syncs,
         log_entries: status.log.entries,
@@ -82,9 +82,9 @@ async fn get_status(call: Call<pb::GetStatusRequest>) -> MethodResult<pb::GetSta
         level: status.level.0,
         cluster_clock_ahead_ms: status.cluster_clock_ahead_ms,
         clock_jump_ms: status.clock_jump.0,
-        problems: status.problems.iter().map(problem).collect(),
-        unprotected: unprotected.iter().map(|(_, words)| (*words).to_owned()).collect(),
-        local_checks: checks.is_on.then(|| local_checks::shown(&checks.kinds)),
+        problems: status.problems.iter().map(problem_to_pb).collect(),
+        unprotected: unprotected.iter().map(|(_, message)| (*message).to_owned()).collect(),
+        local_checks: checks.is_on.then(|| local_checks::to_pb(&checks.kinds)),
     })
 }
 
@@ -102,7 +102,7 @@ async fn get_diagnostics(
             "{} {}, {processors} processors, {} MiB of memory for the state by default\n",
             std::env::consts::OS,
             std::env::consts::ARCH,
-            memory::for_state() >> 20
+            memory::state_budget() >> 20
         ),
     })
 }
@@ -111,45 +111,45 @@ async fn init_cluster(call: Call<pb::InitClusterRequest>) -> MethodResult<pb::In
     // A running node belongs to a cluster, which it formed or joined at its start.
     let cluster = call.services.node.cluster();
     if call.services.node.status().members.is_empty() {
-        let words = format!(
+        let message = format!(
             "this node belongs to cluster {cluster}, which is not formed yet: continue at the node \
              where you started it, or empty this node's data directory and start it again"
         );
-        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, words));
+        return Err(unexecuted(Code::FailedPrecondition, reason::NOT_POSSIBLE_NOW, message));
     }
     let cluster_id = Bytes::copy_from_slice(&cluster.0);
     Ok(pb::InitClusterResponse { cluster_id, created: false })
 }
 
 async fn add_member(call: Call<pb::AddMemberRequest>) -> MethodResult<pb::AddMemberResponse> {
-    if let Some(problem) = address_problem(&call.asked.peer_address) {
+    if let Some(problem) = address_problem(&call.request.peer_address) {
         return Err(Violation::new("peer_address", problem).into());
     }
-    let member = Member { peer_addr: call.asked.peer_address.clone(), ..Member::default() };
+    let member = Member { peer_addr: call.request.peer_address.clone(), ..Member::default() };
     let node = &call.services.node;
-    let added = if call.asked.voter {
-        node.add_voter(member, call.until).await
+    let added = if call.request.voter {
+        node.add_voter(member, call.deadline).await
     } else {
-        node.add_learner(member, call.until).await
+        node.add_learner(member, call.deadline).await
     };
-    let node_id = added.map_err(of_members)?;
-    if call.asked.voter {
+    let node_id = added.map_err(from_members_error)?;
+    if call.request.voter {
         promote_when_caught_up(&call, node_id).await?;
     }
     Ok(pb::AddMemberResponse { node_id })
 }
 
 /// Promotes a learner as soon as it has caught up.
-async fn promote_when_caught_up(call: &Call<impl Asks>, node: u64) -> Result<(), Failure> {
+async fn promote_when_caught_up(call: &Call<impl UnaryRequest>, node: u64) -> Result<(), Failure> {
     loop {
-        match call.services.node.promote(node, call.until).await {
+        match call.services.node.promote(node, call.deadline).await {
             Ok(()) => return Ok(()),
             Err(MembersError::Lagging { .. } | MembersError::InProgress)
-                if Instant::now() + PROMOTE_EVERY + ANSWER_TIME < call.until =>
+                if Instant::now() + PROMOTION_RETRY_INTERVAL + RESPONSE_MARGIN < call.deadline =>
             {
-                tokio::time::sleep(PROMOTE_EVERY).await;
+                tokio::time::sleep(PROMOTION_RETRY_INTERVAL).await;
             }
-            Err(error) => return Err(not_promoted(node, error)),
+            Err(error) => return Err(promotion_failure(node, error)),
         }
     }
 }
@@ -158,8 +158,8 @@ async fn promote_member(
     call: Call<pb::PromoteMemberRequest>,
 ) -> MethodResult<pb::PromoteMemberResponse> {
     let node = &call.services.node;
-    let member = named(call.asked.node_id)?;
-    node.promote(member, call.until).await.map_err(of_members)?;
+    let member = check_node_id(call.request.node_id)?;
+    node.promote(member, call.deadline).await.map_err(from_members_error)?;
     Ok(pb::PromoteMemberResponse {})
 }
 
@@ -167,8 +167,8 @@ async fn remove_member(
     call: Call<pb::RemoveMemberRequest>,
 ) -> MethodResult<pb::RemoveMemberResponse> {
     let node = &call.services.node;
-    let member = named(call.asked.node_id)?;
-    node.remove(member, call.until).await.map_err(of_members)?;
+    let member = check_node_id(call.request.node_id)?;
+    node.remove(member, call.deadline).await.map_err(from_members_error)?;
     Ok(pb::RemoveMemberResponse {})
 }
 
@@ -176,37 +176,45 @@ async fn transfer_leader(
     call: Call<pb::TransferLeaderRequest>,
 ) -> MethodResult<pb::TransferLeaderResponse> {
     let node = &call.services.node;
-    let heir =
-        if call.asked.node_id == 0 { node.transfer_target().await } else { Ok(call.asked.node_id) };
-    let leader_id = heir.map_err(of_members)?;
-    node.transfer_leader(leader_id, call.until).await.map_err(of_members)?;
+    let target = if call.request.node_id == 0 {
+        node.transfer_target().await
+    } else {
+        Ok(call.request.node_id)
+    };
+    let leader_id = target.map_err(from_members_error)?;
+    node.transfer_leader(leader_id, call.deadline).await.map_err(from_members_error)?;
     Ok(pb::TransferLeaderResponse { leader_id })
 }
 
 async fn set_clock_back(
     call: Call<pb::SetClockBackRequest>,
 ) -> MethodResult<pb::SetClockBackResponse> {
-    let by = call.services.node.set_clock_back(call.until).await.map_err(of_members)?;
-    Ok(pb::SetClockBackResponse { by_ms: by.0 })
+    let offset =
+        call.services.node.set_clock_back(call.deadline).await.map_err(from_members_error)?;
+    Ok(pb::SetClockBackResponse { by_ms: offset.0 })
 }
 
 /// A checkpoint continues after the deadline, since a retry would start it anew. The deadline is
 /// still required, so that no caller waits for ever.
 async fn checkpoint(call: Call<pb::CheckpointRequest>) -> MethodResult<pb::CheckpointResponse> {
     let node = &call.services.node;
-    let made = if call.asked.base { forget(&call.services).await } else { node.checkpoint().await };
-    made.map_err(|source| {
+    let result = if call.request.base {
+        compact_erased_data(&call.services).await
+    } else {
+        node.checkpoint().await
+    };
+    result.map_err(|source| {
         error!(error = %source, "the requested checkpoint failed");
-        let words = format!("the checkpoint failed: {source}; check the disk and the node's log");
-        Failure::new(Code::Unavailable, reason::STORAGE_FAILED, words)
+        let message = format!("the checkpoint failed: {source}; check the disk and the node's log");
+        Failure::new(Code::Unavailable, reason::STORAGE_FAILED, message)
     })?;
     let status = node.status();
-    let base_index = if call.asked.base { status.base.unwrap_or_default().0 } else { 0 };
+    let base_index = if call.request.base { status.base.unwrap_or_default().0 } else { 0 };
     Ok(pb::CheckpointResponse { checkpoint_index: status.checkpoint, base_index })
 }
 
 /// Writes a base file, and removes what erased subjects have left in older files and the history.
-async fn forget(services: &Services) -> std::io::Result<()> {
+async fn compact_erased_data(services: &Services) -> std::io::Result<()> {
     services.node.rebase_and_forget().await?;
     match &services.history {
         Some(history) => history.compact().await,
@@ -215,11 +223,11 @@ async fn forget(services: &Services) -> std::io::Result<()> {
 }
 
 /// Builds the failure for a partly executed call: the node was added, but not promoted.
-fn not_promoted(node: u64, error: MembersError) -> Failure {
-    let words =
+fn promotion_failure(node: u64, error: MembersError) -> Failure {
+    let message =
         format!("node {node} is a learner, but not a voter yet ({error}): promote it later");
-    let mut failure = of_members(error);
-    failure.message = words.into();
+    let mut failure = from_members_error(error);
+    failure.message = message.into();
     if failure.reason == reason::NOT_LEADER {
         // The new leader has the learner, too: the same call there would add it again.
         failure.code = Code::FailedPrecondition;
@@ -230,7 +238,7 @@ fn not_promoted(node: u64, error: MembersError) -> Failure {
     failure
 }
 
-fn problem(reported: &Problem) -> pb::Problem {
+fn problem_to_pb(reported: &Problem) -> pb::Problem {
     let severity = match reported.severity() {
         Severity::Warning => pb::Severity::Warning,
         Severity::Critical => pb::Severity::Critical,
@@ -249,7 +257,7 @@ pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
     let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     let backup = services.metrics.backup_ms.load(Ordering::Relaxed);
     pb::MemberReport {
-        up_ms: Some(status.up.as_millis() as u64),
+        up_ms: Some(status.uptime.as_millis() as u64),
         cpu_ms: Some(cpu.as_millis() as u64),
         encrypted: Some(status.encrypted),
         files_to_replace: Some(status.files_to_replace as u64),
@@ -258,13 +266,16 @@ pub fn report(services: &Services, status: &Status) -> pb::MemberReport {
     }
 }
 
-fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
+fn member_to_pb(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
     let health = status.health.clone();
-    let round_trips = health.candidacy.iter().flat_map(|it| &it.round_trips);
+    let round_trips = health.candidacy.iter().flat_map(|candidacy| &candidacy.round_trips);
     pb::Member {
-        leader_priority: health.candidacy.as_ref().map(|it| it.priority),
+        leader_priority: health.candidacy.as_ref().map(|candidacy| candidacy.priority),
         round_trips: round_trips
-            .map(|it| pb::RoundTrip { node_id: it.node_id, micros: it.micros })
+            .map(|round_trip| pb::RoundTrip {
+                node_id: round_trip.node_id,
+                micros: round_trip.micros,
+            })
             .collect(),
         node_id: status.id,
         peer_address: status.member.peer_addr.clone(),
@@ -281,7 +292,7 @@ fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
         version: health.release,
         checks: decode_message(health.report.clone())
             .ok()
-            .filter(|it: &pb::MemberChecks| it.checks_local.is_some()),
+            .filter(|checks: &pb::MemberChecks| checks.checks_local.is_some()),
         // Older releases send no report.
         report: Some(health.report)
             .filter(|report| !report.is_empty())
@@ -290,7 +301,7 @@ fn member(status: &MemberStatus, leader: Option<u64>) -> pb::Member {
 }
 
 /// Validates a node id. Ids start at 1.
-fn named(node_id: u64) -> Result<u64, Failure> {
+fn check_node_id(node_id: u64) -> Result<u64, Failure> {
     if node_id == 0 {
         return Err(Violation::new("node_id", "is 0: name the member by its number").into());
     }

@@ -12,7 +12,7 @@ use crate::grpc::method_table::{Call, MethodResult};
 
 /// The kinds in which the adapters keep access tokens and web sessions. Kinds that a refresh or a
 /// rate limiter rewrites are missing on purpose: each such write would wait like a revocation.
-const ADAPTERS_KINDS: [&str; 9] = [
+const ADAPTER_RECORD_KINDS: [&str; 9] = [
     "auth-js:session",
     "authlib/access",
     "mcp/access",
@@ -27,14 +27,14 @@ const ADAPTERS_KINDS: [&str; 9] = [
 pub(super) async fn set_local_checks(
     call: Call<pb::SetLocalChecksRequest>,
 ) -> MethodResult<pb::SetLocalChecksResponse> {
-    let kinds = kinds(&call.asked)?;
-    let local_checks = kinds.as_deref().map(shown);
+    let kinds = requested_kinds(&call.request)?;
+    let local_checks = kinds.as_deref().map(to_pb);
     let set = Operation::SetLocalChecks(kinds.map_or(SetLocalChecks::Off, SetLocalChecks::On));
-    call.permit.execute_operation(&call.services.node, set, call.until).await?;
+    call.permit.execute_operation(&call.services.node, set, call.deadline).await?;
     Ok(pb::SetLocalChecksResponse { local_checks })
 }
 
-pub(super) fn shown(kinds: &[RecordKind]) -> pb::LocalChecks {
+pub(super) fn to_pb(kinds: &[RecordKind]) -> pb::LocalChecks {
     pb::LocalChecks { record_kinds: kinds.iter().map(ToString::to_string).collect() }
 }
 
@@ -46,13 +46,15 @@ pub fn report(status: &Status) -> pb::MemberChecks {
         checks_local: checks.map(|checks| checks.answered_locally),
         checks_by_round: checks.map(|checks| checks.answered_by_round),
         awaited_node_id: awaited.map(|(node, _)| node),
-        awaited_ms: awaited.map(|(_, took)| took.as_millis() as u64),
+        awaited_ms: awaited.map(|(_, elapsed)| elapsed.as_millis() as u64),
     }
 }
 
 /// Returns the record kinds that a request selects, or `None` if it disables local checks.
-fn kinds(asked: &pb::SetLocalChecksRequest) -> Result<Option<Vec<RecordKind>>, Violation> {
-    let pb::SetLocalChecksRequest { enabled, record_kinds, except_record_kinds } = asked;
+fn requested_kinds(
+    request: &pb::SetLocalChecksRequest,
+) -> Result<Option<Vec<RecordKind>>, Violation> {
+    let pb::SetLocalChecksRequest { enabled, record_kinds, except_record_kinds } = request;
     if !check::required("enabled", *enabled)? {
         return if record_kinds.is_empty() && except_record_kinds.is_empty() {
             Ok(None)
@@ -61,14 +63,14 @@ fn kinds(asked: &pb::SetLocalChecksRequest) -> Result<Option<Vec<RecordKind>>, V
         };
     }
     if let Some(other) =
-        except_record_kinds.iter().find(|it| !ADAPTERS_KINDS.contains(&it.as_str()))
+        except_record_kinds.iter().find(|kind| !ADAPTER_RECORD_KINDS.contains(&kind.as_str()))
     {
-        let problem = format!("{other:?} is none of {}", ADAPTERS_KINDS.join(", "));
+        let problem = format!("{other:?} is none of {}", ADAPTER_RECORD_KINDS.join(", "));
         return Err(Violation::new("except_record_kinds", problem));
     }
     let mut names: BTreeSet<&str> = record_kinds.iter().map(String::as_str).collect();
-    names.extend(ADAPTERS_KINDS);
+    names.extend(ADAPTER_RECORD_KINDS);
     names.retain(|name| !except_record_kinds.iter().any(|except| except == name));
     let kinds = names.into_iter().map(RecordKind::new).collect::<Result<_, _>>();
-    kinds.map(Some).map_err(|wrong| Violation::new("record_kinds", wrong.to_string()))
+    kinds.map(Some).map_err(|error| Violation::new("record_kinds", error.to_string()))
 }

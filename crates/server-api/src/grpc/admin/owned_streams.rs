@@ -2,81 +2,88 @@
 //! client of the same name doesn't inherit them.
 //!
 //! Each stream is changed by a command of its own, so a crash may leave some with their owner.
-//! Those deliver nothing ([`is_cut_off`]), and are released before the name gets a role again.
+//! Those deliver nothing ([`has_owner_lost_access`]), and are released before the name gets a role
+//! again.
 
 use futures::future::try_join_all;
 use jeton_core::command::{Operation, SetStream};
 use jeton_core::identity;
 use jeton_core::ids::{ClientId, IdentityName, TenantId};
-use jeton_core::stream::{self, KeptStream, NamedStream, Status, Stream};
+use jeton_core::stream::{self, NamedStream, Status, StoredStream, Stream};
 use jeton_core::tables::TablesError;
-use jeton_server_base::access::stream_owners::is_cut_off;
+use jeton_server_base::access::stream_owners::has_owner_lost_access;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_storage::state::View;
 use jeton_wire::Failure;
 use jeton_wire::pb::admin_v1::ReleasedStream;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 
 use crate::grpc::method_table::Call;
 
 /// Streams read per scan step. Each step blocks the apply thread.
-const LOOK_ROWS: usize = 64;
+const SCAN_BATCH_ROWS: usize = 64;
 
 /// Releases the streams that an identity may no longer own, or all its streams if it was removed.
-pub(super) async fn release_of_identity<Q: Asks>(
+pub(super) async fn release_identity_streams<Q: UnaryRequest>(
     call: &Call<Q>,
     name: &IdentityName,
 ) -> Result<Vec<ReleasedStream>, Failure> {
-    release(call, |rows, ((tenant, id), kept)| {
-        Ok(*kept.stream.owner == *name.as_str()
-            && (identity::of(rows, name)?.is_none() || is_cut_off(rows, tenant, id, &kept.stream)?))
+    release_matching(call, |rows, ((tenant, id), stored)| {
+        Ok(*stored.stream.owner == *name.as_str()
+            && (identity::get(rows, name)?.is_none()
+                || has_owner_lost_access(rows, tenant, id, &stored.stream)?))
     })
     .await
 }
 
 /// Releases all streams of an OAuth client.
-pub async fn release_of_client<Q: Asks>(
+pub async fn release_client_streams<Q: UnaryRequest>(
     call: &Call<Q>,
     tenant: &TenantId,
     client: &ClientId,
 ) -> Result<Vec<ReleasedStream>, Failure> {
-    let owner = format!("{}{client}", Stream::OF_CLIENT);
-    release(call, |_, ((of, _), kept)| Ok(of == tenant && *kept.stream.owner == *owner)).await
+    let owner = format!("{}{client}", Stream::CLIENT_OWNER_PREFIX);
+    release_matching(call, |_, ((stream_tenant, _), stored)| {
+        Ok(stream_tenant == tenant && *stored.stream.owner == *owner)
+    })
+    .await
 }
 
-async fn release<Q: Asks>(
+async fn release_matching<Q: UnaryRequest>(
     call: &Call<Q>,
-    is_lost: impl Fn(&View<'_>, &NamedStream) -> Result<bool, TablesError>,
+    should_release: impl Fn(&View<'_>, &NamedStream) -> Result<bool, TablesError>,
 ) -> Result<Vec<ReleasedStream>, Failure> {
     let node = &call.services.node;
-    catch_up(node, call.until).await?;
+    catch_up(node, call.deadline).await?;
     let mut released = Vec::new();
-    let mut after = None;
+    let mut cursor = None;
     loop {
-        let (lost, last) = read_state(node, |rows, _| {
-            let page = stream::page(rows, after.as_ref(), LOOK_ROWS)?;
-            let mut lost = Vec::new();
-            let last = page.get(LOOK_ROWS - 1).map(|(name, _)| name.clone());
-            for named in page {
-                if is_lost(rows, &named)? {
-                    lost.push(named);
+        let (to_release, last) = read_state(node, |rows, _| {
+            let page = stream::page(rows, cursor.as_ref(), SCAN_BATCH_ROWS)?;
+            let mut to_release = Vec::new();
+            let last = page.get(SCAN_BATCH_ROWS - 1).map(|(name, _)| name.clone());
+            for entry in page {
+                if should_release(rows, &entry)? {
+                    to_release.push(entry);
                 }
             }
-            Ok((lost, last))
+            Ok((to_release, last))
         })?;
-        released.extend(try_join_all(lost.into_iter().map(|it| release_one(call, it))).await?);
+        released.extend(
+            try_join_all(to_release.into_iter().map(|entry| release_stream(call, entry))).await?,
+        );
         if last.is_none() {
             return Ok(released);
         }
-        after = last;
+        cursor = last;
         tokio::task::yield_now().await;
     }
 }
 
 /// Removes a stream's owner, and disables the stream if it depended on that owner.
-async fn release_one<Q: Asks>(
+async fn release_stream<Q: UnaryRequest>(
     call: &Call<Q>,
-    ((tenant, id), KeptStream { stream, version }): NamedStream,
+    ((tenant, id), StoredStream { stream, version }): NamedStream,
 ) -> Result<ReleasedStream, Failure> {
     let disabled = stream.depends_on_owner(&id);
     let released = ReleasedStream { tenant: tenant.to_string(), id: id.to_string(), disabled };

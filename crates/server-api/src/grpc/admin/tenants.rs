@@ -10,78 +10,87 @@ use jeton_core::read;
 use jeton_core::reply::{Done, Refusal, TenantView};
 use jeton_raft::Consistency;
 use jeton_server_base::calls::failures;
-use jeton_server_base::calls::local_state::{reach, read_state};
+use jeton_server_base::calls::local_state::{read_state, wait_for_read_point};
 use jeton_server_base::resources::random::random;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::client::Asks;
+use jeton_wire::rpc::client::UnaryRequest;
 use jeton_wire::{Failure, Violation, admin, check, decode, refusal, reply};
 use tokio::time::Instant;
 
 use crate::grpc::method_table::{Call, MethodResult, MethodTable};
 
 /// Time that one call may spend removing the rows of a deleted tenant.
-const DELETION_TIME: Duration = Duration::from_millis(500);
+const DELETION_TIME_SLICE: Duration = Duration::from_millis(500);
 
 pub fn methods(table: MethodTable) -> MethodTable {
     let table = table
         .method(create_tenant)
         .method(set_tenant)
         .method(delete_tenant)
-        .method_in_tenant(|it| Some(&it.tenant), get_tenant);
+        .method_in_tenant(|request| Some(&request.tenant), get_tenant);
     let table = table.method(list_tenants).method(rotate_tenant_key).method(mark_key_compromised);
-    table.method(set_record_kind).method_in_tenant(|it| Some(&it.tenant), list_record_kinds)
+    table
+        .method(set_record_kind)
+        .method_in_tenant(|request| Some(&request.tenant), list_record_kinds)
 }
 
 /// Proposes a command. Refusals become failures, since these responses have no field for them.
-async fn propose(call: &Call<impl Asks>, command: Command) -> Result<(Position, Done), Failure> {
-    let reply = call.permit.propose(&call.services.node, command, call.until).await?;
+async fn propose(
+    call: &Call<impl UnaryRequest>,
+    command: Command,
+) -> Result<(Position, Done), Failure> {
+    let reply = call.permit.propose(&call.services.node, command, call.deadline).await?;
     Ok((reply.position, reply.outcome.map_err(refusal::failure)?))
 }
 
 /// Reads a tenant at the given consistency.
 async fn read_tenant(
-    call: &Call<impl Asks>,
+    call: &Call<impl UnaryRequest>,
     name: &str,
     consistency: Consistency,
 ) -> Result<TenantView, Failure> {
     let tenant = check::tenant(name)?;
-    reach(&call.services.node, consistency, call.until).await?;
+    wait_for_read_point(&call.services.node, consistency, call.deadline).await?;
     let view = read_state(&call.services.node, |rows, _| read::tenant(rows, &tenant))?;
     let view = view.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
-    Ok(TenantView { logins: call.services.metrics.logins.of(&view.tenant), ..view })
+    Ok(TenantView { logins: call.services.metrics.logins.for_tenant(&view.tenant), ..view })
 }
 
 /// Changes a tenant, and returns it in the state after the change or in a later one.
-async fn change(
-    call: &Call<impl Asks>,
+async fn update_tenant(
+    call: &Call<impl UnaryRequest>,
     name: &str,
     command: Command,
 ) -> Result<Option<pb::Tenant>, Failure> {
     let (position, _) = propose(call, command).await?;
-    let seen = read_tenant(call, name, Consistency::AtLeast(position)).await;
-    seen.map(|view| Some(admin::tenant(&view))).map_err(|why| failures::unshown(&why))
+    let result = read_tenant(call, name, Consistency::AtLeast(position)).await;
+    result
+        .map(|view| Some(admin::tenant_to_pb(&view)))
+        .map_err(|failure| failures::result_unavailable(&failure))
 }
 
 async fn create_tenant(
     call: Call<pb::CreateTenantRequest>,
 ) -> MethodResult<pb::CreateTenantResponse> {
-    let command = admin::create_tenant(&call.asked, KeyMaterial(random()?))?;
-    Ok(pb::CreateTenantResponse { tenant: change(&call, &call.asked.tenant, command).await? })
+    let command = admin::create_tenant(&call.request, KeyMaterial(random()?))?;
+    Ok(pb::CreateTenantResponse {
+        tenant: update_tenant(&call, &call.request.tenant, command).await?,
+    })
 }
 
 async fn set_tenant(call: Call<pb::SetTenantRequest>) -> MethodResult<pb::SetTenantResponse> {
-    let command = admin::set_tenant(&call.asked)?;
-    Ok(pb::SetTenantResponse { tenant: change(&call, &call.asked.tenant, command).await? })
+    let command = admin::set_tenant(&call.request)?;
+    Ok(pb::SetTenantResponse { tenant: update_tenant(&call, &call.request.tenant, command).await? })
 }
 
 async fn get_tenant(call: Call<pb::GetTenantRequest>) -> MethodResult<pb::GetTenantResponse> {
-    let view = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?;
-    Ok(pb::GetTenantResponse { tenant: Some(admin::tenant(&view)) })
+    let view = read_tenant(&call, &call.request.tenant, Consistency::Linearizable).await?;
+    Ok(pb::GetTenantResponse { tenant: Some(admin::tenant_to_pb(&view)) })
 }
 
 async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::ListTenantsResponse> {
-    let size = decode::page_size(call.asked.page_size)? as usize;
-    let after = match call.asked.page_token.as_str() {
+    let size = decode::page_size(call.request.page_size)? as usize;
+    let after = match call.request.page_token.as_str() {
         "" => None,
         token => Some(TenantId::new(token).map_err(|_| {
             Violation::new("page_token", "is invalid: send the last page's next_page_token")
@@ -98,7 +107,7 @@ async fn list_tenants(call: Call<pb::ListTenantsRequest>) -> MethodResult<pb::Li
     for view in &mut views {
         view.logins = logins.as_ref().and_then(|counts| counts.get(&view.tenant).cloned());
     }
-    let tenants = views.iter().map(admin::tenant).collect();
+    let tenants = views.iter().map(admin::tenant_to_pb).collect();
     Ok(pb::ListTenantsResponse { tenants, next_page_token })
 }
 
@@ -106,21 +115,21 @@ async fn delete_tenant(
     call: Call<pb::DeleteTenantRequest>,
 ) -> MethodResult<pb::DeleteTenantResponse> {
     let step =
-        DeleteTenant { tenant: check::tenant(&call.asked.tenant)?, rows_max: SWEEP_ROWS_MAX };
-    if !call.asked.forever {
+        DeleteTenant { tenant: check::tenant(&call.request.tenant)?, rows_max: SWEEP_ROWS_MAX };
+    if !call.request.forever {
         return Err(Violation::new("forever", "must be true: a deletion can't be undone").into());
     }
     check_redis_apps(&call, &step.tenant).await?;
-    let began = Instant::now();
+    let started = Instant::now();
     let mut removed = 0;
     loop {
         let step = Operation::DeleteTenant(step.clone());
-        let done = call.permit.execute_operation(&call.services.node, step, call.until).await?;
+        let done = call.permit.execute_operation(&call.services.node, step, call.deadline).await?;
         let Done::Swept { reclaimed, more, .. } = done else {
-            return Err(reply::bug("the reply does not fit the request"));
+            return Err(reply::internal_error("the reply does not fit the request"));
         };
         removed += u64::from(reclaimed);
-        if !more || began.elapsed() >= DELETION_TIME {
+        if !more || started.elapsed() >= DELETION_TIME_SLICE {
             return Ok(pb::DeleteTenantResponse { removed, more });
         }
     }
@@ -128,13 +137,16 @@ async fn delete_tenant(
 
 /// Refuses to delete the tenant `default` if Redis clients could then move to another tenant. A
 /// client that names no tenant uses `default`, or else its identity's only tenant.
-async fn check_redis_apps(call: &Call<impl Asks>, deleted: &TenantId) -> Result<(), Failure> {
+async fn check_redis_apps(
+    call: &Call<impl UnaryRequest>,
+    deleted: &TenantId,
+) -> Result<(), Failure> {
     if deleted.as_str() != "default" {
         return Ok(());
     }
-    for (name, kept) in call.read_rows(|rows, _| identity::identities(rows)).await? {
-        let grants = kept.identity.grants.iter().filter(|it| it.role == Role::AuthServer);
-        let tenants: Vec<_> = grants.filter_map(|it| it.tenant.as_ref()).collect();
+    for (name, stored) in call.read_rows(|rows, _| identity::identities(rows)).await? {
+        let grants = stored.identity.grants.iter().filter(|grant| grant.role == Role::AuthServer);
+        let tenants: Vec<_> = grants.filter_map(|grant| grant.tenant.as_ref()).collect();
         if tenants.len() > 1 && tenants.contains(&deleted) {
             let problem = format!(
                 "is one of several in which {name} is auth-server, so its Redis clients could move \
@@ -149,35 +161,36 @@ async fn check_redis_apps(call: &Call<impl Asks>, deleted: &TenantId) -> Result<
 async fn rotate_tenant_key(
     call: Call<pb::RotateTenantKeyRequest>,
 ) -> MethodResult<pb::RotateTenantKeyResponse> {
-    let command = admin::rotate_tenant_key(&call.asked, KeyMaterial(random()?))?;
+    let command = admin::rotate_tenant_key(&call.request, KeyMaterial(random()?))?;
     match propose(&call, command).await? {
         (_, Done::TenantKeyRotated { kid }) => {
             Ok(pb::RotateTenantKeyResponse { kid: u32::from(kid.0) })
         }
-        _ => Err(reply::bug("the reply does not fit the request")),
+        _ => Err(reply::internal_error("the reply does not fit the request")),
     }
 }
 
 async fn mark_key_compromised(
     call: Call<pb::MarkKeyCompromisedRequest>,
 ) -> MethodResult<pb::MarkKeyCompromisedResponse> {
-    propose(&call, admin::mark_key_compromised(&call.asked)?).await?;
+    propose(&call, admin::mark_key_compromised(&call.request)?).await?;
     Ok(pb::MarkKeyCompromisedResponse {})
 }
 
 async fn set_record_kind(
     call: Call<pb::SetRecordKindRequest>,
 ) -> MethodResult<pb::SetRecordKindResponse> {
-    propose(&call, admin::set_record_kind(&call.asked)?).await?;
+    propose(&call, admin::set_record_kind(&call.request)?).await?;
     Ok(pb::SetRecordKindResponse {})
 }
 
 async fn list_record_kinds(
     call: Call<pb::ListRecordKindsRequest>,
 ) -> MethodResult<pb::ListRecordKindsResponse> {
-    let tenant = read_tenant(&call, &call.asked.tenant, Consistency::Linearizable).await?.tenant;
+    let tenant = read_tenant(&call, &call.request.tenant, Consistency::Linearizable).await?.tenant;
     let kinds = read_state(&call.services.node, |rows, _| read::record_kinds(rows, &tenant))?;
-    let kinds =
-        kinds.iter().map(|(kind, settings, logins)| admin::record_kind(kind, settings, *logins));
+    let kinds = kinds
+        .iter()
+        .map(|(kind, settings, logins)| admin::record_kind_to_pb(kind, settings, *logins));
     Ok(pb::ListRecordKindsResponse { kinds: kinds.collect() })
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use jeton_core::ids::FamilyId;
-use jeton_core::read::browse::{self, NewestEndings, if_known};
+use jeton_core::read::browse::{self, NewestEndings, ignore_not_found};
 use jeton_core::text::hex;
 use jeton_core::{personal_data, read};
 use jeton_server_base::logins::history::EVENTS_MAX;
@@ -13,54 +13,59 @@ use jeton_wire::pb::v1::login_event::Kind;
 use jeton_wire::pb::v1::{LoginEvent, Reused};
 use jeton_wire::{Failure, Violation};
 
-use super::reader::{PAGE_ITEMS, TenantReader, wrong_page};
-use super::summaries::{ending, of_login};
+use super::reader::{PAGE_ITEMS, TenantReader, invalid_page_token};
+use super::summaries::{summarize_ending, with_login};
 use crate::grpc::login_history;
 use crate::grpc::method_table::{Call, MethodResult};
 
 pub(super) async fn list_events(
     call: Call<pb::ListEventsRequest>,
 ) -> MethodResult<pb::ListEventsResponse> {
-    let reader = TenantReader::open(&call, &call.asked.tenant).await?;
+    let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let id = &reader.tenant;
-    let page = &call.asked.page_token;
-    let (found, next_page_token) = match call.asked.kind() {
-        EventKind::Theft => return thefts(&reader, page).await,
+    let page = &call.request.page_token;
+    let (found, next_page_token) = match call.request.kind() {
+        EventKind::Theft => return list_thefts(&reader, page).await,
         EventKind::Revocation => {
-            let mut walk = NewestEndings::new(id, reader.before(page)?);
-            reader.newest(|rows| walk.step(rows, reader.now, id)).await?
+            let mut scan = NewestEndings::new(id, reader.page_cursor(page)?);
+            reader.fill_page(|rows| scan.step(rows, reader.now, id)).await?
         }
         EventKind::Suspension => {
-            let cursor = hex::decode(page).ok_or_else(wrong_page)?;
-            let found = reader.look(|rows, _| browse::suspensions(rows, id, &cursor, PAGE_ITEMS));
+            let cursor = hex::decode(page).ok_or_else(invalid_page_token)?;
+            let found =
+                reader.read_step(|rows, _| browse::suspensions(rows, id, &cursor, PAGE_ITEMS));
             let (found, next) = found.await?;
             (found, hex::encode(&next.unwrap_or_default()))
         }
         _ => return Err(Violation::new("kind", "must be theft, revocation or suspension").into()),
     };
-    let events = found.into_iter().map(ending).collect();
+    let events = found.into_iter().map(summarize_ending).collect();
     Ok(pb::ListEventsResponse { events, next_page_token, ..Default::default() })
 }
 
-async fn thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::ListEventsResponse> {
-    let before = reader.before(page)?.0;
-    let all = login_history::of_all(&reader.services, &reader.tenant, None, reader.until).await;
-    let mut list =
-        pb::ListEventsResponse { releases: by_release(&all.events), ..Default::default() };
-    if all.members.iter().all(|member| member.since_unix_ms == 0) {
+async fn list_thefts(reader: &TenantReader, page: &str) -> MethodResult<pb::ListEventsResponse> {
+    let before = reader.page_cursor(page)?.0;
+    let history =
+        login_history::query_all_members(&reader.services, &reader.tenant, None, reader.deadline)
+            .await;
+    let mut list = pb::ListEventsResponse {
+        releases: count_thefts_by_release(&history.events),
+        ..Default::default()
+    };
+    if history.members.iter().all(|member| member.since_unix_ms == 0) {
         list.gap = "No node keeps a history of logins, so thefts show only as revocations.".into();
-    } else if all.events.len() >= EVENTS_MAX {
+    } else if history.events.len() >= EVENTS_MAX {
         list.gap = "There are too many thefts to list the older ones.".into();
     }
-    for event in all.events.iter().rev().filter(|event| event.position < before) {
+    for event in history.events.iter().rev().filter(|event| event.position < before) {
         if let Some(last) =
-            list.events.get(PAGE_ITEMS - 1).filter(|it| it.position > event.position)
+            list.events.get(PAGE_ITEMS - 1).filter(|summary| summary.position > event.position)
         {
             list.next_page_token = last.position.to_string();
             break;
         }
         if let Some(Kind::Reused(reuse)) = &event.kind {
-            list.events.push(with_owner(reader, event, theft(event, reuse)).await?);
+            list.events.push(with_owner(reader, event, summarize_theft(event, reuse)).await?);
         }
     }
     Ok(list)
@@ -76,19 +81,25 @@ async fn with_owner(
     let Ok(family) = FamilyId::from_slice(&event.family_id) else { return Ok(theft) };
     let now = reader.now;
     let id = &reader.tenant;
-    Ok(match reader.look(|rows, _| if_known(read::past_family(rows, now, id, family))).await? {
-        Some(login)
-            if login.created.0 <= event.position && login.subject != personal_data::nobody() =>
+    Ok(
+        match reader
+            .read_step(|rows, _| ignore_not_found(read::past_family(rows, now, id, family)))
+            .await?
         {
-            of_login(theft, &login)
-        }
-        _ => theft,
-    })
+            Some(login)
+                if login.created.0 <= event.position
+                    && login.subject != personal_data::erased_subject() =>
+            {
+                with_login(theft, &login)
+            }
+            _ => theft,
+        },
+    )
 }
 
 /// Summarizes a theft, without the details of its login.
-pub(super) fn theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
-    let place = match (reuse.same_device, reuse.same_ip) {
+pub(super) fn summarize_theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
+    let source = match (reuse.same_device, reuse.same_ip) {
         (Some(true), Some(false)) => " from the login's own device, at another address",
         (Some(true), _) => " from the login's own device",
         (_, Some(true)) => " from the login's own address",
@@ -97,19 +108,19 @@ pub(super) fn theft(event: &LoginEvent, reuse: &Reused) -> EventSummary {
         (None, None) => "",
     };
     let result = if reuse.revoked { "Jeton ended that login" } else { "That revoked nothing" };
-    let release = Some(event.release.clone()).filter(|it| !it.is_empty());
+    let release = Some(event.release.clone()).filter(|name| !name.is_empty());
     EventSummary {
         kind: EventKind::Theft.into(),
         at_unix_ms: event.at_unix_ms,
         position: event.position,
-        what: format!("A spent refresh token was presented again{place}. {result}"),
+        what: format!("A spent refresh token was presented again{source}. {result}"),
         client: event.client.clone(),
-        details: release.map(|it| ("release".to_owned(), it)).into_iter().collect(),
+        details: release.map(|name| ("release".to_owned(), name)).into_iter().collect(),
         ..EventSummary::default()
     }
 }
 
-fn by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
+fn count_thefts_by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
     let mut releases = BTreeMap::new();
     for LoginEvent { kind, client, release, at_unix_ms, .. } in events {
         let Some(Kind::Reused(reuse)) = kind else { continue };
@@ -124,6 +135,6 @@ fn by_release(events: &[LoginEvent]) -> Vec<pb::ReleaseThefts> {
         counts.last_at_unix_ms = *at_unix_ms;
     }
     let mut releases: Vec<_> = releases.into_values().collect();
-    releases.sort_by_key(|it| Reverse(it.thefts));
+    releases.sort_by_key(|counts| Reverse(counts.thefts));
     releases
 }

@@ -8,8 +8,8 @@ use jeton_core::read::browse::{self, NameSearch, NewestLogins, WebSessionStore};
 use jeton_wire::pb::admin_v1::{self as pb, LoginKind};
 use jeton_wire::{Failure, Violation};
 
-use super::reader::{PAGE_ITEMS, TenantReader, parse_page, parse_subject, wrong_page};
-use super::summaries::{capitalized, text};
+use super::reader::{PAGE_ITEMS, TenantReader, invalid_page_token, parse_page, parse_subject};
+use super::summaries::{capitalized, string_or_empty};
 use crate::grpc::method_table::{Call, MethodResult};
 
 const SUBJECTS_MAX: usize = 50;
@@ -22,32 +22,38 @@ const WEB_SESSIONS_MAX: usize = 1_000;
 pub(super) async fn find_subjects(
     call: Call<pb::FindSubjectsRequest>,
 ) -> MethodResult<pb::FindSubjectsResponse> {
-    let typed = &call.asked.prefix;
-    if !typed.is_empty()
-        && let Err(error) = SubjectId::new(typed)
+    let prefix = &call.request.prefix;
+    if !prefix.is_empty()
+        && let Err(error) = SubjectId::new(prefix)
     {
         return Err(Violation::new("prefix", error.to_string()).into());
     }
-    let reader = TenantReader::open(&call, &call.asked.tenant).await?;
-    let lower = typed.trim().to_lowercase();
-    let spellings =
-        [typed.clone(), typed.trim().to_owned(), lower.to_uppercase(), capitalized(&lower), lower];
+    let reader = TenantReader::open(&call, &call.request.tenant).await?;
+    let lower = prefix.trim().to_lowercase();
+    let spellings = [
+        prefix.clone(),
+        prefix.trim().to_owned(),
+        lower.to_uppercase(),
+        capitalized(&lower),
+        lower,
+    ];
     let mut found = Vec::new();
     for spelling in BTreeSet::from(spellings) {
-        for mut search in NameSearch::of_subjects(&reader.tenant, &spelling) {
-            let enough = found.len() + SUBJECTS_MAX + 1;
-            while !search.is_done() && found.len() < enough {
-                found.extend(reader.look(|rows, _| Ok(search.next_subject(rows)?)).await?);
+        for mut search in NameSearch::for_subjects(&reader.tenant, &spelling) {
+            let limit = found.len() + SUBJECTS_MAX + 1;
+            while !search.is_done() && found.len() < limit {
+                found.extend(reader.read_step(|rows, _| Ok(search.next_subject(rows)?)).await?);
             }
         }
-        let Ok(whole) = SubjectId::new(&spelling) else { continue };
+        let Ok(exact_subject) = SubjectId::new(&spelling) else { continue };
         for store in [WebSessionStore::Records, WebSessionStore::Redis] {
-            let page = web_sessions(&reader, &whole, store, "").await?;
+            let page = list_web_sessions(&reader, &exact_subject, store, "").await?;
             let has_any = !page.items.is_empty() || !page.next_page_token.is_empty();
-            found.extend(has_any.then(|| whole.clone()));
+            found.extend(has_any.then(|| exact_subject.clone()));
         }
     }
-    let found: BTreeSet<_> = found.iter().map(|it| (it.as_str().len(), it.to_string())).collect();
+    let found: BTreeSet<_> =
+        found.iter().map(|subject| (subject.as_str().len(), subject.to_string())).collect();
     let more = found.len() > SUBJECTS_MAX;
     let subjects = found.into_iter().take(SUBJECTS_MAX).map(|(_, name)| name).collect();
     Ok(pb::FindSubjectsResponse { subjects, more })
@@ -56,70 +62,91 @@ pub(super) async fn find_subjects(
 pub(super) async fn list_logins(
     call: Call<pb::ListLoginsRequest>,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let reader = TenantReader::open(&call, &call.asked.tenant).await?;
-    let subject = parse_subject(&call.asked.subject);
-    let page = &call.asked.page_token;
-    match call.asked.kind() {
-        LoginKind::Family if call.asked.subject.is_empty() => {
+    let reader = TenantReader::open(&call, &call.request.tenant).await?;
+    let subject = parse_subject(&call.request.subject);
+    let page = &call.request.page_token;
+    match call.request.kind() {
+        LoginKind::Family if call.request.subject.is_empty() => {
             let (clients, gap) = clients(&reader).await?;
-            let walk = NewestLogins::of_clients(&reader.tenant, &clients, reader.before(page)?);
-            Ok(pb::ListLoginsResponse { gap, ..families(&reader, walk).await? })
+            let scan =
+                NewestLogins::for_clients(&reader.tenant, &clients, reader.page_cursor(page)?);
+            Ok(pb::ListLoginsResponse { gap, ..list_families(&reader, scan).await? })
         }
         LoginKind::Family => {
-            let walk = NewestLogins::of_subject(&reader.tenant, &subject?, reader.before(page)?);
-            families(&reader, walk).await
+            let scan =
+                NewestLogins::for_subject(&reader.tenant, &subject?, reader.page_cursor(page)?);
+            list_families(&reader, scan).await
         }
-        LoginKind::Session => sessions(&reader, &subject?, page).await,
-        LoginKind::Record => web_sessions(&reader, &subject?, WebSessionStore::Records, page).await,
-        LoginKind::RedisKey => web_sessions(&reader, &subject?, WebSessionStore::Redis, page).await,
+        LoginKind::Session => list_sessions(&reader, &subject?, page).await,
+        LoginKind::Record => {
+            list_web_sessions(&reader, &subject?, WebSessionStore::Records, page).await
+        }
+        LoginKind::RedisKey => {
+            list_web_sessions(&reader, &subject?, WebSessionStore::Redis, page).await
+        }
         LoginKind::Unspecified => Err(Violation::new("kind", "is missing or unknown").into()),
     }
 }
 
 /// Returns the clients whose logins are listed, and a notice if some clients are omitted.
 async fn clients(reader: &TenantReader) -> Result<(Vec<ClientId>, String), Failure> {
-    let all = reader.look(|rows, _| Ok(browse::clients(rows, &reader.tenant, CLIENTS_MAX + 1)?));
+    let all =
+        reader.read_step(|rows, _| Ok(browse::clients(rows, &reader.tenant, CLIENTS_MAX + 1)?));
     let all = all.await?;
     if all.len() <= CLIENTS_MAX {
         return Ok((all, String::new()));
     }
-    let counted = reader.services.metrics.logins.of(&reader.tenant);
-    let largest = counted.map_or(all, |it| it.clients.into_iter().map(|it| it.0).collect());
+    let counted = reader.services.metrics.logins.for_tenant(&reader.tenant);
+    let largest =
+        counted.map_or(all, |counts| counts.clients.into_iter().map(|counts| counts.0).collect());
     Ok((largest, format!("This list has only the logins of the {CLIENTS_MAX} most used apps.")))
 }
 
-async fn families(
+async fn list_families(
     reader: &TenantReader,
-    mut walk: NewestLogins,
+    mut scan: NewestLogins,
 ) -> MethodResult<pb::ListLoginsResponse> {
-    let page = reader.newest(|rows| {
-        let (found, rest) = walk.step(rows, reader.now, &reader.tenant)?;
-        Ok((found.iter().map(|it| reader.family(rows, it)).collect::<Result<_, _>>()?, rest))
+    let page = reader.fill_page(|rows| {
+        let (found, cursor) = scan.step(rows, reader.now, &reader.tenant)?;
+        Ok((
+            found
+                .iter()
+                .map(|family| reader.summarize_family(rows, family))
+                .collect::<Result<_, _>>()?,
+            cursor,
+        ))
     });
     let (items, next_page_token) = page.await?;
     Ok(pb::ListLoginsResponse { items, next_page_token, gap: String::new() })
 }
 
-async fn sessions(
+async fn list_sessions(
     reader: &TenantReader,
     subject: &SubjectId,
     page: &str,
 ) -> MethodResult<pb::ListLoginsResponse> {
     let after = (!page.is_empty()).then(|| SessionId::new(page)).transpose();
-    let after = after.map_err(|_| wrong_page())?;
-    let page = reader.look(|rows, _| {
+    let after = after.map_err(|_| invalid_page_token())?;
+    let page = reader.read_step(|rows, _| {
         let now = reader.now;
         let id = &reader.tenant;
-        let most = PAGE_ITEMS as u32;
-        let page = read::sessions(rows, now, id, subject, after.as_ref(), most, true)?;
-        let items =
-            page.rows.iter().map(|it| reader.session(rows, it)).collect::<Result<_, _>>()?;
-        Ok(pb::ListLoginsResponse { items, next_page_token: text(page.next), gap: String::new() })
+        let limit = PAGE_ITEMS as u32;
+        let page = read::sessions(rows, now, id, subject, after.as_ref(), limit, true)?;
+        let items = page
+            .rows
+            .iter()
+            .map(|session| reader.summarize_session(rows, session))
+            .collect::<Result<_, _>>()?;
+        Ok(pb::ListLoginsResponse {
+            items,
+            next_page_token: string_or_empty(page.next),
+            gap: String::new(),
+        })
     });
     page.await
 }
 
-async fn web_sessions(
+async fn list_web_sessions(
     reader: &TenantReader,
     subject: &SubjectId,
     store: WebSessionStore,
@@ -133,12 +160,12 @@ async fn web_sessions(
                 "This user has too many to list them all. A logout ends the others, too.".into();
             return Ok(list);
         }
-        let more = reader.look(|rows, _| {
-            let whose = (&reader.tenant, subject);
+        let more = reader.read_step(|rows, _| {
+            let owner = (&reader.tenant, subject);
             let range = (skipped, PAGE_ITEMS);
-            let (found, more) = browse::web_sessions(rows, reader.now, whose, store, range)?;
+            let (found, more) = browse::web_sessions(rows, reader.now, owner, store, range)?;
             for session in found {
-                list.items.push(reader.web_session(rows, subject.as_str(), session)?);
+                list.items.push(reader.summarize_web_session(rows, subject.as_str(), session)?);
             }
             Ok(more)
         });
@@ -153,20 +180,20 @@ async fn web_sessions(
 pub(super) async fn list_locks(
     call: Call<pb::ListLocksRequest>,
 ) -> MethodResult<pb::ListLocksResponse> {
-    let page = &call.asked.page_token;
+    let page = &call.request.page_token;
     let after = (!page.is_empty()).then(|| LockName::new(page)).transpose();
-    let after = after.map_err(|_| wrong_page())?;
-    let reader = TenantReader::open(&call, &call.asked.tenant).await?;
+    let after = after.map_err(|_| invalid_page_token())?;
+    let reader = TenantReader::open(&call, &call.request.tenant).await?;
     let id = &reader.tenant;
-    let most = LOCKS_MAX + 1;
+    let limit = LOCKS_MAX + 1;
     let found =
-        reader.look(|rows, meta| browse::locks(rows, meta, id, after.as_ref(), most)).await?;
-    let next_page_token = text(found.get(LOCKS_MAX).map(|_| &found[LOCKS_MAX - 1].0));
+        reader.read_step(|rows, meta| browse::locks(rows, meta, id, after.as_ref(), limit)).await?;
+    let next_page_token = string_or_empty(found.get(LOCKS_MAX).map(|_| &found[LOCKS_MAX - 1].0));
     let locks = found.into_iter().take(LOCKS_MAX).map(|(name, view)| pb::LockSummary {
         lock: name.to_string(),
-        holder: text(view.held.as_ref().map(|it| &it.holder)),
-        fence: view.held.as_ref().map_or(0, |it| it.fence.0),
-        remaining_ms: view.held.as_ref().map_or(0, |it| it.remaining.0),
+        holder: string_or_empty(view.held.as_ref().map(|lease| &lease.holder)),
+        fence: view.held.as_ref().map_or(0, |lease| lease.fence.0),
+        remaining_ms: view.held.as_ref().map_or(0, |lease| lease.remaining.0),
         waiters: view.waiters,
     });
     Ok(pb::ListLocksResponse { locks: locks.collect(), next_page_token })

@@ -14,24 +14,26 @@ use jeton_server_base::metrics::traffic;
 use jeton_server_base::services::Services;
 use jeton_wire::operation::Kind;
 use jeton_wire::pb::admin_v1 as pb;
-use jeton_wire::rpc::client::Asks as _;
+use jeton_wire::rpc::client::UnaryRequest as _;
 use tokio::time::Instant;
 
 use crate::grpc::method_table::{Call, MethodResult};
 
 /// Timeout for collecting the other members' overviews.
-const PATIENCE: Duration = Duration::from_millis(800);
+const MEMBER_QUERY_TIMEOUT: Duration = Duration::from_millis(800);
 
 pub(super) async fn get_viewer(
     call: Call<pb::GetViewerRequest>,
 ) -> MethodResult<pb::GetViewerResponse> {
     let node = &call.services.node;
     let access = &call.services.access;
-    let who = access.who(&call.caller)?;
-    let may = |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
+    let identity = access.resolve_identity(&call.caller)?;
+    let is_allowed =
+        |path, tenant: Option<&TenantId>| access.check(path, &call.caller, tenant).is_ok();
     // Only a role for the whole cluster needs the list of all tenants.
-    let granted =
-        who.as_ref().and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
+    let granted = identity
+        .as_ref()
+        .and_then(|viewer| viewer.grants.iter().map(|grant| grant.tenant.clone()).collect());
     let mut names: Vec<TenantId> = match granted {
         Some(granted) => granted,
         None => {
@@ -41,16 +43,16 @@ pub(super) async fn get_viewer(
     };
     names.sort();
     names.dedup();
-    names.retain(|name| may(pb::FindSubjectsRequest::PATH, Some(name)));
+    names.retain(|name| is_allowed(pb::FindSubjectsRequest::PATH, Some(name)));
     let tenants = names.iter().map(|name| pb::ViewedTenant {
         tenant: name.to_string(),
-        may_end: may(Kind::RevokeWhere.path(), Some(name)),
-        may_end_many: may(REVOKE_WITHOUT_SUBJECT, Some(name)),
+        may_end: is_allowed(Kind::RevokeWhere.path(), Some(name)),
+        may_end_many: is_allowed(REVOKE_WITHOUT_SUBJECT, Some(name)),
     });
     Ok(pb::GetViewerResponse {
-        name: who.map(|it| it.name.to_string()).unwrap_or_default(),
+        name: identity.map(|viewer| viewer.name.to_string()).unwrap_or_default(),
         tenants: tenants.collect(),
-        may_read_settings: may(pb::ListTenantsRequest::PATH, None),
+        may_read_settings: is_allowed(pb::ListTenantsRequest::PATH, None),
     })
 }
 
@@ -58,17 +60,18 @@ pub(super) async fn get_overview(
     call: Call<pb::GetOverviewRequest>,
 ) -> MethodResult<pb::GetOverviewResponse> {
     let services = &call.services;
-    let until = call.until.min(Instant::now() + PATIENCE);
+    let deadline = call.deadline.min(Instant::now() + MEMBER_QUERY_TIMEOUT);
     let now = services.metrics.traffic.now();
-    let mut all = part(services);
-    let others = relay::ask_others(&services.node, &call.asked, until).await;
+    let mut merged = local_overview(services);
+    let others = relay::call_other_members(&services.node, &call.request, deadline).await;
     for part in others.into_iter().filter_map(|(_, part)| part) {
-        all.members.extend(part.members);
-        all.samples.extend(part.samples);
-        all.backup_at_unix_ms = all.backup_at_unix_ms.max(part.backup_at_unix_ms);
+        merged.members.extend(part.members);
+        merged.samples.extend(part.samples);
+        merged.backup_at_unix_ms = merged.backup_at_unix_ms.max(part.backup_at_unix_ms);
     }
     let status = services.status();
-    let members = status.members.iter().map(|it| member_state(&status, it, &all.members));
+    let members =
+        status.members.iter().map(|member| member_state(&status, member, &merged.members));
     let members: Vec<_> = members.collect();
     let (severity, summary) = health(&status, &members);
     let counts = services.metrics.logins.newest();
@@ -76,16 +79,20 @@ pub(super) async fn get_overview(
         severity: severity.into(),
         summary: summary.to_owned(),
         members,
-        samples: traffic::sum(all.samples, now),
-        active_logins: counts.as_ref().map(|all| all.values().map(|it| it.families).sum()),
-        active_sessions: counts.as_ref().map(|all| all.values().map(|it| it.sessions).sum()),
-        backup_at_unix_ms: all.backup_at_unix_ms,
+        samples: traffic::sum(merged.samples, now),
+        active_logins: counts
+            .as_ref()
+            .map(|tenants| tenants.values().map(|tenant| tenant.families).sum()),
+        active_sessions: counts
+            .as_ref()
+            .map(|tenants| tenants.values().map(|tenant| tenant.sessions).sum()),
+        backup_at_unix_ms: merged.backup_at_unix_ms,
         at_unix_ms: now.0,
     })
 }
 
 /// Returns this node's contribution to the cluster overview.
-pub fn part(services: &Services) -> pb::GetOverviewResponse {
+pub fn local_overview(services: &Services) -> pb::GetOverviewResponse {
     let (severity, state) = if services.status().ready() {
         (pb::Severity::Unspecified, "healthy")
     } else {
@@ -95,7 +102,7 @@ pub fn part(services: &Services) -> pb::GetOverviewResponse {
     let severity = severity.into();
     pb::GetOverviewResponse {
         members: vec![pb::MemberState { node_id, severity, state: state.into(), counted: true }],
-        samples: services.metrics.traffic.own(),
+        samples: services.metrics.traffic.local_samples(),
         backup_at_unix_ms: services.metrics.backup_ms.load(Ordering::Relaxed),
         ..Default::default()
     }
@@ -105,15 +112,15 @@ pub fn part(services: &Services) -> pb::GetOverviewResponse {
 fn member_state(
     status: &Status,
     member: &MemberStatus,
-    stated: &[pb::MemberState],
+    reports: &[pb::MemberState],
 ) -> pb::MemberState {
-    let own = stated.iter().find(|it| it.node_id == member.id);
-    let problem = status.problems.iter().find(|it| match it {
-        Problem::Own { node: None, .. } => member.id == status.node,
+    let report = reports.iter().find(|state| state.node_id == member.id);
+    let problem = status.problems.iter().find(|problem| match problem {
+        Problem::SelfReported { node: None, .. } => member.id == status.node,
         other => other.node() == Some(member.id),
     });
-    let (severity, state) = match (own, problem) {
-        (Some(own), _) if own.severity() == pb::Severity::Critical => return own.clone(),
+    let (severity, state) = match (report, problem) {
+        (Some(report), _) if report.severity() == pb::Severity::Critical => return report.clone(),
         (None, _) if member.reachable != Some(true) => (pb::Severity::Critical, "unreachable"),
         // Older releases never respond to this query, so they get no warning.
         (None, _)
@@ -126,25 +133,25 @@ fn member_state(
     };
     let severity = severity.into();
     let state = state.replace('_', " ");
-    pb::MemberState { node_id: member.id, severity, state, counted: own.is_some() }
+    pb::MemberState { node_id: member.id, severity, state, counted: report.is_some() }
 }
 
 fn health(status: &Status, members: &[pb::MemberState]) -> (pb::Severity, &'static str) {
     use pb::Severity::{Critical, Unspecified, Warning};
-    let has = |is: fn(&Problem) -> bool| status.problems.iter().any(is);
-    let none_serves = !members.iter().any(|it| it.counted && it.severity() != Critical);
+    let has_problem = |predicate: fn(&Problem) -> bool| status.problems.iter().any(predicate);
+    let none_serves = !members.iter().any(|state| state.counted && state.severity() != Critical);
     let voters = || status.members.iter().zip(members).filter(|(member, _)| member.voter);
-    if none_serves && voters().filter(|(_, it)| it.counted).count() * 2 <= voters().count() {
+    if none_serves && voters().filter(|(_, state)| state.counted).count() * 2 <= voters().count() {
         (Critical, "Logins, refreshes and logouts fail here: no majority of the nodes is in reach.")
     } else if none_serves {
         (Critical, "Logins, refreshes and logouts fail here, and at every node within reach.")
-    } else if has(|it| matches!(it, Problem::WritesRefused(_))) {
+    } else if has_problem(|problem| matches!(problem, Problem::WritesRefused(_))) {
         (Critical, "New logins and refreshes fail: the cluster refuses writes.")
     } else if !status.ready() {
         (Critical, "This node doesn't serve, but another one does.")
-    } else if has(|it| it.severity() == Severity::Critical) {
+    } else if has_problem(|problem| problem.severity() == Severity::Critical) {
         (Critical, "The cluster serves, but has a critical problem.")
-    } else if has(|_| true) || members.iter().any(|it| it.severity() != Unspecified) {
+    } else if has_problem(|_| true) || members.iter().any(|state| state.severity() != Unspecified) {
         (Warning, "The cluster serves, but needs attention.")
     } else {
         (Unspecified, "The cluster is healthy.")

@@ -10,7 +10,7 @@ use jeton_core::ids::{Position, SubjectId, TenantId, UnixMs};
 use jeton_core::machine::Meta;
 use jeton_core::read;
 use jeton_core::reply::Refusal;
-use jeton_server_base::calls::failures::{self, unreadable};
+use jeton_server_base::calls::failures::{self, state_unreadable};
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_server_base::resources::read_pacing::{MeteredRows, PacedReads};
 use jeton_server_base::services::Services;
@@ -22,14 +22,14 @@ use crate::grpc::method_table::Call;
 /// Target number of items per page.
 pub(super) const PAGE_ITEMS: usize = 20;
 /// Time limit for filling a page. After it, a partial page is returned.
-const PAGE_TIME: Duration = Duration::from_millis(500);
+const PAGE_TIME_LIMIT: Duration = Duration::from_millis(500);
 
 /// Reads the rows of an existing tenant, after a read barrier.
 pub(super) struct TenantReader {
     pub(super) services: Arc<Services>,
     pub(super) tenant: TenantId,
     pub(super) now: UnixMs,
-    pub(super) until: Instant,
+    pub(super) deadline: Instant,
     position: Position,
     caller: u64,
 }
@@ -38,65 +38,66 @@ impl TenantReader {
     pub(super) async fn open<Q: Sync>(call: &Call<Q>, tenant: &str) -> Result<Self, Failure> {
         let services = Arc::clone(&call.services);
         let tenant = check::tenant(tenant)?;
-        let now = catch_up(&services.node, call.until).await?;
+        let now = catch_up(&services.node, call.deadline).await?;
         let known = read_state(&services.node, |rows, meta| {
             Ok(read::tenant(rows, &tenant)?.map(|_| meta.position))
         })?;
         let position = known.ok_or_else(|| refusal::failure(Refusal::TenantUnknown))?;
-        let caller = services.admission.requester(&call.caller).number();
-        Ok(Self { services, tenant, now, until: call.until, position, caller })
+        let caller = services.admission.requester(&call.caller).caller_id();
+        Ok(Self { services, tenant, now, deadline: call.deadline, position, caller })
     }
 
     /// Yields to other tasks, and then runs one paced read.
-    pub(super) async fn look<T>(
+    pub(super) async fn read_step<T>(
         &self,
-        look: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<T, Failure> {
         let pacer = &self.services.read_pacer;
         let node = &self.services.node;
         let tenant = &self.tenant;
-        let reads = PacedReads { pacer, node, tenant, caller: self.caller, kind: "browse" };
+        let reads = PacedReads { pacer, node, tenant, caller_id: self.caller, kind: "browse" };
         tokio::task::yield_now().await;
-        if Instant::now() >= self.until {
-            return Err(failures::overdue());
+        if Instant::now() >= self.deadline {
+            return Err(failures::timed_out());
         }
-        let _turn = reads.turn(self.until).await?;
-        let found = reads.read_rows(Work::COMMAND, look).map_err(|error| unreadable(&error))?;
+        let _permit = reads.acquire(self.deadline).await?;
+        let found =
+            reads.read_rows(Work::COMMAND, query).map_err(|error| state_unreadable(&error))?;
         found.map_err(refusal::failure)
     }
 
     /// Returns the exclusive upper position of a newest-first page.
-    pub(super) fn before(&self, page_token: &str) -> Result<Position, Violation> {
+    pub(super) fn page_cursor(&self, page_token: &str) -> Result<Position, Violation> {
         Ok(Position(parse_page(page_token)?.unwrap_or(self.position.0 + 1)))
     }
 
     /// Fills a newest-first page step by step. Returns its items and the next page token.
-    pub(super) async fn newest<T>(
+    pub(super) async fn fill_page<T>(
         &self,
         mut step: impl FnMut(&MeteredRows<'_, '_>) -> Result<(Vec<T>, Option<Position>), Error>,
     ) -> Result<(Vec<T>, String), Failure> {
         let mut items = Vec::new();
-        let began = Instant::now();
-        let mut first = None;
+        let started = Instant::now();
+        let mut first_cursor = None;
         loop {
-            let (found, rest) = self.look(|rows, _| step(rows)).await?;
+            let (found, cursor) = self.read_step(|rows, _| step(rows)).await?;
             items.extend(found);
-            let Some(rest) = rest else { return Ok((items, String::new())) };
-            let has_moved = *first.get_or_insert(rest) != rest;
-            if items.len() >= PAGE_ITEMS || has_moved && began.elapsed() >= PAGE_TIME {
-                return Ok((items, rest.0.to_string()));
+            let Some(cursor) = cursor else { return Ok((items, String::new())) };
+            let has_moved = *first_cursor.get_or_insert(cursor) != cursor;
+            if items.len() >= PAGE_ITEMS || has_moved && started.elapsed() >= PAGE_TIME_LIMIT {
+                return Ok((items, cursor.0.to_string()));
             }
         }
     }
 }
 
-pub(super) fn wrong_page() -> Violation {
+pub(super) fn invalid_page_token() -> Violation {
     Violation::new("page_token", "is invalid: send the last page's next_page_token")
 }
 
 /// Parses a page token. Returns `None` for the first page.
 pub(super) fn parse_page<T: FromStr>(token: &str) -> Result<Option<T>, Violation> {
-    (!token.is_empty()).then(|| token.parse().map_err(|_| wrong_page())).transpose()
+    (!token.is_empty()).then(|| token.parse().map_err(|_| invalid_page_token())).transpose()
 }
 
 pub(super) fn parse_subject(subject: &str) -> Result<SubjectId, Violation> {

@@ -13,7 +13,7 @@ pub struct Comments(BTreeMap<Vec<i32>, String>);
 impl Comments {
     /// Collects the comments of `file`.
     #[must_use]
-    pub fn of(file: &FileDescriptor) -> Self {
+    pub fn from_file(file: &FileDescriptor) -> Self {
         let proto = file.file_descriptor_proto();
         let locations = proto.source_code_info.iter().flat_map(|info| &info.location);
         let comments = locations.filter_map(|location| {
@@ -49,7 +49,7 @@ impl Schemas {
         if !self.0.contains_key(name) {
             // Inserted first, since a message may contain itself.
             self.insert(name, Value::Null);
-            let comments = Comments::of(&message.parent_file());
+            let comments = Comments::from_file(&message.parent_file());
             let mut properties = Map::new();
             for field in message.fields() {
                 properties.insert(field.json_name().to_owned(), self.field(&field, &comments));
@@ -67,14 +67,18 @@ impl Schemas {
     fn enumeration(&mut self, kind: &EnumDescriptor) -> Value {
         let name = kind.full_name();
         if !self.0.contains_key(name) {
-            let comments = Comments::of(&kind.parent_file());
-            let mut words = comments.at(kind.path()).to_owned();
+            let comments = Comments::from_file(&kind.parent_file());
+            let mut description = comments.at(kind.path()).to_owned();
             let mut names = Vec::new();
             for value in kind.values() {
-                words.push_str(&format!("\n- `{}`: {}", value.name(), comments.at(value.path())));
+                description.push_str(&format!(
+                    "\n- `{}`: {}",
+                    value.name(),
+                    comments.at(value.path())
+                ));
                 names.push(value.name().to_owned());
             }
-            let schema = json!({ "type": "string", "enum": names, "description": words });
+            let schema = json!({ "type": "string", "enum": names, "description": description });
             self.insert(name, schema);
         }
         reference(name)
@@ -90,18 +94,18 @@ impl Schemas {
         } else {
             self.kind(&field.kind())
         };
-        let mut words = comments.at(field.path()).to_owned();
+        let mut description = comments.at(field.path()).to_owned();
         // proto3's `optional` is a oneof with one field: don't mention it.
-        if let Some(choice) = field.containing_oneof().filter(|choice| choice.fields().len() > 1) {
-            words.push_str(&format!(" At most one of `{}`.", choice.name()));
+        if let Some(oneof) = field.containing_oneof().filter(|oneof| oneof.fields().len() > 1) {
+            description.push_str(&format!(" At most one of `{}`.", oneof.name()));
         }
-        schema["description"] = json!(words);
+        schema["description"] = json!(description);
         schema
     }
 
     /// The schema of a value in protobuf's JSON form.
     fn kind(&mut self, kind: &Kind) -> Value {
-        let whole = |format: &str| json!({ "type": "string", "format": format });
+        let string_integer = |format: &str| json!({ "type": "string", "format": format });
         match kind {
             Kind::Message(message) => self.message(message),
             Kind::Enum(kind) => self.enumeration(kind),
@@ -111,8 +115,8 @@ impl Schemas {
             Kind::Double | Kind::Float => json!({ "type": "number" }),
             Kind::Uint32 | Kind::Fixed32 => json!({ "type": "integer", "minimum": 0 }),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({ "type": "integer" }),
-            Kind::Uint64 | Kind::Fixed64 => whole("uint64"),
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => whole("int64"),
+            Kind::Uint64 | Kind::Fixed64 => string_integer("uint64"),
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => string_integer("int64"),
         }
     }
 }

@@ -66,26 +66,27 @@ const PATHS: [(&str, &str, &str, &str, StatusAndSchema); 14] = [
 
 /// Adds every entry of [`PATHS`] to the document's paths.
 pub(super) fn add(paths: &mut Map<String, Value>) {
-    for (path, method, id, words, (status, answer)) in PATHS {
+    for (path, method, id, description, (status, content_type)) in PATHS {
         let has_body = !matches!(method, "get" | "delete");
-        let within = path.split(['{', '}']).skip(1).step_by(2);
-        let mut parameters: Vec<Value> = within.map(|name| parameter(name, "path")).collect();
+        let path_parameters = path.split(['{', '}']).skip(1).step_by(2);
+        let mut parameters: Vec<Value> =
+            path_parameters.map(|name| parameter(name, "path")).collect();
         if !has_body && path.contains("/ssf/") {
             parameters.push(parameter("stream_id", "query"));
         }
         let object = json!({ "type": "object" });
-        let mut done = json!({ "description": "It is done." });
-        if let Some(answer) = answer {
+        let mut success = json!({ "description": "It is done." });
+        if let Some(content_type) = content_type {
             let text = json!({ "type": "string" });
-            let schema = if answer.ends_with("+jwt") { &text } else { &object };
-            done["content"] = json!({ answer: { "schema": schema } });
+            let schema = if content_type.ends_with("+jwt") { &text } else { &object };
+            success["content"] = json!({ content_type: { "schema": schema } });
         }
         let mut operation = json!({
             "operationId": format!("signals_{id}"),
-            "description": words,
+            "description": description,
             "parameters": parameters,
             "responses": {
-                status.to_string(): done,
+                status.to_string(): success,
                 "default": { "$ref": "#/components/responses/Problem" },
             },
         });
@@ -96,13 +97,14 @@ pub(super) fn add(paths: &mut Map<String, Value>) {
             operation["requestBody"] =
                 json!({ "required": true, "content": { JSON: { "schema": object } } });
         }
-        let place = paths.entry(path).or_insert_with(|| json!({}));
-        place[method] = operation;
+        let path_item = paths.entry(path).or_insert_with(|| json!({}));
+        path_item[method] = operation;
     }
 }
 
-fn parameter(name: &str, place: &str) -> Value {
+fn parameter(name: &str, location: &str) -> Value {
     json!({
-        "name": name, "in": place, "required": place == "path", "schema": { "type": "string" },
+        "name": name, "in": location, "required": location == "path",
+        "schema": { "type": "string" },
     })
 }

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_called_as_in_json_and_values_stay() {
+    fn field_names_are_converted_and_quoted_values_are_not() {
         for (text, renamed) in [
             ("family_id: has 3 bytes", "familyId: has 3 bytes"),
             ("operations[2].touch.token.family_id", "operations[2].touch.token.familyId"),

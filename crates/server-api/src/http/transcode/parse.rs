@@ -18,36 +18,36 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::{Field, Kind, Shape, TABLES};
+use super::{Field, Kind, MessageSchema, TABLES};
 
 /// Error messages that contain no request data, and are safe to return.
-const TWICE: &str = "a member appears twice";
-const TOO_MANY: &str = "there are too many elements: send less at once";
-const ONE_OF: &str = "only one of several members may be set";
-const UNKNOWN: &str = "unrecognized field name";
+const DUPLICATE_MEMBER: &str = "a member appears twice";
+const TOO_MANY_ELEMENTS: &str = "there are too many elements: send less at once";
+const ONEOF_CONFLICT: &str = "only one of several members may be set";
+const UNKNOWN_FIELD: &str = "unrecognized field name";
 /// Longest name of a field that is returned in an error.
 const NAME_BYTES_MAX: usize = 100;
 
-const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
+const LENIENT_BASE64: GeneralPurposeConfig = GeneralPurposeConfig::new()
     .with_decode_allow_trailing_bits(true)
     .with_decode_padding_mode(DecodePaddingMode::Indifferent);
-const PLAIN_64: GeneralPurpose = GeneralPurpose::new(&STANDARD, LENIENT);
-const URL_64: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, LENIENT);
+const BASE64_STANDARD: GeneralPurpose = GeneralPurpose::new(&STANDARD, LENIENT_BASE64);
+const BASE64_URL_SAFE: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, LENIENT_BASE64);
 
 /// An encoded message.
 #[derive(Debug)]
-pub(in super::super) struct Parsed {
+pub(in super::super) struct EncodedMessage {
     pub(in super::super) bytes: Vec<u8>,
     /// Whether the caller uses a name from the `.proto` files that differs in JSON.
     pub(in super::super) has_proto_names: bool,
     /// The set of present fields, by their indexes.
-    there: u128,
+    present_fields: u128,
 }
 
-impl Parsed {
+impl EncodedMessage {
     /// Whether a field is present.
-    pub(super) fn has(&self, at: usize) -> bool {
-        self.there & (1 << at) != 0
+    pub(super) fn has_field(&self, index: usize) -> bool {
+        self.present_fields & (1 << index) != 0
     }
 }
 
@@ -56,51 +56,62 @@ impl Parsed {
 /// # Errors
 /// Returns the position and the cause if the JSON is invalid. The error may contain field names,
 /// but never values, which may be secrets.
-pub(in super::super) fn parse(shape: &Shape, json: &[u8]) -> Result<Parsed, String> {
-    let all = All { left: Cell::new(PARTS_MAX), has_proto_names: Cell::new(false) };
+pub(in super::super) fn parse(
+    schema: &MessageSchema,
+    json: &[u8],
+) -> Result<EncodedMessage, String> {
+    let state =
+        ParseState { remaining_elements: Cell::new(PARTS_MAX), has_proto_names: Cell::new(false) };
     let mut bytes = Vec::with_capacity(json.len());
     let mut reader = serde_json::Deserializer::from_slice(json);
-    let read = Message { shape, out: &mut bytes, all: &all }.deserialize(&mut reader);
-    let there = read.and_then(|there| reader.end().map(|()| there)).map_err(|error| {
-        let name = &shape.name;
-        let line = error.line();
-        let column = error.column();
-        let problem = problem(&error);
-        format!("the body is not a valid {name} at line {line}, column {column}: {problem}")
-    })?;
-    Ok(Parsed { bytes, has_proto_names: all.has_proto_names.get(), there })
+    let read = Message { schema, out: &mut bytes, state: &state }.deserialize(&mut reader);
+    let present_fields =
+        read.and_then(|present_fields| reader.end().map(|()| present_fields)).map_err(|error| {
+            let name = &schema.name;
+            let line = error.line();
+            let column = error.column();
+            let problem = describe_error(&error);
+            format!("the body is not a valid {name} at line {line}, column {column}: {problem}")
+        })?;
+    Ok(EncodedMessage { bytes, has_proto_names: state.has_proto_names.get(), present_fields })
 }
 
-fn problem(error: &serde_json::Error) -> String {
+fn describe_error(error: &serde_json::Error) -> String {
     if !error.is_data() {
         return "no JSON".to_owned();
     }
-    let words = error.to_string();
-    let words = words.split(" at line ").next().unwrap_or_default();
-    if words.starts_with(UNKNOWN) || [TWICE, TOO_MANY, ONE_OF].contains(&words) {
-        words.to_owned()
+    let message = error.to_string();
+    let message = message.split(" at line ").next().unwrap_or_default();
+    if message.starts_with(UNKNOWN_FIELD)
+        || [DUPLICATE_MEMBER, TOO_MANY_ELEMENTS, ONEOF_CONFLICT].contains(&message)
+    {
+        message.to_owned()
     } else {
         "a value is of the wrong type or out of range".to_owned()
     }
 }
 
 /// Parser state shared by all values of a request body.
-struct All {
+struct ParseState {
     /// Members and elements that may still follow.
-    left: Cell<usize>,
+    remaining_elements: Cell<usize>,
     has_proto_names: Cell<bool>,
 }
 
-impl All {
-    fn one_more<E: Error>(&self) -> Result<(), E> {
-        let left = self.left.get().checked_sub(1).ok_or_else(|| E::custom(TOO_MANY))?;
-        self.left.set(left);
+impl ParseState {
+    fn count_element<E: Error>(&self) -> Result<(), E> {
+        let remaining_elements = self
+            .remaining_elements
+            .get()
+            .checked_sub(1)
+            .ok_or_else(|| E::custom(TOO_MANY_ELEMENTS))?;
+        self.remaining_elements.set(remaining_elements);
         Ok(())
     }
 }
 
 /// Runs `write`, and prefixes its output with the length as a varint.
-fn with_length<T, E>(
+fn write_length_prefixed<T, E>(
     out: &mut Vec<u8>,
     write: impl FnOnce(&mut Vec<u8>) -> Result<T, E>,
 ) -> Result<T, E> {
@@ -113,19 +124,19 @@ fn with_length<T, E>(
         out[start - 1] = len as u8;
         return Ok(written);
     }
-    let more = encoded_len_varint(len) - 1;
-    out.resize(out.len() + more, 0);
-    out.copy_within(start..start + len as usize, start + more);
-    let mut head = &mut out[start - 1..start + more];
+    let extra_bytes = encoded_len_varint(len) - 1;
+    out.resize(out.len() + extra_bytes, 0);
+    out.copy_within(start..start + len as usize, start + extra_bytes);
+    let mut head = &mut out[start - 1..start + extra_bytes];
     encode_varint(len, &mut head);
     Ok(written)
 }
 
 /// Visitor that encodes a JSON object as a message, and returns the set of present fields.
 struct Message<'a> {
-    shape: &'a Shape,
+    schema: &'a MessageSchema,
     out: &'a mut Vec<u8>,
-    all: &'a All,
+    state: &'a ParseState,
 }
 
 impl<'de> DeserializeSeed<'de> for Message<'_> {
@@ -144,30 +155,30 @@ impl<'de> Visitor<'de> for Message<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<u128, A::Error> {
-        let Self { shape, out, all } = self;
+        let Self { schema, out, state } = self;
         let mut seen = 0_u128;
-        let mut there = 0_u128;
+        let mut present_fields = 0_u128;
         let mut oneofs = 0_u128;
         while let Some(Name(name)) = members.next_key()? {
-            let at = place_of(&name, shape, all)?;
-            all.one_more()?;
-            if seen & (1 << at) != 0 {
-                return Err(A::Error::custom(TWICE));
+            let index = field_index(&name, schema, state)?;
+            state.count_element()?;
+            if seen & (1 << index) != 0 {
+                return Err(A::Error::custom(DUPLICATE_MEMBER));
             }
-            seen |= 1 << at;
-            let field = &shape.fields[at];
-            if !members.next_value_seed(Value { field, element: false, out, all })? {
+            seen |= 1 << index;
+            let field = &schema.fields[index];
+            if !members.next_value_seed(Value { field, is_element: false, out, state })? {
                 continue;
             }
-            there |= 1 << at;
+            present_fields |= 1 << index;
             if let Some(oneof) = field.oneof {
                 if oneofs & (1 << oneof) != 0 {
-                    return Err(A::Error::custom(ONE_OF));
+                    return Err(A::Error::custom(ONEOF_CONFLICT));
                 }
                 oneofs |= 1 << oneof;
             }
         }
-        Ok(there)
+        Ok(present_fields)
     }
 }
 
@@ -176,50 +187,54 @@ impl<'de> Visitor<'de> for Message<'_> {
 struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// Returns the index of the field with this name.
-fn place_of<E: Error>(name: &str, shape: &Shape, all: &All) -> Result<usize, E> {
-    let Some(at) = shape.by_name.get(name) else {
+fn field_index<E: Error>(
+    name: &str,
+    schema: &MessageSchema,
+    state: &ParseState,
+) -> Result<usize, E> {
+    let Some(index) = schema.by_name.get(name) else {
         let name = if name.len() <= NAME_BYTES_MAX { name } else { "(a long one)" };
-        return Err(E::custom(format!("{UNKNOWN} '{}'", name.escape_debug())));
+        return Err(E::custom(format!("{UNKNOWN_FIELD} '{}'", name.escape_debug())));
     };
-    let label = &shape.fields[*at].label;
+    let label = &schema.fields[*index].label;
     if &label[1..label.len() - 2] != name {
-        all.has_proto_names.set(true);
+        state.has_proto_names.set(true);
     }
-    Ok(*at)
+    Ok(*index)
 }
 
 /// Visitor that encodes a member's value or a list element. Returns `false` for `null`.
 struct Value<'a> {
     field: &'a Field,
     /// An element can't be `null` or a list.
-    element: bool,
+    is_element: bool,
     out: &'a mut Vec<u8>,
-    all: &'a All,
+    state: &'a ParseState,
 }
 
 impl Value<'_> {
     fn is_list(&self) -> bool {
-        self.field.repeated && !self.element
+        self.field.repeated && !self.is_element
     }
 
-    fn wrong<E: Error>() -> E {
+    fn type_error<E: Error>() -> E {
         E::custom("a value is of the wrong type or out of range")
     }
 
-    fn varint<E: Error>(self, value: u64) -> Result<bool, E> {
+    fn write_varint<E: Error>(self, value: u64) -> Result<bool, E> {
         encode_key(self.field.number, WireType::Varint, self.out);
         encode_varint(value, self.out);
         Ok(true)
     }
 
-    fn held(self, bytes: &[u8]) -> bool {
+    fn write_bytes(self, bytes: &[u8]) -> bool {
         encode_key(self.field.number, WireType::LengthDelimited, self.out);
         encode_varint(bytes.len() as u64, self.out);
         self.out.extend_from_slice(bytes);
         true
     }
 
-    fn integer<E: Error>(self, value: i128) -> Result<bool, E> {
+    fn write_integer<E: Error>(self, value: i128) -> Result<bool, E> {
         let fits = match self.field.kind {
             _ if self.is_list() => false,
             Kind::Uint32 => u32::try_from(value).is_ok(),
@@ -227,13 +242,13 @@ impl Value<'_> {
             Kind::Int32 | Kind::Enum(_) => i32::try_from(value).is_ok(),
             Kind::Sint64 => match i64::try_from(value) {
                 // Zigzag: 0, -1, 1, -2, …
-                Ok(value) => return self.varint(((value << 1) ^ (value >> 63)) as u64),
+                Ok(value) => return self.write_varint(((value << 1) ^ (value >> 63)) as u64),
                 Err(_) => false,
             },
             _ => false,
         };
         // Negative numbers take ten bytes: the two's complement of 64 bits.
-        if fits { self.varint(value as u64) } else { Err(Self::wrong()) }
+        if fits { self.write_varint(value as u64) } else { Err(Self::type_error()) }
     }
 }
 
@@ -253,103 +268,108 @@ impl<'de> Visitor<'de> for Value<'_> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<bool, E> {
-        if self.element { Err(Self::wrong()) } else { Ok(false) }
+        if self.is_element { Err(Self::type_error()) } else { Ok(false) }
     }
 
     fn visit_bool<E: Error>(self, value: bool) -> Result<bool, E> {
         match self.field.kind {
-            Kind::Bool if !self.is_list() => self.varint(value.into()),
-            _ => Err(Self::wrong()),
+            Kind::Bool if !self.is_list() => self.write_varint(value.into()),
+            _ => Err(Self::type_error()),
         }
     }
 
     fn visit_u64<E: Error>(self, value: u64) -> Result<bool, E> {
-        self.integer(value.into())
+        self.write_integer(value.into())
     }
 
     fn visit_i64<E: Error>(self, value: i64) -> Result<bool, E> {
-        self.integer(value.into())
+        self.write_integer(value.into())
     }
 
     // JavaScript and Lua write large integers as 1e3.
     fn visit_f64<E: Error>(self, value: f64) -> Result<bool, E> {
         // Beyond 2^64, `as` would return the largest integer.
-        let whole = value.fract() == 0.0 && value.abs() < 18_446_744_073_709_551_616.0;
+        let is_integer = value.fract() == 0.0 && value.abs() < 18_446_744_073_709_551_616.0;
         match self.field.kind {
-            Kind::Enum(_) => Err(Self::wrong()),
-            _ if whole => self.integer(value as i128),
-            _ => Err(Self::wrong()),
+            Kind::Enum(_) => Err(Self::type_error()),
+            _ if is_integer => self.write_integer(value as i128),
+            _ => Err(Self::type_error()),
         }
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<bool, E> {
         if self.is_list() {
-            return Err(Self::wrong());
+            return Err(Self::type_error());
         }
         match &self.field.kind {
-            Kind::Text => Ok(self.held(text.as_bytes())),
-            Kind::Bytes => bytes(text).map(|it| self.held(&it)).ok_or_else(Self::wrong),
-            Kind::Uint32 | Kind::Uint64 | Kind::Sint64 | Kind::Int32 => {
-                text.parse().map_err(|_| Self::wrong()).and_then(|number| self.integer(number))
-            }
-            Kind::Enum(known) => match known.numbers.get(text) {
-                Some(number) => self.integer((*number).into()),
-                None => Err(Self::wrong()),
+            Kind::Text => Ok(self.write_bytes(text.as_bytes())),
+            Kind::Bytes => decode_base64(text)
+                .map(|decoded| self.write_bytes(&decoded))
+                .ok_or_else(Self::type_error),
+            Kind::Uint32 | Kind::Uint64 | Kind::Sint64 | Kind::Int32 => text
+                .parse()
+                .map_err(|_| Self::type_error())
+                .and_then(|number| self.write_integer(number)),
+            Kind::Enum(variants) => match variants.numbers.get(text) {
+                Some(number) => self.write_integer((*number).into()),
+                None => Err(Self::type_error()),
             },
-            Kind::Bool | Kind::Message(_) | Kind::Texts => Err(Self::wrong()),
+            Kind::Bool | Kind::Message(_) | Kind::StringMap => Err(Self::type_error()),
         }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<bool, A::Error> {
         if !self.is_list() {
-            return Err(Self::wrong());
+            return Err(Self::type_error());
         }
-        let Self { field, out, all, .. } = self;
-        while elements.next_element_seed(Value { field, element: true, out, all })?.is_some() {
-            all.one_more()?;
+        let Self { field, out, state, .. } = self;
+        while elements.next_element_seed(Value { field, is_element: true, out, state })?.is_some() {
+            state.count_element()?;
         }
         Ok(true)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<bool, A::Error> {
         let is_list = self.is_list();
-        let Self { field, out, all, .. } = self;
+        let Self { field, out, state, .. } = self;
         match field.kind {
-            _ if is_list => Err(Self::wrong()),
-            Kind::Texts => texts(members, field.number, out, all),
-            Kind::Message(at) => {
+            _ if is_list => Err(Self::type_error()),
+            Kind::StringMap => parse_string_map(members, field.number, out, state),
+            Kind::Message(index) => {
                 encode_key(field.number, WireType::LengthDelimited, out);
-                let shape = &TABLES.shapes[at];
-                with_length(out, |out| Message { shape, out, all }.visit_map(members))?;
+                let schema = &TABLES.schemas[index];
+                write_length_prefixed(out, |out| {
+                    Message { schema, out, state }.visit_map(members)
+                })?;
                 Ok(true)
             }
-            _ => Err(Self::wrong()),
+            _ => Err(Self::type_error()),
         }
     }
 }
 
-fn bytes(text: &str) -> Option<Vec<u8>> {
-    match PLAIN_64.decode(text) {
-        Err(DecodeError::InvalidByte(_, b'-' | b'_')) => URL_64.decode(text).ok(),
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    match BASE64_STANDARD.decode(text) {
+        Err(DecodeError::InvalidByte(_, b'-' | b'_')) => BASE64_URL_SAFE.decode(text).ok(),
         decoded => decoded.ok(),
     }
 }
 
-fn texts<'de, A: MapAccess<'de>>(
+fn parse_string_map<'de, A: MapAccess<'de>>(
     mut members: A,
     number: u32,
     out: &mut Vec<u8>,
-    all: &All,
+    state: &ParseState,
 ) -> Result<bool, A::Error> {
     let mut seen = std::collections::BTreeSet::new();
     while let Some(name) = members.next_key::<String>()? {
-        all.one_more()?;
+        state.count_element()?;
         if seen.contains(&name) {
-            return Err(A::Error::custom(TWICE));
+            return Err(A::Error::custom(DUPLICATE_MEMBER));
         }
         let value: String = members.next_value()?;
         encode_key(number, WireType::LengthDelimited, out);
-        with_length(out, |out| {
+        write_length_prefixed(out, |out| {
             prost::encoding::string::encode(1, &name, out);
             prost::encoding::string::encode(2, &value, out);
             Ok::<_, A::Error>(())

@@ -7,13 +7,13 @@ use base64::engine::general_purpose::STANDARD;
 use prost::DecodeError;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-use super::{Field, Kind, Shape, TABLES};
+use super::{Field, Kind, MessageSchema, TABLES};
 
 /// The bytes are not a message of the expected schema.
 #[derive(Debug)]
-pub(in super::super) struct Garbled;
+pub(in super::super) struct MalformedMessage;
 
-impl From<DecodeError> for Garbled {
+impl From<DecodeError> for MalformedMessage {
     fn from(_: DecodeError) -> Self {
         Self
     }
@@ -24,30 +24,30 @@ impl From<DecodeError> for Garbled {
 /// # Errors
 /// Returns [`MalformedMessage`] if the bytes don't match the schema.
 pub(in super::super) fn print(
-    shape: &Shape,
+    schema: &MessageSchema,
     message: &[u8],
     json: &mut Vec<u8>,
-) -> Result<(), Garbled> {
+) -> Result<(), MalformedMessage> {
     // The values, to be sorted by field: encoders may write fields in any order.
-    let mut found = Vec::with_capacity(shape.fields.len());
+    let mut values = Vec::with_capacity(schema.fields.len());
     let mut rest = message;
     while !rest.is_empty() {
-        let (number, raw) = next(&mut rest)?;
-        found.extend(shape.field(number).map(|at| (at, raw)));
+        let (number, raw) = decode_field(&mut rest)?;
+        values.extend(schema.field_index(number).map(|index| (index, raw)));
     }
-    found.sort_by_key(|(at, _)| *at);
-    let mut found = found.as_slice();
+    values.sort_by_key(|(index, _)| *index);
+    let mut values = values.as_slice();
     json.push(b'{');
-    for (field, at) in shape.fields.iter().zip(0..) {
-        let here = found.iter().take_while(|(it, _)| *it == at).count();
-        let (these, others) = found.split_at(here);
-        found = others;
-        if these.is_empty() && field.presence {
+    for (field, index) in schema.fields.iter().zip(0..) {
+        let count = values.iter().take_while(|(field_index, _)| *field_index == index).count();
+        let (field_values, others) = values.split_at(count);
+        values = others;
+        if field_values.is_empty() && field.has_presence {
             continue;
         }
-        separate(json, b'{');
+        write_separator(json, b'{');
         json.extend_from_slice(field.label.as_bytes());
-        print_field(field, these, json)?;
+        print_field(field, field_values, json)?;
     }
     json.push(b'}');
     Ok(())
@@ -55,27 +55,29 @@ pub(in super::super) fn print(
 
 /// An encoded value.
 #[derive(Clone, Copy)]
-enum Raw<'a> {
+enum RawValue<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
-fn next<'a>(rest: &mut &'a [u8]) -> Result<(u32, Raw<'a>), Garbled> {
+fn decode_field<'a>(rest: &mut &'a [u8]) -> Result<(u32, RawValue<'a>), MalformedMessage> {
     let (number, wire) = decode_key(rest)?;
     match wire {
-        WireType::Varint => Ok((number, Raw::Number(decode_varint(rest)?))),
+        WireType::Varint => Ok((number, RawValue::Number(decode_varint(rest)?))),
         WireType::LengthDelimited => {
             let len = usize::try_from(decode_varint(rest)?).unwrap_or(usize::MAX);
-            let Some((bytes, after)) = rest.split_at_checked(len) else { return Err(Garbled) };
+            let Some((bytes, after)) = rest.split_at_checked(len) else {
+                return Err(MalformedMessage);
+            };
             *rest = after;
-            Ok((number, Raw::Bytes(bytes)))
+            Ok((number, RawValue::Bytes(bytes)))
         }
-        _ => Err(Garbled),
+        _ => Err(MalformedMessage),
     }
 }
 
 /// Writes a comma, unless this is the first element.
-fn separate(json: &mut Vec<u8>, open: u8) {
+fn write_separator(json: &mut Vec<u8>, open: u8) {
     if json.last() != Some(&open) {
         json.push(b',');
     }
@@ -83,28 +85,28 @@ fn separate(json: &mut Vec<u8>, open: u8) {
 
 fn print_field(
     field: &Field,
-    found: &[(usize, Raw<'_>)],
+    values: &[(usize, RawValue<'_>)],
     json: &mut Vec<u8>,
-) -> Result<(), Garbled> {
-    if matches!(field.kind, Kind::Texts) {
-        return print_texts(found, json);
+) -> Result<(), MalformedMessage> {
+    if matches!(field.kind, Kind::StringMap) {
+        return print_string_map(values, json);
     }
     if !field.repeated {
         // If a singular field occurs several times, the last value wins.
-        return print_value(&field.kind, found.last().map(|(_, raw)| *raw), json);
+        return print_value(&field.kind, values.last().map(|(_, raw)| *raw), json);
     }
     json.push(b'[');
-    for (_, raw) in found {
+    for (_, raw) in values {
         match (&field.kind, *raw) {
-            (Kind::Text | Kind::Bytes | Kind::Message(_), _) | (_, Raw::Number(_)) => {
-                separate(json, b'[');
+            (Kind::Text | Kind::Bytes | Kind::Message(_), _) | (_, RawValue::Number(_)) => {
+                write_separator(json, b'[');
                 print_value(&field.kind, Some(*raw), json)?;
             }
             // Numbers are packed.
-            (_, Raw::Bytes(mut packed)) => {
+            (_, RawValue::Bytes(mut packed)) => {
                 while !packed.is_empty() {
-                    separate(json, b'[');
-                    let number = Raw::Number(decode_varint(&mut packed)?);
+                    write_separator(json, b'[');
+                    let number = RawValue::Number(decode_varint(&mut packed)?);
                     print_value(&field.kind, Some(number), json)?;
                 }
             }
@@ -114,10 +116,14 @@ fn print_field(
     Ok(())
 }
 
-fn print_value(kind: &Kind, raw: Option<Raw<'_>>, json: &mut Vec<u8>) -> Result<(), Garbled> {
+fn print_value(
+    kind: &Kind,
+    raw: Option<RawValue<'_>>,
+    json: &mut Vec<u8>,
+) -> Result<(), MalformedMessage> {
     let (number, bytes): (u64, &[u8]) = match raw {
-        Some(Raw::Number(number)) => (number, &[]),
-        Some(Raw::Bytes(bytes)) => (0, bytes),
+        Some(RawValue::Number(number)) => (number, &[]),
+        Some(RawValue::Bytes(bytes)) => (0, bytes),
         None => (0, &[]),
     };
     match kind {
@@ -127,39 +133,43 @@ fn print_value(kind: &Kind, raw: Option<Raw<'_>>, json: &mut Vec<u8>) -> Result<
         // A string, since not all readers support numbers of 64 bits.
         Kind::Uint64 => write_quoted(json, &number),
         Kind::Sint64 => write_quoted(json, &((number >> 1) as i64 ^ -((number & 1) as i64))),
-        Kind::Enum(known) => match known.names.get(&(number as i32)) {
+        Kind::Enum(variants) => match variants.names.get(&(number as i32)) {
             Some(name) => json.extend_from_slice(name.as_bytes()),
             None => write(json, &(number as i32)),
         },
-        Kind::Text => write(json, str::from_utf8(bytes).map_err(|_| Garbled)?),
+        Kind::Text => write(json, str::from_utf8(bytes).map_err(|_| MalformedMessage)?),
         Kind::Bytes => {
             json.push(b'"');
             let start = json.len();
             json.resize(start + bytes.len().div_ceil(3) * 4, 0);
             let written = STANDARD.encode_slice(bytes, &mut json[start..]);
-            json.truncate(start + written.map_err(|_| Garbled)?);
+            json.truncate(start + written.map_err(|_| MalformedMessage)?);
             json.push(b'"');
         }
-        Kind::Message(at) => print(&TABLES.shapes[*at], bytes, json)?,
-        Kind::Texts => return Err(Garbled),
+        Kind::Message(index) => print(&TABLES.schemas[*index], bytes, json)?,
+        Kind::StringMap => return Err(MalformedMessage),
     }
     Ok(())
 }
 
-fn print_texts(found: &[(usize, Raw<'_>)], json: &mut Vec<u8>) -> Result<(), Garbled> {
+fn print_string_map(
+    values: &[(usize, RawValue<'_>)],
+    json: &mut Vec<u8>,
+) -> Result<(), MalformedMessage> {
     json.push(b'{');
-    for (_, entry) in found {
-        let Raw::Bytes(mut entry) = *entry else { return Err(Garbled) };
-        let mut texts = [""; 2];
+    for (_, entry) in values {
+        let RawValue::Bytes(mut entry) = *entry else { return Err(MalformedMessage) };
+        let mut key_and_value = [""; 2];
         while !entry.is_empty() {
-            if let (number @ 1..=2, Raw::Bytes(text)) = next(&mut entry)? {
-                texts[number as usize - 1] = str::from_utf8(text).map_err(|_| Garbled)?;
+            if let (number @ 1..=2, RawValue::Bytes(text)) = decode_field(&mut entry)? {
+                key_and_value[number as usize - 1] =
+                    str::from_utf8(text).map_err(|_| MalformedMessage)?;
             }
         }
-        separate(json, b'{');
-        write(json, texts[0]);
+        write_separator(json, b'{');
+        write(json, key_and_value[0]);
         json.push(b':');
-        write(json, texts[1]);
+        write(json, key_and_value[1]);
     }
     json.push(b'}');
     Ok(())

@@ -5,27 +5,27 @@ use std::collections::BTreeSet;
 /// Number of buckets that subjects are hashed into.
 const BUCKETS: u16 = 4_096;
 /// Key prefix of unsorted blocks.
-pub(super) const UNSORTED: Prefix = [0xff; 2];
+pub(super) const UNSORTED_PREFIX: Prefix = [0xff; 2];
 const HASH_BYTES: usize = 16;
 
 /// The prefix of a block's key: a bucket, or [`UNSORTED_PREFIX`].
 pub(super) type Prefix = [u8; 2];
 /// The keyed hash of an event's tenant and subject.
-pub(super) type Hash = [u8; HASH_BYTES];
+pub(super) type SubjectHash = [u8; HASH_BYTES];
 
 /// Returns the key prefixes of all blocks that may contain events of these subjects.
-pub(super) fn prefixes<'a>(hashes: impl Iterator<Item = &'a Hash>) -> Vec<Vec<u8>> {
-    let all: BTreeSet<Prefix> = hashes.map(bucket).chain([UNSORTED]).collect();
-    all.into_iter().map(Vec::from).collect()
+pub(super) fn prefixes<'a>(hashes: impl Iterator<Item = &'a SubjectHash>) -> Vec<Vec<u8>> {
+    let unique: BTreeSet<Prefix> = hashes.map(bucket).chain([UNSORTED_PREFIX]).collect();
+    unique.into_iter().map(Vec::from).collect()
 }
 
-pub(super) fn bucket(hash: &Hash) -> Prefix {
+pub(super) fn bucket(hash: &SubjectHash) -> Prefix {
     (u16::from_be_bytes([hash[0], hash[1]]) % BUCKETS).to_be_bytes()
 }
 
 /// Adds an event to a block: its subject, its length, and the encoded `LoginEvent`.
-pub(super) fn append(block: &mut Vec<u8>, of: &[u8], event: &[u8]) {
-    block.extend_from_slice(of);
+pub(super) fn append(block: &mut Vec<u8>, subject_hash: &[u8], event: &[u8]) {
+    block.extend_from_slice(subject_hash);
     block.extend_from_slice(&(event.len() as u32).to_be_bytes());
     block.extend_from_slice(event);
 }
@@ -33,10 +33,10 @@ pub(super) fn append(block: &mut Vec<u8>, of: &[u8], event: &[u8]) {
 /// Iterates over a block's pairs of subject hash and encoded event.
 pub(super) fn events(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
-        let (of, rest) = block.split_at_checked(HASH_BYTES)?;
+        let (subject_hash, rest) = block.split_at_checked(HASH_BYTES)?;
         let (len, rest) = rest.split_first_chunk()?;
         let (event, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
         block = rest;
-        Some((of, event))
+        Some((subject_hash, event))
     })
 }

@@ -11,19 +11,19 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::secrets::Secrets;
+use super::secrets::HistoryKeys;
 
 /// The delay after a pass, as a multiple of the pass's duration, within the bounds below.
-const PAUSE_FACTOR: u32 = 9;
-const PAUSE_MIN: Duration = Duration::from_secs(10);
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+const PASS_DELAY_FACTOR: u32 = 9;
+const PASS_DELAY_MIN: Duration = Duration::from_secs(10);
+const PASS_DELAY_MAX: Duration = Duration::from_secs(3_600);
 /// Minimum delay after a failed pass.
-const FAILURE_PAUSE: Duration = Duration::from_secs(60);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
 /// How long compaction runs before it yields to new events and queries.
-const TURN: Duration = Duration::from_millis(200);
+const TIME_SLICE: Duration = Duration::from_millis(200);
 
 /// Receives the result of a pass.
-pub(super) type Caller = oneshot::Sender<io::Result<()>>;
+pub(super) type CompactionWaiter = oneshot::Sender<io::Result<()>>;
 
 /// Runs the passes of one history.
 pub(super) struct Compactor {
@@ -31,73 +31,79 @@ pub(super) struct Compactor {
     is_due: bool,
     not_before: Instant,
     /// The start time and waiters of the running pass.
-    running: Option<(Instant, Vec<Caller>)>,
+    running: Option<(Instant, Vec<CompactionWaiter>)>,
     /// Waiters for the next pass. If there are any, it starts without delay.
-    callers: Vec<Caller>,
+    waiters: Vec<CompactionWaiter>,
 }
 
 impl Compactor {
     /// Creates a compactor whose first pass starts at once, to finish the previous process's work.
     pub(super) fn new() -> Self {
-        Self { is_due: true, not_before: Instant::now(), running: None, callers: Vec::new() }
+        Self { is_due: true, not_before: Instant::now(), running: None, waiters: Vec::new() }
     }
 
     /// Asks for a pass that begins after this call.
-    pub(super) fn request(&mut self, caller: Option<Caller>) {
+    pub(super) fn request(&mut self, waiter: Option<CompactionWaiter>) {
         self.is_due = true;
-        self.callers.retain(|caller| !caller.is_closed());
-        self.callers.extend(caller);
+        self.waiters.retain(|waiter| !waiter.is_closed());
+        self.waiters.extend(waiter);
     }
 
     /// Whether a pass is running or awaited, so that the next slice should follow at once.
     pub(super) fn is_busy(&self) -> bool {
-        self.running.is_some() || !self.callers.is_empty()
+        self.running.is_some() || !self.waiters.is_empty()
     }
 
     /// Compacts for one time slice, if a pass is running or due.
-    pub(super) fn turn(&mut self, days: &mut History, secrets: &mut Secrets) {
+    pub(super) fn run_slice(&mut self, store: &mut History, secrets: &mut HistoryKeys) {
         let now = Instant::now();
         let mut planned = Ok(true);
         if self.running.is_none() {
-            if !self.is_due || (now < self.not_before && self.callers.is_empty()) {
+            if !self.is_due || (now < self.not_before && self.waiters.is_empty()) {
                 return;
             }
             self.is_due = false;
-            planned = days.plan_compaction(secrets.are_changing());
-            self.running = Some((now, std::mem::take(&mut self.callers)));
+            planned = store.plan_compaction(secrets.is_rekeying());
+            self.running = Some((now, std::mem::take(&mut self.waiters)));
         }
         let has_work = !matches!(planned, Ok(false));
-        let result = match planned.and_then(|_| copy(days, secrets, now + TURN)) {
+        let result = match planned.and_then(|_| compact_until(store, secrets, now + TIME_SLICE)) {
             Ok(true) => return,
             other => other.map(drop),
         };
-        let Some((began, callers)) = self.running.take() else { return };
-        let mut pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+        let Some((started_at, waiters)) = self.running.take() else { return };
+        let mut delay =
+            (started_at.elapsed() * PASS_DELAY_FACTOR).clamp(PASS_DELAY_MIN, PASS_DELAY_MAX);
         if let Err(error) = &result {
             warn!(%error, "erased events or earlier keys are still in the history's files");
             self.is_due = true;
-            pause = pause.max(FAILURE_PAUSE);
+            delay = delay.max(FAILURE_BACKOFF);
         }
         if has_work {
-            self.not_before = Instant::now() + pause;
+            self.not_before = Instant::now() + delay;
         }
-        for caller in callers {
+        for waiter in waiters {
             let result = result.as_ref().copied();
             // The caller may have gone.
-            let _ = caller.send(result.map_err(|it| io::Error::new(it.kind(), it.to_string())));
+            let _ = waiter
+                .send(result.map_err(|error| io::Error::new(error.kind(), error.to_string())));
         }
     }
 }
 
 /// Continues a pass until the deadline. Returns whether work remains.
-fn copy(days: &mut History, secrets: &mut Secrets, until: Instant) -> io::Result<bool> {
-    while days.compact(|entry| secrets.recode(entry))? {
-        if Instant::now() >= until {
+fn compact_until(
+    store: &mut History,
+    secrets: &mut HistoryKeys,
+    deadline: Instant,
+) -> io::Result<bool> {
+    while store.compact(|entry| secrets.reencrypt(entry))? {
+        if Instant::now() >= deadline {
             return Ok(true);
         }
     }
-    if secrets.are_changing() {
-        secrets.finish_change()?;
+    if secrets.is_rekeying() {
+        secrets.finish_rekeying()?;
     }
     Ok(false)
 }

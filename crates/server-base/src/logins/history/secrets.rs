@@ -30,38 +30,38 @@ use jeton_storage::disk::{self, Disk};
 use jeton_storage::history::Entry;
 use zeroize::Zeroizing;
 
-use super::block::Hash;
+use super::block::SubjectHash;
 
 const VERSION: u8 = 2;
 const KEY_BYTES: usize = 32;
-const EARLIER_BYTES: usize = 2 * KEY_BYTES + 8;
+const RETIRED_KEYS_BYTES: usize = 2 * KEY_BYTES + 8;
 
 type Key = Zeroizing<[u8; KEY_BYTES]>;
 
 /// Hashes names, and encrypts values.
-pub(super) struct Secrets {
+pub(super) struct HistoryKeys {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     secret: Key,
-    names: hmac::Key,
+    name_key: hmac::Key,
     cipher: LessSafeKey,
-    earlier: Vec<EarlierKeys>,
+    retired: Vec<RetiredKeys>,
 }
 
 /// The keys derived from a secret that has been replaced.
-struct EarlierKeys {
-    names: Key,
+struct RetiredKeys {
+    name_key: Key,
     /// The encryption key, or `None` once no block needs it.
-    values: Option<Key>,
+    value_key: Option<Key>,
     /// The last day that may contain hashes made with `name_key`.
     last_day: u64,
 }
 
-impl Secrets {
+impl HistoryKeys {
     /// Generates and stores the key of an empty history.
     pub(super) fn create(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<Self> {
         disk.create_dir_all(dir)?;
-        let secrets = Self::new(disk, dir, random()?, Vec::new());
+        let secrets = Self::new(disk, dir, random_key()?, Vec::new());
         secrets.write()?;
         Ok(secrets)
     }
@@ -71,8 +71,8 @@ impl Secrets {
     pub(super) fn read(disk: &Arc<dyn Disk>, dir: &Path, days: (u64, u64)) -> io::Result<Self> {
         let path = dir.join(LOGINS_KEY);
         let content = Zeroizing::new(disk.open(&path)?.read_all()?);
-        let (secret, mut earlier) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
-        earlier.retain(|keys| keys.values.is_some() || keys.last_day >= days.0);
+        let (secret, mut retired) = decode(&content).ok_or(io::ErrorKind::InvalidData)?;
+        retired.retain(|keys| keys.value_key.is_some() || keys.last_day >= days.0);
         // A crash may have left a temporary file that contains retired keys.
         disk::remove_if_exists(disk.as_ref(), &path.with_extension("tmp"))?;
         let must_replace = match disk.encryption() {
@@ -82,121 +82,127 @@ impl Secrets {
             None => false,
         };
         if !must_replace {
-            let secrets = Self::new(disk, dir, secret, earlier);
-            if !secrets.are_changing() {
+            let secrets = Self::new(disk, dir, secret, retired);
+            if !secrets.is_rekeying() {
                 disk::remove_if_exists(disk.as_ref(), &dir.join(LOGINS_REKEYING))?;
             }
             return Ok(secrets);
         }
         disk.open_or_create(&dir.join(LOGINS_REKEYING))?;
         disk.sync_dir(dir)?;
-        let (names, values) = derive(&secret);
-        earlier.push(EarlierKeys { names, values: Some(values), last_day: days.1 });
-        let secrets = Self::new(disk, dir, random()?, earlier);
+        let (name_key, value_key) = derive(&secret);
+        retired.push(RetiredKeys { name_key, value_key: Some(value_key), last_day: days.1 });
+        let secrets = Self::new(disk, dir, random_key()?, retired);
         secrets.write()?;
         Ok(secrets)
     }
 
-    fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, earlier: Vec<EarlierKeys>) -> Self {
-        let (names, values) = derive(&secret);
-        let names = mac_key(&names);
-        let cipher = cipher(&values);
-        Self { disk: Arc::clone(disk), dir: dir.to_owned(), secret, names, cipher, earlier }
+    fn new(disk: &Arc<dyn Disk>, dir: &Path, secret: Key, retired: Vec<RetiredKeys>) -> Self {
+        let (name_key, value_key) = derive(&secret);
+        let name_key = mac_key(&name_key);
+        let cipher = cipher(&value_key);
+        Self { disk: Arc::clone(disk), dir: dir.to_owned(), secret, name_key, cipher, retired }
     }
 
     fn write(&self) -> io::Result<()> {
         let mut content = Zeroizing::new(Vec::new());
-        if self.disk.encryption().is_some() || !self.earlier.is_empty() {
+        if self.disk.encryption().is_some() || !self.retired.is_empty() {
             content.push(VERSION);
         }
         content.extend_from_slice(&*self.secret);
-        for keys in &self.earlier {
-            content.extend_from_slice(&*keys.names);
-            content.extend_from_slice(keys.values.as_deref().unwrap_or(&[0; KEY_BYTES]));
+        for keys in &self.retired {
+            content.extend_from_slice(&*keys.name_key);
+            content.extend_from_slice(keys.value_key.as_deref().unwrap_or(&[0; KEY_BYTES]));
             content.extend_from_slice(&keys.last_day.to_be_bytes());
         }
         disk::replace(self.disk.as_ref(), &self.dir.join(LOGINS_KEY), &content)
     }
 
     /// Whether blocks may be encrypted with an earlier key.
-    pub(super) fn are_changing(&self) -> bool {
-        self.earlier.iter().any(|keys| keys.values.is_some())
+    pub(super) fn is_rekeying(&self) -> bool {
+        self.retired.iter().any(|keys| keys.value_key.is_some())
     }
 
     /// Discards the retired value keys, after all blocks were [re-encrypted](Self::reencrypt).
-    pub(super) fn finish_change(&mut self) -> io::Result<()> {
-        let values: Vec<_> = self.earlier.iter_mut().map(|keys| keys.values.take()).collect();
-        let mark = self.dir.join(LOGINS_REKEYING);
-        let done = self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &mark));
-        if done.is_err() {
+    pub(super) fn finish_rekeying(&mut self) -> io::Result<()> {
+        let values: Vec<_> = self.retired.iter_mut().map(|keys| keys.value_key.take()).collect();
+        let marker = self.dir.join(LOGINS_REKEYING);
+        let result =
+            self.write().and_then(|()| disk::remove_if_exists(self.disk.as_ref(), &marker));
+        if result.is_err() {
             // Restore the keys, so that the next pass retries.
-            self.earlier.iter_mut().zip(values).for_each(|(keys, values)| keys.values = values);
+            self.retired.iter_mut().zip(values).for_each(|(keys, values)| keys.value_key = values);
         }
-        done
+        result
     }
 
     /// Returns the subject's hash under the current key.
-    pub(super) fn hash(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> Hash {
-        hash(&self.names, tenant, subject)
+    pub(super) fn hash(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> SubjectHash {
+        hash(&self.name_key, tenant, subject)
     }
 
     /// Returns the subject's hashes under the current key and all retired keys.
-    pub(super) fn hashes(&self, tenant: &TenantId, subject: Option<&SubjectId>) -> Vec<Hash> {
-        let earlier = self.earlier.iter().map(|keys| hash(&mac_key(&keys.names), tenant, subject));
-        earlier.chain([self.hash(tenant, subject)]).collect()
+    pub(super) fn hashes(
+        &self,
+        tenant: &TenantId,
+        subject: Option<&SubjectId>,
+    ) -> Vec<SubjectHash> {
+        let retired =
+            self.retired.iter().map(|keys| hash(&mac_key(&keys.name_key), tenant, subject));
+        retired.chain([self.hash(tenant, subject)]).collect()
     }
 
     pub(super) fn seal(&self, key: &[u8], mut block: Vec<u8>) -> io::Result<Vec<u8>> {
         let mut nonce = [0; NONCE_LEN];
         getrandom::fill(&mut nonce).map_err(io::Error::other)?;
         let unique = Nonce::assume_unique_for_key(nonce);
-        let done = self.cipher.seal_in_place_append_tag(unique, Aad::from(key), &mut block);
-        done.map_err(io::Error::other)?;
+        let result = self.cipher.seal_in_place_append_tag(unique, Aad::from(key), &mut block);
+        result.map_err(io::Error::other)?;
         block.extend_from_slice(&nonce);
         Ok(block)
     }
 
     /// Decrypts a block with the current or a retired key. Returns `None` if it is corrupt.
     pub(super) fn open(&self, key: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-        let mut earlier = self.earlier.iter().filter_map(|keys| keys.values.as_ref());
+        let mut retired = self.retired.iter().filter_map(|keys| keys.value_key.as_ref());
         open(&self.cipher, key, sealed)
-            .or_else(|| earlier.find_map(|values| open(&cipher(values), key, sealed)))
+            .or_else(|| retired.find_map(|values| open(&cipher(values), key, sealed)))
     }
 
     /// Returns the block encrypted with the current key, for compaction. Returns `None` if it is
     /// empty or corrupt, or if no nonce can be generated.
-    pub(super) fn recode(&self, (key, sealed): Entry) -> Option<Entry> {
+    pub(super) fn reencrypt(&self, (key, sealed): Entry) -> Option<Entry> {
         let block = self.open(&key, &sealed).filter(|block| !block.is_empty())?;
-        let sealed = if self.are_changing() { self.seal(&key, block).ok()? } else { sealed };
+        let sealed = if self.is_rekeying() { self.seal(&key, block).ok()? } else { sealed };
         Some((key, sealed))
     }
 }
 
-fn random() -> io::Result<Key> {
+fn random_key() -> io::Result<Key> {
     let mut secret = Key::default();
     getrandom::fill(&mut *secret).map_err(io::Error::other)?;
     Ok(secret)
 }
 
-fn decode(content: &[u8]) -> Option<(Key, Vec<EarlierKeys>)> {
+fn decode(content: &[u8]) -> Option<(Key, Vec<RetiredKeys>)> {
     if let Ok(secret) = content.try_into() {
         return Some((Key::new(secret), Vec::new()));
     }
     let (secret, rest) = content.strip_prefix(&[VERSION])?.split_first_chunk()?;
-    let earlier = rest.chunks(EARLIER_BYTES).map(|keys| {
-        let (names, keys) = keys.split_first_chunk()?;
-        let (values, day) = keys.split_first_chunk()?;
-        let values = (*values != [0; KEY_BYTES]).then(|| Key::new(*values));
+    let retired = rest.chunks(RETIRED_KEYS_BYTES).map(|keys| {
+        let (name_key, keys) = keys.split_first_chunk()?;
+        let (value_key, day) = keys.split_first_chunk()?;
+        let value_key = (*value_key != [0; KEY_BYTES]).then(|| Key::new(*value_key));
         let last_day = u64::from_be_bytes(day.try_into().ok()?);
-        Some(EarlierKeys { names: Key::new(*names), values, last_day })
+        Some(RetiredKeys { name_key: Key::new(*name_key), value_key, last_day })
     });
-    Some((Key::new(*secret), earlier.collect::<Option<_>>()?))
+    Some((Key::new(*secret), retired.collect::<Option<_>>()?))
 }
 
 /// Derives the keys for hashing names and encrypting values.
 fn derive(secret: &Key) -> (Key, Key) {
-    let derive = |what: &[u8]| {
-        let derived = hmac::sign(&mac_key(secret), what);
+    let derive = |label: &[u8]| {
+        let derived = hmac::sign(&mac_key(secret), label);
         Key::new(derived.as_ref().try_into().expect("it has 32 bytes"))
     };
     (derive(b"jeton/logins/names/1"), derive(b"jeton/logins/values/1"))
@@ -210,7 +216,7 @@ fn cipher(key: &Key) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key[..]).expect("it has 32 bytes"))
 }
 
-fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> Hash {
+fn hash(key: &hmac::Key, tenant: &TenantId, subject: Option<&SubjectId>) -> SubjectHash {
     // No name contains a zero or is empty.
     let names = [tenant.as_str(), subject.map_or("", SubjectId::as_str)].join("\0");
     *hmac::sign(key, names.as_bytes()).as_ref().first_chunk().expect("it has 32 bytes")

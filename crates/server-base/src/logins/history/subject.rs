@@ -9,22 +9,23 @@ use jeton_storage::history;
 use jeton_wire::pb::v1;
 use prost::Message as _;
 
-use super::block::{Hash, append, events, prefixes};
-use super::secrets::Secrets;
-use super::{EVENTS_MAX, Whose};
+use super::block::{SubjectHash, append, events, prefixes};
+use super::secrets::HistoryKeys;
+use super::{EVENTS_MAX, HistoryQuery};
 
 /// Returns the newest matching events, and the time since which the history is complete.
 pub(super) fn find(
-    days: &mut history::History,
-    secrets: &Secrets,
-    (tenant, subject): &Whose,
+    store: &mut history::History,
+    secrets: &HistoryKeys,
+    (tenant, subject): &HistoryQuery,
 ) -> (Vec<v1::LoginEvent>, Option<UnixMs>) {
     let hashes = secrets.hashes(tenant, subject.as_ref());
     let mut found = BTreeMap::new();
-    let since = days.find(&prefixes(hashes.iter()), |entries| {
+    let since = store.find(&prefixes(hashes.iter()), |entries| {
         for (key, value) in entries {
             let Some(block) = secrets.open(&key, &value) else { continue };
-            for (_, event) in events(&block).filter(|(of, _)| hashes.iter().any(|hash| hash == of))
+            for (_, event) in events(&block)
+                .filter(|(subject_hash, _)| hashes.iter().any(|hash| hash == subject_hash))
             {
                 if let Ok(decoded) = v1::LoginEvent::decode(event) {
                     found.insert((decoded.position, event.to_vec()), decoded);
@@ -39,35 +40,37 @@ pub(super) fn find(
 /// Removes the events of these subjects, up to these positions, from the blocks. The former blocks
 /// stay in the files until their days are compacted.
 pub(super) fn erase(
-    days: &mut history::History,
-    secrets: &Secrets,
-    erased: &[Erasure],
+    store: &mut history::History,
+    secrets: &HistoryKeys,
+    erasures: &[Erasure],
 ) -> io::Result<()> {
-    let mut ends = BTreeMap::<Hash, Position>::new();
-    for ((tenant, subject), until) in erased {
+    let mut erase_up_to = BTreeMap::<SubjectHash, Position>::new();
+    for ((tenant, subject), up_to) in erasures {
         for hash in secrets.hashes(tenant, Some(subject)) {
-            let end = ends.entry(hash).or_default();
-            *end = (*end).max(*until);
+            let end = erase_up_to.entry(hash).or_default();
+            *end = (*end).max(*up_to);
         }
     }
-    let is_left = |(of, event): &(&[u8], &[u8])| {
+    let is_retained = |(subject_hash, event): &(&[u8], &[u8])| {
         let is_later = |end: &Position| {
             v1::LoginEvent::decode(*event).is_ok_and(|event| event.position > end.0)
         };
-        ends.get(*of).is_none_or(is_later)
+        erase_up_to.get(*subject_hash).is_none_or(is_later)
     };
-    days.rewrite(&prefixes(ends.keys()), |(key, value)| {
+    store.rewrite(&prefixes(erase_up_to.keys()), |(key, value)| {
         // Empty an unreadable block, because it could contain erased events.
         let Some(block) = secrets.open(key, value) else {
             return (!value.is_empty()).then(Vec::new);
         };
-        if events(&block).all(|event| is_left(&event)) {
+        if events(&block).all(|event| is_retained(&event)) {
             return None;
         }
-        let mut left = Vec::new();
-        events(&block).filter(is_left).for_each(|(of, event)| append(&mut left, of, event));
+        let mut remaining = Vec::new();
+        events(&block)
+            .filter(is_retained)
+            .for_each(|(subject_hash, event)| append(&mut remaining, subject_hash, event));
         // If no nonce can be generated, drop the whole block.
-        Some(secrets.seal(key, left).unwrap_or_default())
+        Some(secrets.seal(key, remaining).unwrap_or_default())
     })
 }
 
@@ -78,16 +81,16 @@ mod tests {
     use jeton_core::ids::{SubjectId, TenantId};
     use jeton_storage::disk::{Disk, RealDisk};
 
-    use super::super::block::UNSORTED;
+    use super::super::block::UNSORTED_PREFIX;
     use super::*;
 
     #[test]
-    fn one_pass_erases_all_subjects_that_wait() {
+    fn one_pass_applies_all_pending_erasures() {
         let dir = tempfile::tempdir().expect("a directory");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let secrets = Secrets::create(&disk, dir.path()).expect("a key");
-        let mut days = history::History::new(dir.path().to_owned(), 2, Box::new(|| 0));
-        let whose = |name: &str| {
+        let secrets = HistoryKeys::create(&disk, dir.path()).expect("a key");
+        let mut store = history::History::new(dir.path().to_owned(), 2, Box::new(|| 0));
+        let subject_key = |name: &str| {
             let tenant = TenantId::new("acme").expect("a tenant");
             (tenant, SubjectId::new(name).expect("a subject"))
         };
@@ -95,20 +98,20 @@ mod tests {
         for name in ["ann", "ben", "eve"] {
             for position in 1..=2 {
                 let event = v1::LoginEvent { position, ..v1::LoginEvent::default() };
-                let (tenant, subject) = whose(name);
+                let (tenant, subject) = subject_key(name);
                 let hash = secrets.hash(&tenant, Some(&subject));
                 append(&mut block, &hash, &event.encode_to_vec());
             }
         }
-        let key = [&UNSORTED[..], b"1"].concat();
+        let key = [&UNSORTED_PREFIX[..], b"1"].concat();
         let block = secrets.seal(&key, block).expect("it is encrypted");
-        days.put(UnixMs(1), vec![(key, block)], Vec::new()).expect("it is written");
-        let erased = [(whose("ann"), Position(2)), (whose("ben"), Position(1))];
-        erase(&mut days, &secrets, &erased).expect("they are erased");
-        let mut left = |name| {
-            let (tenant, subject) = whose(name);
-            find(&mut days, &secrets, &(tenant, Some(subject))).0.len()
+        store.put(UnixMs(1), vec![(key, block)], Vec::new()).expect("it is written");
+        let erasures = [(subject_key("ann"), Position(2)), (subject_key("ben"), Position(1))];
+        erase(&mut store, &secrets, &erasures).expect("they are erased");
+        let mut remaining = |name| {
+            let (tenant, subject) = subject_key(name);
+            find(&mut store, &secrets, &(tenant, Some(subject))).0.len()
         };
-        assert_eq!([left("ann"), left("ben"), left("eve")], [0, 1, 2]);
+        assert_eq!([remaining("ann"), remaining("ben"), remaining("eve")], [0, 1, 2]);
     }
 }

@@ -14,24 +14,24 @@ use jeton_storage::history;
 use tracing::warn;
 
 use super::compactor::Compactor;
-use super::secrets::Secrets;
+use super::secrets::HistoryKeys;
 use super::subject::{erase, find};
-use super::writer::Writer;
-use super::{Found, Job, Waiting, WriterQueue};
+use super::writer::BlockWriter;
+use super::{HistoryResult, Job, PendingChanges, WriterQueue};
 
 /// How often new events are written.
-const WRITE_EVERY: Duration = Duration::from_secs(1);
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the thread waits for a job between slices of compaction.
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Backoff after a failed erasure.
-const ERASE_PAUSE: DurationMs = DurationMs::from_secs(60);
+const ERASE_BACKOFF: DurationMs = DurationMs::from_secs(60);
 
 /// The configuration and shared state of the history thread.
 pub(super) struct HistoryThread {
     /// When events started to be queued.
     pub(super) since: UnixMs,
     pub(super) dir: PathBuf,
-    pub(super) days: u64,
+    pub(super) retention_days: u64,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) shared: Arc<WriterQueue>,
 }
@@ -41,49 +41,53 @@ impl HistoryThread {
         self,
         disk: &Arc<dyn Disk>,
         inbox: &Receiver<Job>,
-        lacking: Box<dyn Fn() -> u64 + Send>,
+        space_shortfall: Box<dyn Fn() -> u64 + Send>,
     ) {
-        let mut days = history::History::new(self.dir.clone(), self.days, lacking);
-        let mut secrets = match self.secrets(disk, &days) {
+        let mut store =
+            history::History::new(self.dir.clone(), self.retention_days, space_shortfall);
+        let mut secrets = match self.load_keys(disk, &store) {
             Ok(secrets) => secrets,
             Err(error) => return warn!(%error, "there is no history of logins"),
         };
         let mut compactor = Compactor::new();
         // An error is reported when the first write fails.
-        let _ = days.begin(self.since);
-        let mut writer = Writer::new(self.since);
+        let _ = store.open_today(self.since);
+        let mut writer = BlockWriter::new(self.since);
         let mut lost = 0;
         let mut is_failing = false;
         let mut erase_at = UnixMs(0);
         let mut must_clear = false;
         loop {
-            let job =
-                inbox.recv_timeout(if compactor.is_busy() { BUSY_PAUSE } else { WRITE_EVERY });
+            let job = inbox.recv_timeout(if compactor.is_busy() {
+                COMPACTION_POLL_INTERVAL
+            } else {
+                WRITE_INTERVAL
+            });
             let now = self.clock.wall();
-            let Waiting { is_void, events, mut erased } =
-                std::mem::take(&mut *self.shared.waiting.lock());
-            must_clear |= is_void;
+            let PendingChanges { is_invalidated, events, mut erasures } =
+                std::mem::take(&mut *self.shared.pending.lock());
+            must_clear |= is_invalidated;
             if must_clear && now >= erase_at {
-                must_clear = !self.clear(&mut days);
+                must_clear = !self.clear(&mut store);
                 if must_clear {
-                    erase_at = now.plus(ERASE_PAUSE);
+                    erase_at = now.plus(ERASE_BACKOFF);
                 }
-                writer = Writer::new(now);
+                writer = BlockWriter::new(now);
             }
             events
                 .into_iter()
-                .for_each(|(tenant, subject, it)| writer.add(&secrets, tenant, subject, it));
+                .for_each(|(tenant, subject, event)| writer.add(&secrets, tenant, subject, event));
             if std::mem::replace(&mut lost, self.shared.lost.load(Ordering::Relaxed)) != lost {
-                days.missed();
+                store.record_gap();
             }
-            let is_asked = matches!(job, Ok(Job::Compact(_)));
-            let must_erase = !erased.is_empty() && (now >= erase_at || is_asked);
+            let is_compaction_requested = matches!(job, Ok(Job::Compact(_)));
+            let must_erase = !erasures.is_empty() && (now >= erase_at || is_compaction_requested);
             let must_sort =
                 must_erase || !matches!(job, Ok(Job::Find(..)) | Err(RecvTimeoutError::Timeout));
             // Start the current day even without events, which also removes expired days.
-            let begun = days.begin(now);
-            let written = writer.write(&secrets, &mut days, now, must_sort);
-            match begun.and(written) {
+            let begin_result = store.open_today(now);
+            let written = writer.write(&secrets, &mut store, now, must_sort);
+            match begin_result.and(written) {
                 Err(error) if !is_failing => {
                     warn!(%error, "the history of logins can't be written: events are lost");
                     is_failing = true;
@@ -94,49 +98,49 @@ impl HistoryThread {
             self.shared.lost.fetch_add(std::mem::take(&mut writer.lost), Ordering::Relaxed);
             if must_erase {
                 compactor.request(None);
-                match erase(&mut days, &secrets, &erased) {
-                    Ok(()) => erased.clear(),
+                match erase(&mut store, &secrets, &erasures) {
+                    Ok(()) => erasures.clear(),
                     Err(error) => {
                         warn!(%error, "subjects are not yet erased from the history of logins");
-                        erase_at = now.plus(ERASE_PAUSE);
+                        erase_at = now.plus(ERASE_BACKOFF);
                     }
                 }
             }
-            let is_behind = must_clear || !erased.is_empty();
-            self.shared.waiting.lock().erased.append(&mut erased);
+            let has_pending_erasures = must_clear || !erasures.is_empty();
+            self.shared.pending.lock().erasures.append(&mut erasures);
             match job {
-                Ok(Job::Find(whose, to)) => {
-                    let (events, since) = find(&mut days, &secrets, &whose);
-                    let found = Found {
+                Ok(Job::Find(query, sender)) => {
+                    let (events, since) = find(&mut store, &secrets, &query);
+                    let found = HistoryResult {
                         events,
                         since_unix_ms: since.map_or(0, |since| since.0),
                         lost: self.shared.lost.load(Ordering::Relaxed),
                     };
                     // The caller may have gone.
-                    let _ = to.send(found);
+                    let _ = sender.send(found);
                 }
-                Ok(Job::Compact(caller)) if is_behind => {
-                    let words = "subjects can't be erased from the history of logins yet";
-                    let _ = caller.send(Err(io::Error::other(words)));
+                Ok(Job::Compact(caller)) if has_pending_erasures => {
+                    let message = "subjects can't be erased from the history of logins yet";
+                    let _ = caller.send(Err(io::Error::other(message)));
                 }
                 Ok(Job::Compact(caller)) => compactor.request(Some(caller)),
                 Ok(Job::Close(closed)) => {
-                    drop(days);
+                    drop(store);
                     let _ = closed.send(());
                     return;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            compactor.turn(&mut days, &mut secrets);
+            compactor.run_slice(&mut store, &mut secrets);
         }
     }
 
     /// Reads the keys. If that fails, begins an empty history: nobody could read the old one, or
     /// erase subjects from it.
-    fn secrets(&self, disk: &Arc<dyn Disk>, days: &history::History) -> io::Result<Secrets> {
-        let span = days.recover().and_then(|()| days.span(self.since));
-        span.and_then(|span| Secrets::read(disk, &self.dir, span)).or_else(|error| {
+    fn load_keys(&self, disk: &Arc<dyn Disk>, store: &history::History) -> io::Result<HistoryKeys> {
+        let span = store.recover().and_then(|()| store.span(self.since));
+        span.and_then(|span| HistoryKeys::read(disk, &self.dir, span)).or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 warn!(%error, "the history of logins can't be opened: it begins anew");
             }
@@ -147,13 +151,13 @@ impl HistoryThread {
                     disk.remove(&path).or_else(|_| disk.remove_dir_all(&path))?;
                 }
             }
-            Secrets::create(disk, &self.dir)
+            HistoryKeys::create(disk, &self.dir)
         })
     }
 
     /// Removes the whole history, and returns whether that succeeded.
-    fn clear(&self, days: &mut history::History) -> bool {
-        let cleared = days.clear();
+    fn clear(&self, store: &mut history::History) -> bool {
+        let cleared = store.clear();
         if let Err(error) = &cleared {
             let dir = self.dir.display();
             warn!(%error, %dir, "the history can't be removed: remove it yourself");

@@ -20,18 +20,18 @@ use crate::operations::response_queue::ResponseQueue;
 /// Whether a request is eligible for a local check. A request with an explicit consistency is not.
 pub(crate) fn may_be_check(request: &Request) -> bool {
     let consistency = match request {
-        Request::CheckAccess(it) => it.consistency,
-        Request::GetSession(it) => it.consistency,
-        Request::GetRecord(it) => it.consistency,
+        Request::CheckAccess(request) => request.consistency,
+        Request::GetSession(request) => request.consistency,
+        Request::GetRecord(request) => request.consistency,
         _ => return false,
     };
-    consistency.is_none_or(|it| it.level.is_none())
+    consistency.is_none_or(|consistency| consistency.level.is_none())
 }
 
 impl Reader {
     /// Serves a read locally if that is allowed. Returns whether it was served.
-    pub(super) async fn check_locally(&self, asking: &PendingRead, caller: &ResponseQueue) -> bool {
-        let kind = match &asking.read.query {
+    pub(super) async fn check_locally(&self, pending: &PendingRead, queue: &ResponseQueue) -> bool {
+        let kind = match &pending.read.query {
             // With no claim, client libraries ask for the cluster's position.
             Query::Access(tokens) if !tokens.contains(&AccessClaims::default()) => None,
             Query::Session(_) => None,
@@ -43,28 +43,29 @@ impl Reader {
         if !checks.setting(|setting| setting.covers(kind)) {
             return false;
         }
-        let response = self.if_active(asking, kind, caller).await;
+        let response = self.response_if_active(pending, kind, queue).await;
         checks.count(response.is_some());
-        response.map(|response| caller.complete(asking.slot, Ok(response))).is_some()
+        response.map(|response| queue.complete(pending.slot, Ok(response))).is_some()
     }
 
     /// Returns the response if the result is "active". Other results and errors need a round.
-    async fn if_active(
+    async fn response_if_active(
         &self,
-        asking: &PendingRead,
+        pending: &PendingRead,
         kind: Option<&RecordKind>,
-        caller: &ResponseQueue,
+        queue: &ResponseQueue,
     ) -> Option<Response> {
         let point =
-            self.keys.node.local_checks().point(kind).filter(|_| !caller.unread.is_full())?;
-        let rows = RowReader::new(self.paced(asking, caller), &point, asking.deadline);
+            self.keys.node.local_checks().point(kind).filter(|_| !queue.unread.is_full())?;
+        let rows = RowReader::new(self.paced_reads(pending, queue), &point, pending.deadline);
         let tenant = rows.tenant;
-        let soon = point.now.plus(LocalChecks::NEAR_END);
-        match &asking.read.query {
+        let soon = point.now.plus(LocalChecks::EXPIRY_MARGIN);
+        match &pending.read.query {
             Query::Access(tokens) => {
                 // A cap revokes expired families without reporting that, so nothing waits for it.
                 for family in tokens.iter().filter_map(|token| token.family) {
-                    match rows.look_in_turn(|it| read::family(it, soon, tenant, family)).await {
+                    match rows.paced_step(|tables| read::family(tables, soon, tenant, family)).await
+                    {
                         Ok(later) if later.dead.is_none() => {}
                         Err(ReadError::Refused(Refusal::NotFound)) => {}
                         _ => return None,
@@ -73,20 +74,22 @@ impl Reader {
                 let response = queries::check_many(rows, tokens).await.ok()?;
                 let Response::CheckAccess(checked) = &response else { return None };
                 let mut verdicts = checked.answers.iter().map(|answer| &answer.verdict);
-                verdicts.all(|it| matches!(it, Some(Verdict::Active(_)))).then_some(response)
+                verdicts
+                    .all(|verdict| matches!(verdict, Some(Verdict::Active(_))))
+                    .then_some(response)
             }
             Query::Session(id) => {
-                let look = rows.look_in_turn(|tables| {
-                    let at = |time| read::session(tables, time, tenant, id);
-                    Ok((at(rows.now)?, at(soon)?))
+                let lookup = rows.paced_step(|tables| {
+                    let session_at = |time| read::session(tables, time, tenant, id);
+                    Ok((session_at(rows.now)?, session_at(soon)?))
                 });
-                let (session, later) = look.await.ok()?;
-                let session =
-                    Some(session).filter(|it| it.dead.is_none() && later.dead.is_none())?;
-                get_session::reply(rows.read, session).ok().map(Response::GetSession)
+                let (session, later) = lookup.await.ok()?;
+                let session = Some(session)
+                    .filter(|session| session.dead.is_none() && later.dead.is_none())?;
+                get_session::encode_response(rows.read_mark, session).ok().map(Response::GetSession)
             }
             Query::Record { kind, by: by @ RecordName::Key(key), .. } => {
-                let later = rows.look_in_turn(|it| read::record(it, soon, tenant, kind, key));
+                let later = rows.paced_step(|tables| read::record(tables, soon, tenant, kind, key));
                 later.await.ok().filter(|later| !later.expired)?;
                 let response = queries::record(&rows, kind, by).ok()?;
                 let Response::GetRecord(found) = &response else { return None };

@@ -14,7 +14,7 @@ use jeton_core::ids::{
     TenantId, UnixMs,
 };
 use jeton_core::limits;
-use jeton_core::read::{self, FamilyQuery, MatchScope, MatchWalk};
+use jeton_core::read::{self, FamilyQuery, MatchCounter, MatchScope};
 use jeton_core::reply::{
     Flight, MatchCount, Page as Rows, RecordPage, RecordView, Refusal, SessionView,
 };
@@ -33,11 +33,11 @@ use jeton_wire::token::count_families::{self, Count};
 use jeton_wire::token::{get_family, list_families, validate};
 use tokio::time::Instant;
 
-use super::rows::{ROWS_A_LOOK, ReadError, RowReader};
+use super::rows::{ROWS_PER_STEP, ReadError, RowReader};
 use super::{PendingRead, ReadResult};
 use crate::admission::Permit;
 use crate::calls::local_state::read_state;
-use crate::operations::lock_waiters::{Awaiting, WaitingCaller};
+use crate::operations::lock_waiters::{FlightWaiter, WaitingCaller};
 use crate::operations::mac_keys::{MacCheck, MacKeys};
 use crate::operations::response_queue::ResponseQueue;
 use crate::resources::random::random;
@@ -53,44 +53,52 @@ pub(super) fn validate(
     client: Option<&ClientId>,
     binding: &Binding,
 ) -> ReadResult {
-    genuine(rows, keys, token)?;
+    verify_token(rows, keys, token)?;
     // A resource server without a proof of possession sends no binding.
     let binding = (*binding != Binding::default()).then_some(binding);
     let family = rows.read_rows(|tables, _| {
         read::validate(tables, rows.now, rows.tenant, token.0, client, binding)
     })?;
-    Ok(Response::Validate(validate::reply(rows.read, family)?))
+    Ok(Response::Validate(validate::encode_response(rows.read_mark, family)?))
 }
 
 pub(super) fn family(rows: &RowReader<'_>, family: FamilyId) -> ReadResult {
     let family = rows.read_rows(|tables, _| read::family(tables, rows.now, rows.tenant, family))?;
-    Ok(Response::GetFamily(get_family::reply(rows.read, family)?))
+    Ok(Response::GetFamily(get_family::encode_response(rows.read_mark, family)?))
 }
 
-pub(super) fn family_of(rows: &RowReader<'_>, keys: &MacKeys, token: Token<'_>) -> ReadResult {
-    genuine(rows, keys, token)?;
+pub(super) fn family_by_token(
+    rows: &RowReader<'_>,
+    keys: &MacKeys,
+    token: Token<'_>,
+) -> ReadResult {
+    verify_token(rows, keys, token)?;
     let family =
-        rows.read_rows(|tables, _| read::family_of(tables, rows.now, rows.tenant, token.0))?;
-    Ok(Response::GetFamily(get_family::reply(rows.read, family)?))
+        rows.read_rows(|tables, _| read::family_by_token(tables, rows.now, rows.tenant, token.0))?;
+    Ok(Response::GetFamily(get_family::encode_response(rows.read_mark, family)?))
 }
 
 /// Checks that a token is genuine. The requested barrier has passed, so the result is final.
-fn genuine(rows: &RowReader<'_>, keys: &MacKeys, presented: Token<'_>) -> Result<(), ReadError> {
+fn verify_token(
+    rows: &RowReader<'_>,
+    keys: &MacKeys,
+    presented: Token<'_>,
+) -> Result<(), ReadError> {
     let (token, mac) = presented;
     match keys.verify(rows.tenant, token, mac)? {
         MacCheck::Genuine => Ok(()),
         MacCheck::Forged => Err(Refusal::NotFound.into()),
-        MacCheck::Unknown => Err(keys.why_unknown(rows.tenant)?.into()),
+        MacCheck::Unknown => Err(keys.unknown_token_refusal(rows.tenant)?.into()),
     }
 }
 
 /// Access tokens checked per step, unless its budget runs out. Most take a handful of rows.
-const CHECKS_A_LOOK: usize = 8;
+const CHECKS_PER_STEP: usize = 8;
 
 pub(super) fn check_access(rows: &RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let horizon = horizon_for(rows, tokens)?;
-    let answers = rows.read_rows(|tables, _| check_tokens(rows, tables, tokens, horizon))?;
-    Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
+    let verdicts = rows.read_rows(|tables, _| check_tokens(rows, tables, tokens, horizon))?;
+    Ok(Response::CheckAccess(check_access::encode_response(rows.read_mark, verdicts)))
 }
 
 /// Returns the [`Node::token_horizon`]; `None` if no token can be older than the cluster.
@@ -110,25 +118,25 @@ fn check_tokens(
     tokens: &[AccessClaims],
     horizon: Option<UnixMs>,
 ) -> Result<Vec<Access>, Error> {
-    let mut answers = read::check_access(tables, rows.now, rows.tenant, tokens)?;
-    let Some(horizon) = horizon else { return Ok(answers) };
-    for (answer, token) in answers.iter_mut().zip(tokens) {
-        if *answer == Access::Active && forming::predates(&token.as_claims(), horizon) {
-            *answer = forming::denial(horizon);
+    let mut verdicts = read::check_access(tables, rows.now, rows.tenant, tokens)?;
+    let Some(horizon) = horizon else { return Ok(verdicts) };
+    for (verdict, token) in verdicts.iter_mut().zip(tokens) {
+        if *verdict == Access::Active && forming::predates(&token.as_claims(), horizon) {
+            *verdict = forming::denial(horizon);
         }
     }
-    Ok(answers)
+    Ok(verdicts)
 }
 
 /// Checks a few tokens at a time, since applying commands waits meanwhile. The results of later
 /// ones may be newer than the read point, never older.
 pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> ReadResult {
     let horizon = horizon_for(&rows, tokens)?;
-    let mut answers = Vec::with_capacity(tokens.len());
-    while answers.len() < tokens.len() {
-        let checked = rows.look_in_turn(|tables| {
+    let mut verdicts = Vec::with_capacity(tokens.len());
+    while verdicts.len() < tokens.len() {
+        let checked = rows.paced_step(|tables| {
             let mut checked = Vec::new();
-            for token in tokens[answers.len()..].chunks(1).take(CHECKS_A_LOOK) {
+            for token in tokens[verdicts.len()..].chunks(1).take(CHECKS_PER_STEP) {
                 checked.extend(check_tokens(&rows, tables, token, horizon)?);
                 if tables.is_spent() {
                     break;
@@ -137,72 +145,82 @@ pub(super) async fn check_many(rows: RowReader<'_>, tokens: &[AccessClaims]) -> 
             Ok(checked)
         });
         let checked = checked.await?;
-        answers.extend(checked);
+        verdicts.extend(checked);
         tokio::task::coop::consume_budget().await;
     }
-    Ok(Response::CheckAccess(check_access::reply(rows.read, answers)))
+    Ok(Response::CheckAccess(check_access::encode_response(rows.read_mark, verdicts)))
 }
 
 /// Maximum number of index rows that a count scans. Beyond that, the result is a lower bound.
-const ROWS_A_COUNT: u32 = 100_000;
+const COUNT_SCAN_ROWS_MAX: u32 = 100_000;
 
-pub(super) async fn families(rows: RowReader<'_>, asked: &FamilyPageQuery) -> ReadResult {
-    let FamilyPageQuery { query, after, families_max } = asked;
-    let page = rows.page(*after, *families_max, list_families::size, |tables, after, most| {
-        let slice =
-            read::families(tables, rows.now, rows.tenant, query, after.copied(), most as usize)?;
-        Ok(Rows { rows: slice.families, next: slice.next })
-    });
+pub(super) async fn families(rows: RowReader<'_>, request: &FamilyPageQuery) -> ReadResult {
+    let FamilyPageQuery { query, after, families_max } = request;
+    let page =
+        rows.page(*after, *families_max, list_families::estimated_size, |tables, after, limit| {
+            let slice = read::families(
+                tables,
+                rows.now,
+                rows.tenant,
+                query,
+                after.copied(),
+                limit as usize,
+            )?;
+            Ok(Rows { rows: slice.families, next: slice.next })
+        });
     let Rows { rows: families, next } = page.await?;
-    let next = next.map(|after| list_families::token(rows.tenant, query, after));
+    let next = next.map(|after| list_families::encode_page_token(rows.tenant, query, after));
     let page = Page { rows: families, next };
-    Ok(Response::ListFamilies(list_families::reply(rows.read, page)?))
+    Ok(Response::ListFamilies(list_families::encode_response(rows.read_mark, page)?))
 }
 
 pub(super) async fn count_families(rows: RowReader<'_>, query: &FamilyQuery) -> ReadResult {
     let mut after = None;
     let mut families = 0;
-    let mut looked_at = 0;
+    let mut scanned = 0;
     let count = loop {
-        let look = rows.next_look(|tables| {
-            read::families(tables, rows.now, rows.tenant, query, after, ROWS_A_LOOK as usize)
+        let step = rows.next_step(|tables| {
+            read::families(tables, rows.now, rows.tenant, query, after, ROWS_PER_STEP as usize)
         });
-        let slice = look.await?;
+        let slice = step.await?;
         families += slice.families.len() as u64;
-        looked_at += ROWS_A_LOOK;
+        scanned += ROWS_PER_STEP;
         after = slice.next;
         let exact = limits::COUNT_EXACT_MAX;
         if families > exact {
             break Count { families: exact, at_least: true };
         }
-        if after.is_none() || looked_at >= ROWS_A_COUNT {
+        if after.is_none() || scanned >= COUNT_SCAN_ROWS_MAX {
             break Count { families, at_least: after.is_some() };
         }
     };
-    Ok(Response::CountFamilies(count_families::reply(rows.read, count)))
+    Ok(Response::CountFamilies(count_families::encode_response(rows.read_mark, count)))
 }
 
 pub(super) fn session(rows: &RowReader<'_>, session: &SessionId) -> ReadResult {
     let session =
         rows.read_rows(|tables, _| read::session(tables, rows.now, rows.tenant, session))?;
-    Ok(Response::GetSession(get_session::reply(rows.read, session)?))
+    Ok(Response::GetSession(get_session::encode_response(rows.read_mark, session)?))
 }
 
-pub(super) async fn sessions(rows: RowReader<'_>, asked: &SessionPageQuery) -> ReadResult {
-    let SessionPageQuery { subject, ended, after, rows_max } = asked;
-    let page = rows.page(after.clone(), *rows_max, session_bytes, |tables, after, most| {
-        read::sessions(tables, rows.now, rows.tenant, subject, after, most, *ended)
+pub(super) async fn sessions(rows: RowReader<'_>, request: &SessionPageQuery) -> ReadResult {
+    let SessionPageQuery { subject, ended, after, rows_max } = request;
+    let page = rows.page(after.clone(), *rows_max, session_bytes, |tables, after, limit| {
+        read::sessions(tables, rows.now, rows.tenant, subject, after, limit, *ended)
     });
-    Ok(Response::ListSessions(list_sessions::reply(rows.read, page.await?)?))
+    Ok(Response::ListSessions(list_sessions::encode_response(rows.read_mark, page.await?)?))
 }
 
-pub(super) async fn session_clients(rows: RowReader<'_>, asked: &ClientPageQuery) -> ReadResult {
-    let ClientPageQuery { session, after, rows_max } = asked;
+pub(super) async fn session_clients(rows: RowReader<'_>, request: &ClientPageQuery) -> ReadResult {
+    let ClientPageQuery { session, after, rows_max } = request;
     let size = |client: &ClientId| client.as_str().len();
-    let page = rows.page(after.clone(), *rows_max, size, |tables, after, most| {
-        read::session_clients(tables, rows.now, rows.tenant, session, after, most)
+    let page = rows.page(after.clone(), *rows_max, size, |tables, after, limit| {
+        read::session_clients(tables, rows.now, rows.tenant, session, after, limit)
     });
-    Ok(Response::ListSessionClients(list_session_clients::reply(rows.read, page.await?)))
+    Ok(Response::ListSessionClients(list_session_clients::encode_response(
+        rows.read_mark,
+        page.await?,
+    )))
 }
 
 /// Approximate size of an encoded session without its payload, in bytes.
@@ -214,32 +232,32 @@ fn session_bytes(view: &SessionView) -> usize {
 }
 
 /// Timeout for the command that renews a record.
-const RENEW_WITHIN: Duration = Duration::from_secs(5);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, by: &RecordName) -> ReadResult {
-    let record = rows.read_rows(|tables, _| match by {
+pub(super) fn record(rows: &RowReader<'_>, kind: &RecordKind, name: &RecordName) -> ReadResult {
+    let record = rows.read_rows(|tables, _| match name {
         RecordName::Key(key) => read::record(tables, rows.now, rows.tenant, kind, key),
         RecordName::Index(index) => read::newest_record(tables, rows.now, rows.tenant, kind, index),
     })?;
     if record.to_renew {
         renew(rows.reads.node, rows.tenant, &record);
     }
-    Ok(Response::GetRecord(get_record::reply(rows.read, record)))
+    Ok(Response::GetRecord(get_record::encode_response(rows.read_mark, record)))
 }
 
 /// Reads a record for a logout, even if it is suspended. That doesn't count as a use.
 pub(super) fn record_to_delete(
     rows: &RowReader<'_>,
     kind: &RecordKind,
-    by: &RecordName,
+    name: &RecordName,
 ) -> ReadResult {
-    let record = rows.read_rows(|tables, _| match by {
+    let record = rows.read_rows(|tables, _| match name {
         RecordName::Key(key) => read::record_to_delete(tables, rows.now, rows.tenant, kind, key),
         RecordName::Index(index) => {
             read::newest_record_to_delete(tables, rows.now, rows.tenant, kind, index)
         }
     })?;
-    Ok(Response::GetRecord(get_record::reply(rows.read, record)))
+    Ok(Response::GetRecord(get_record::encode_response(rows.read_mark, record)))
 }
 
 /// Renews the idle lifetime of a record that was read. Nothing waits for this: if the command is
@@ -252,78 +270,84 @@ fn renew(node: &Node, tenant: &TenantId, record: &RecordView) {
         request: Some(RequestName { id: RequestId(id), age: DurationMs(0) }),
         operation: Operation::UpdateRecord(Box::new(touch)),
     };
-    Permit::of_node().submit_and_forget(node, command, Instant::now() + RENEW_WITHIN);
+    Permit::internal().submit_and_forget(node, command, Instant::now() + RENEW_TIMEOUT);
 }
 
-pub(super) async fn records(rows: RowReader<'_>, asked: &RecordPageQuery) -> ReadResult {
-    let RecordPageQuery { kind, index, after, records_max, include_suspended } = asked;
+pub(super) async fn records(rows: RowReader<'_>, request: &RecordPageQuery) -> ReadResult {
+    let RecordPageQuery { kind, index, after, records_max, include_suspended } = request;
     let size = |record: &RecordView| record.value.len();
-    let page = rows.page(*after, *records_max, size, |tables, after, most| {
+    let page = rows.page(*after, *records_max, size, |tables, after, limit| {
         let read_page = if *include_suspended { read::records_to_delete } else { read::records };
-        let page = read_page(tables, rows.now, rows.tenant, kind, index, after, most)?;
+        let page = read_page(tables, rows.now, rows.tenant, kind, index, after, limit)?;
         Ok(Rows { rows: page.records, next: page.next })
     });
     let Rows { rows: records, next } = page.await?;
-    Ok(Response::FindRecords(find_records::reply(rows.read, RecordPage { records, next })))
+    Ok(Response::FindRecords(find_records::encode_response(
+        rows.read_mark,
+        RecordPage { records, next },
+    )))
 }
 
 pub(super) fn lock(rows: &RowReader<'_>, lock: &LockName) -> ReadResult {
     let lock = rows.read_rows(|tables, meta| read::lock(tables, meta, rows.tenant, lock))?;
-    Ok(Response::GetLock(get_lock::reply(rows.read, &lock)))
+    Ok(Response::GetLock(get_lock::encode_response(rows.read_mark, &lock)))
 }
 
 /// Returns a flight's result, or `None` if it is in progress and the caller wants to wait.
-pub(super) fn flight(rows: &RowReader<'_>, asked: &FlightQuery) -> Option<ReadResult> {
-    let FlightQuery { lock, after, wait } = asked;
+pub(super) fn flight(rows: &RowReader<'_>, request: &FlightQuery) -> Option<ReadResult> {
+    let FlightQuery { lock, after, wait } = request;
     let flight =
         rows.read_rows(|tables, meta| read::flight(tables, meta, rows.tenant, lock, *after));
     match flight {
         Ok(Flight::Flying(_)) if wait.0 > 0 => None,
-        Ok(flight) => Some(Ok(Response::Await(r#await::reply(rows.read, flight)))),
-        Err(no) => Some(Err(no)),
+        Ok(flight) => Some(Ok(Response::Await(r#await::encode_response(rows.read_mark, flight)))),
+        Err(error) => Some(Err(error)),
     }
 }
 
 /// Builds the waiter for a caller that awaits a flight's result.
-pub(super) fn awaiting(
-    asking: &PendingRead,
-    asked: &FlightQuery,
-    caller: &Arc<ResponseQueue>,
-) -> Awaiting {
-    let until = Instant::now() + Duration::from_millis(asked.wait.0);
-    Awaiting {
-        tenant: asking.read.tenant.clone(),
-        asked: asked.clone(),
-        by: WaitingCaller::new(caller, asking.slot, until.min(asking.deadline)),
+pub(super) fn flight_waiter(
+    pending: &PendingRead,
+    request: &FlightQuery,
+    queue: &Arc<ResponseQueue>,
+) -> FlightWaiter {
+    let deadline = Instant::now() + Duration::from_millis(request.wait.0);
+    FlightWaiter {
+        tenant: pending.read.tenant.clone(),
+        query: request.clone(),
+        caller: WaitingCaller::new(queue, pending.slot, deadline.min(pending.deadline)),
     }
 }
 
-pub(super) fn revocation(rows: &RowReader<'_>, at: Position) -> ReadResult {
+pub(super) fn revocation(rows: &RowReader<'_>, position: Position) -> ReadResult {
     let revocation =
-        rows.read_rows(|tables, _| read::revocation(tables, rows.now, rows.tenant, at))?;
-    Ok(Response::GetRevocation(get_revocation::reply(rows.read, &revocation)))
+        rows.read_rows(|tables, _| read::revocation(tables, rows.now, rows.tenant, position))?;
+    Ok(Response::GetRevocation(get_revocation::encode_response(rows.read_mark, &revocation)))
 }
 
-pub(super) async fn dry_run(rows: RowReader<'_>, asked: &RevokeWhere) -> ReadResult {
-    let matched = finish_count(&rows, MatchWalk::dry_run(asked.clone())).await?;
-    Ok(Response::RevokeWhere(revoke_where::reply_dry_run(rows.read, matched)))
+pub(super) async fn dry_run(rows: RowReader<'_>, request: &RevokeWhere) -> ReadResult {
+    let matched = finish_count(&rows, MatchCounter::dry_run(request.clone())).await?;
+    Ok(Response::RevokeWhere(revoke_where::encode_dry_run_response(rows.read_mark, matched)))
 }
 
 /// Counts everything that matches the criteria.
 pub(crate) async fn count_matching(
     rows: &RowReader<'_>,
     matching: Criteria,
-    counted: MatchScope,
+    scope: MatchScope,
 ) -> Result<MatchCount, ReadError> {
-    finish_count(rows, MatchWalk::new(matching, counted)).await
+    finish_count(rows, MatchCounter::new(matching, scope)).await
 }
 
-async fn finish_count(rows: &RowReader<'_>, mut walk: MatchWalk) -> Result<MatchCount, ReadError> {
+async fn finish_count(
+    rows: &RowReader<'_>,
+    mut scan: MatchCounter,
+) -> Result<MatchCount, ReadError> {
     loop {
-        let look = rows.next_look(|tables| {
-            walk.count_more(tables, rows.now, rows.tenant, ROWS_A_LOOK as usize)
+        let step = rows.next_step(|tables| {
+            scan.count_more(tables, rows.now, rows.tenant, ROWS_PER_STEP as usize)
         });
-        if let Some(count) = look.await? {
+        if let Some(count) = step.await? {
             return Ok(count);
         }
     }

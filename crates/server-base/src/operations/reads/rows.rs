@@ -16,13 +16,13 @@ use jeton_wire::pb::v1;
 use jeton_wire::{Failure, operation};
 use tokio::time::Instant;
 
-use crate::calls::failures::{self, unreadable};
+use crate::calls::failures::{self, state_unreadable};
 use crate::resources::read_pacing::{MeteredRows, PacedReads};
 
 /// Rows that one step reads.
-pub(crate) const ROWS_A_LOOK: u32 = 32;
+pub(crate) const ROWS_PER_STEP: u32 = 32;
 /// Maximum number of rows scanned for one page, however few of them match.
-const ROWS_A_PAGE: u32 = 20_000;
+const PAGE_SCAN_ROWS_MAX: u32 = 20_000;
 
 /// Why a read has no result.
 pub(crate) enum ReadError {
@@ -49,82 +49,82 @@ pub(crate) struct RowReader<'a> {
     /// The time against which lifetimes are evaluated.
     pub(crate) now: UnixMs,
     /// The freshness of the read, which the response reports.
-    pub(crate) read: v1::ReadMark,
+    pub(crate) read_mark: v1::ReadMark,
     deadline: Instant,
 }
 
 impl<'a> RowReader<'a> {
     /// Reads a tenant's rows at this point or later.
     pub(crate) fn new(reads: PacedReads<'a>, point: &ReadPoint, deadline: Instant) -> Self {
-        Self { reads, tenant: reads.tenant, now: point.now, read: mark(point), deadline }
+        Self { reads, tenant: reads.tenant, now: point.now, read_mark: mark(point), deadline }
     }
 
     /// Runs a single-step read. The caller must already hold the pacer's permit.
     pub(crate) fn read_rows<T>(
         &self,
-        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<T, ReadError> {
-        self.look_within(Work::COMMAND, question)
+        self.run_step(Work::COMMAND, query)
     }
 
     /// Yields to other tasks and to the apply thread, then runs the next step of a long read.
-    pub(crate) async fn next_look<T>(
+    pub(crate) async fn next_step<T>(
         &self,
-        question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
     ) -> Result<T, ReadError> {
         tokio::task::yield_now().await;
-        self.look_in_turn(question).await
+        self.paced_step(query).await
     }
 
     /// Runs one step, waiting first only if the tenant is in debt.
-    pub(crate) async fn look_in_turn<T>(
+    pub(crate) async fn paced_step<T>(
         &self,
-        question: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
+        query: impl FnOnce(&MeteredRows<'_, '_>) -> Result<T, Error>,
     ) -> Result<T, ReadError> {
-        let _turn = self.reads.turn(self.deadline).await?;
-        self.look_within(Work::STEP, |rows, _| question(rows))
+        let _permit = self.reads.acquire(self.deadline).await?;
+        self.run_step(Work::STEP, |rows, _| query(rows))
     }
 
     /// Runs one step, unless the deadline has passed.
-    fn look_within<T>(
+    fn run_step<T>(
         &self,
-        max: Work,
-        question: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
+        budget: Work,
+        query: impl FnOnce(&MeteredRows<'_, '_>, &Meta) -> Result<T, Error>,
     ) -> Result<T, ReadError> {
         if self.deadline <= Instant::now() {
-            return Err(failures::overdue().not_executed().into());
+            return Err(failures::timed_out().not_executed().into());
         }
-        Ok(self.reads.read_rows(max, question).map_err(|error| unreadable(&error))??)
+        Ok(self.reads.read_rows(budget, query).map_err(|error| state_unreadable(&error))??)
     }
 
-    /// Reads a page of at most `rows_max` rows after the cursor `after`. `read_batch` returns a
+    /// Reads a page of at most `rows_max` rows after the cursor `after`. `fetch` returns a
     /// limited number of rows after a key.
     pub(crate) async fn page<Row, Key>(
         &self,
         mut after: Option<Key>,
         rows_max: u32,
-        bytes_of: impl Fn(&Row) -> usize,
-        look: impl Fn(&MeteredRows<'_, '_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
+        row_size: impl Fn(&Row) -> usize,
+        fetch: impl Fn(&MeteredRows<'_, '_>, Option<&Key>, u32) -> Result<Page<Row, Key>, Error>,
     ) -> Result<Page<Row, Key>, ReadError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
-        let mut looked_at = 0;
+        let mut scanned = 0;
         loop {
             // Reads no more rows than fit into the page, so that none is read twice.
-            let most = ROWS_A_LOOK.min(rows_max - rows.len() as u32);
-            let found = self.next_look(|rows| look(rows, after.as_ref(), most)).await?;
-            bytes += found.rows.iter().map(&bytes_of).sum::<usize>();
+            let limit = ROWS_PER_STEP.min(rows_max - rows.len() as u32);
+            let batch = self.next_step(|rows| fetch(rows, after.as_ref(), limit)).await?;
+            bytes += batch.rows.iter().map(&row_size).sum::<usize>();
             if bytes > limits::PAGE_BYTES_MAX && !rows.is_empty() {
                 // These rows are too large for this page: they belong to the next one.
                 return Ok(Page { rows, next: after });
             }
-            looked_at += most;
-            rows.extend(found.rows);
-            after = found.next;
-            let full = rows.len() as u32 >= rows_max
+            scanned += limit;
+            rows.extend(batch.rows);
+            after = batch.next;
+            let is_full = rows.len() as u32 >= rows_max
                 || bytes >= limits::PAGE_BYTES_MAX
-                || looked_at >= ROWS_A_PAGE;
-            if after.is_none() || full {
+                || scanned >= PAGE_SCAN_ROWS_MAX;
+            if after.is_none() || is_full {
                 return Ok(Page { rows, next: after });
             }
         }

@@ -10,14 +10,14 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN};
 use axum::response::{IntoResponse, Response};
 use jeton_core::ids::{StreamId, TenantId, UnixMs};
 use jeton_core::issuer::{self, Issuer};
-use jeton_core::stream::{self, Delivery, KeptStream, Stream};
+use jeton_core::stream::{self, Delivery, StoredStream, Stream};
 use jeton_server_api::http::body::{self, BodyError};
 use jeton_server_api::http::form::Form;
 use jeton_server_api::http::json;
 use jeton_server_api::http::problem::Problem;
 use jeton_server_base::access;
-use jeton_server_base::admission::{Counting, Permit};
-use jeton_server_base::calls::failures::nothing;
+use jeton_server_base::admission::{LimitPolicy, Permit};
+use jeton_server_base::calls::failures::not_found_failure;
 use jeton_server_base::calls::local_state::{catch_up, read_state};
 use jeton_wire::{Violation, check};
 use serde::de::DeserializeOwned;
@@ -32,7 +32,7 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// How long a poll waits for an event if its caller sends no deadline. Many proxies end a call
 /// after 30 s.
-const POLL_WAITS: Duration = Duration::from_secs(25);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(25);
 
 pub(super) type HttpResult = Result<Response, Problem>;
 
@@ -47,9 +47,9 @@ pub(super) struct Receiver {
     /// The owner name of the receiver's streams.
     pub(super) name: Arc<str>,
     pub(super) issuer: Issuer,
-    pub(super) until: Instant,
+    pub(super) deadline: Instant,
     /// The deadline of a long poll.
-    pub(super) polls_until: Instant,
+    pub(super) poll_deadline: Instant,
     /// The path parameters.
     pub(super) path: HashMap<String, String>,
     pub(super) query: Form,
@@ -58,51 +58,55 @@ pub(super) struct Receiver {
 
 impl Receiver {
     /// Checks the caller's permission and reads its request.
-    pub(super) async fn ask(
+    pub(super) async fn from_request(
         transmitter: Arc<Transmitter>,
         path: HashMap<String, String>,
         request: Request,
     ) -> Result<Self, Problem> {
         let (parts, body) = request.into_parts();
         let received = Instant::now();
-        let waits = json::deadline(&parts.headers)?;
-        let until = received + waits;
-        let polls = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(waits);
+        let timeout = json::request_timeout(&parts.headers)?;
+        let deadline = received + timeout;
+        let poll_timeout = parts.headers.contains_key(json::DEADLINE_HEADER).then_some(timeout);
         let tenant = check::tenant(path.get("tenant").map_or("", String::as_str))?;
         let services = &transmitter.services;
         let caller = access::caller(&parts.extensions);
         // Polls and verifications change no stream.
-        let place = parts.uri.path();
-        let reads = place.contains("/ssf/poll/") || place.ends_with("/ssf/verify");
-        let manages = parts.method != Method::GET && !reads;
-        let credentials = Credentials { caller, headers: parts.headers, manages };
-        let mut known = credentials.identify(&transmitter, &tenant, until).await?;
-        credentials.admit(services, &known, &tenant, Counting::Always, until).await?;
-        let body = body::read(body, BODY_BYTES_MAX, until).await.map_err(|error| match error {
-            BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
-            BodyError::Incomplete => Violation::new("body", "was cut off, or took too long").into(),
-        })?;
+        let uri_path = parts.uri.path();
+        let is_read_only = uri_path.contains("/ssf/poll/") || uri_path.ends_with("/ssf/verify");
+        let changes_streams = parts.method != Method::GET && !is_read_only;
+        let credentials = Credentials { caller, headers: parts.headers, changes_streams };
+        let mut identity = credentials.identify(&transmitter, &tenant, deadline).await?;
+        credentials.admit(services, &identity, &tenant, LimitPolicy::Always, deadline).await?;
+        let body =
+            body::read(body, BODY_BYTES_MAX, deadline).await.map_err(|error| match error {
+                BodyError::TooLarge => Problem::too_large(BODY_BYTES_MAX),
+                BodyError::Incomplete => {
+                    Violation::new("body", "was cut off, or took too long").into()
+                }
+            })?;
         // Prevents CSRF: any web page can make a browser post with the user's certificate and no
         // content type, but not with `application/json`.
-        let is_of_page = credentials.headers.contains_key(ORIGIN)
+        let is_from_browser = credentials.headers.contains_key(ORIGIN)
             && (parts.method == Method::POST || !body.is_empty());
-        let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_of_page;
-        if needs_type && !body::is_of_type(&credentials.headers, "application/json") {
+        let needs_type = credentials.headers.contains_key(CONTENT_TYPE) || is_from_browser;
+        if needs_type && !body::has_content_type(&credentials.headers, "application/json") {
             return Err(Problem::unsupported_media_type("application/json"));
         }
         // The caller may have lost its access while the body was on the way.
-        if known.caller.oauth_client().is_none() {
-            known = credentials.identify(&transmitter, &tenant, until).await?;
+        if identity.caller.oauth_client().is_none() {
+            identity = credentials.identify(&transmitter, &tenant, deadline).await?;
         }
-        let permit = credentials.admit(services, &known, &tenant, Counting::Never, until).await?;
-        let name = known.owner(services)?;
+        let permit =
+            credentials.admit(services, &identity, &tenant, LimitPolicy::Never, deadline).await?;
+        let name = identity.owner(services)?;
         let query = Form::parse(parts.uri.query().unwrap_or_default().as_bytes());
         let query = query.map_err(|_| Violation::new("query", "is malformed"))?;
-        let now = catch_up(&services.node, until).await?;
-        let kept = read_state(&services.node, |rows, _| issuer::of(rows, &tenant))?;
-        let issuer = kept.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
+        let now = catch_up(&services.node, deadline).await?;
+        let stored = read_state(&services.node, |rows, _| issuer::load(rows, &tenant))?;
+        let issuer = stored.ok_or_else(|| not_found("this tenant has no issuer"))?.issuer;
         let body = body.to_vec();
-        let polls_until = received + polls.unwrap_or(POLL_WAITS);
+        let poll_deadline = received + poll_timeout.unwrap_or(LONG_POLL_TIMEOUT);
         Ok(Self {
             transmitter,
             credentials,
@@ -111,8 +115,8 @@ impl Receiver {
             tenant,
             name,
             issuer,
-            until,
-            polls_until,
+            deadline,
+            poll_deadline,
             path,
             query,
             body,
@@ -120,14 +124,17 @@ impl Receiver {
     }
 
     /// Returns the caller's stream with this id. Other owners' streams count as not found.
-    pub(super) fn find(&self, id: Option<&str>) -> Result<(StreamId, KeptStream), Problem> {
+    pub(super) fn find_stream(
+        &self,
+        id: Option<&str>,
+    ) -> Result<(StreamId, StoredStream), Problem> {
         let id = id.ok_or_else(|| Violation::new("stream_id", "is missing"))?;
         let gone = || not_found("you have no such stream here");
         let id = StreamId::new(id).map_err(|_| gone())?;
         let node = &self.transmitter.services.node;
-        let found = read_state(node, |rows, _| stream::of(rows, &self.tenant, &id))?;
-        let own = found.map(|(kept, _)| kept).filter(|kept| self.owns(&kept.stream));
-        Ok((id, own.ok_or_else(gone)?))
+        let found = read_state(node, |rows, _| stream::load(rows, &self.tenant, &id))?;
+        let owned = found.map(|(stored, _)| stored).filter(|stored| self.owns(&stored.stream));
+        Ok((id, owned.ok_or_else(gone)?))
     }
 
     pub(super) fn owns(&self, stream: &Stream) -> bool {
@@ -136,33 +143,34 @@ impl Receiver {
     }
 }
 
-pub(super) fn not_found(what: &str) -> Problem {
-    nothing(what).into()
+pub(super) fn not_found(message: &str) -> Problem {
+    not_found_failure(message).into()
 }
 
-pub(super) fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+pub(super) fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
-    let wrong = |error: serde_json::Error| {
+    let syntax_error = |error: serde_json::Error| {
         let line = error.line();
         let column = error.column();
         Violation::new("body", format!("is not a JSON object, at line {line}, column {column}"))
     };
-    let said: Map<String, Value> = serde_json::from_slice(body).map_err(wrong)?;
-    serde_json::from_value(Value::Object(said.clone())).map_err(|error| {
+    let fields: Map<String, Value> = serde_json::from_slice(body).map_err(syntax_error)?;
+    serde_json::from_value(Value::Object(fields.clone())).map_err(|error| {
         // Serde's message may contain what was sent. Only the names of fields and types are taken
         // from it.
-        let alone = |(name, value): (&String, &Value)| {
-            let alone = Map::from_iter([(name.clone(), value.clone())]);
-            let words = serde_json::from_value::<T>(Value::Object(alone)).err()?.to_string();
-            let (_, want) = words.rsplit_once("expected ")?;
-            let want = if want.starts_with("struct") { "an object" } else { want };
-            Some(Violation::new(name, format!("is not {want}")))
+        let check_field = |(name, value): (&String, &Value)| {
+            let single_field = Map::from_iter([(name.clone(), value.clone())]);
+            let message =
+                serde_json::from_value::<T>(Value::Object(single_field)).err()?.to_string();
+            let (_, expected) = message.rsplit_once("expected ")?;
+            let expected = if expected.starts_with("struct") { "an object" } else { expected };
+            Some(Violation::new(name, format!("is not {expected}")))
         };
         let missing = || {
-            let words = error.to_string();
-            Violation::new(words.split('`').nth(1).unwrap_or("body"), "is missing")
+            let message = error.to_string();
+            Violation::new(message.split('`').nth(1).unwrap_or("body"), "is missing")
         };
-        said.iter().find_map(alone).unwrap_or_else(missing).into()
+        fields.iter().find_map(check_field).unwrap_or_else(missing).into()
     })
 }
 

@@ -33,11 +33,11 @@ const FILES: &[(&str, &str)] = &[
 /// A documented reply: name, condition, effect, and its labels in transcripts if they differ from
 /// the name. See `coverage.rs`.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Replied(pub String, pub String, pub String, #[serde(default)] pub String);
+pub struct ReplyDoc(pub String, pub String, pub String, #[serde(default)] pub String);
 
 /// An operation-specific failure: reason and condition.
 #[derive(Debug, Clone, Deserialize)]
-pub struct Failed(pub String, pub String);
+pub struct FailureDoc(pub String, pub String);
 
 /// The documentation of an operation that supplements its descriptor.
 #[derive(Debug, Clone, Deserialize)]
@@ -60,10 +60,10 @@ pub struct Entry {
     #[serde(default)]
     pub transcripts: Vec<String>,
     /// Operation-specific replies, in order of precedence.
-    pub replies: Vec<Replied>,
+    pub replies: Vec<ReplyDoc>,
     /// Operation-specific failures.
     #[serde(default)]
-    pub failures: Vec<Failed>,
+    pub failures: Vec<FailureDoc>,
     /// Additional notes, one paragraph each.
     #[serde(default)]
     pub notes: Vec<String>,
@@ -83,30 +83,30 @@ pub struct Entry {
 }
 
 /// Parses all entries, keyed by operation name.
-pub(super) fn all() -> BTreeMap<String, Entry> {
+pub(super) fn parse_all() -> BTreeMap<String, Entry> {
     let mut all = BTreeMap::new();
     for (service, text) in FILES {
         let entries: BTreeMap<String, Entry> =
             toml::from_str(text).unwrap_or_else(|error| panic!("{FOLDER}/{service}.toml: {error}"));
-        all.extend(entries.into_iter().map(|(name, it)| (format!("{service}.{name}"), it)));
+        all.extend(entries.into_iter().map(|(name, entry)| (format!("{service}.{name}"), entry)));
     }
     all
 }
 
 /// Returns the validation errors of an operation's entry.
-pub(super) fn faults(operation: &Operation) -> Vec<String> {
+pub(super) fn validate(operation: &Operation) -> Vec<String> {
     let name = &operation.name;
     let (service, method) = name.split_once('.').unwrap_or((name, ""));
     let file = format!("{FOLDER}/{service}.toml");
     let Some(entry) = &operation.entry else {
         let known = FILES.iter().any(|(known, _)| known == &service);
-        let first = if known {
+        let hint = if known {
             String::new()
         } else {
             format!(" (a new file: name it in FILES of {FOLDER}/entry.rs)")
         };
         return vec![format!(
-            "{name} has no entry: add a table [{method}] to {file}{first}, as those beside it \
+            "{name} has no entry: add a table [{method}] to {file}{hint}, as those beside it \
              are, with its replies in order of precedence and an example; then run\n  \
              JETON_EXAMPLES=write cargo test --test server examples\n  {}",
             super::COMMAND,

@@ -11,12 +11,12 @@ const REFUSAL: &str = "jeton.v1.Refusal";
 
 /// Messages and enumerations that a page must explain below its tables.
 #[derive(Default)]
-pub(super) struct Types {
+pub(super) struct ReferencedTypes {
     seen: BTreeSet<String>,
-    waiting: Vec<Kind>,
+    pending: Vec<Kind>,
 }
 
-impl Types {
+impl ReferencedTypes {
     /// Renders a type as a link to its documentation. `operations` maps request and response
     /// messages to their pages.
     fn link(&mut self, kind: &Kind, operations: &[(String, String)]) -> String {
@@ -36,70 +36,77 @@ impl Types {
             return format!("[`{short}`](refusal.md)");
         }
         if self.seen.insert(full) {
-            self.waiting.push(kind.clone());
+            self.pending.push(kind.clone());
         }
         format!("[`{short}`](#{})", short.to_ascii_lowercase())
     }
 }
 
-fn cell(text: &str) -> String {
+fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
 
 /// Renders a message's fields. With `expand_nested`, includes one level of nested fields.
 pub(super) fn table(
     message: &MessageDescriptor,
-    types: &mut Types,
+    types: &mut ReferencedTypes,
     operations: &[(String, String)],
-    deep: bool,
+    expand_nested: bool,
 ) -> String {
     if message.fields().len() == 0 {
         return "No fields.\n".to_owned();
     }
     let mut out = "| field | type | meaning |\n|---|---|---|\n".to_owned();
-    rows(message, "", types, operations, deep, &mut out);
+    write_rows(message, "", types, operations, expand_nested, &mut out);
     out
 }
 
-fn rows(
+fn write_rows(
     message: &MessageDescriptor,
     prefix: &str,
-    types: &mut Types,
+    types: &mut ReferencedTypes,
     operations: &[(String, String)],
-    deep: bool,
+    expand_nested: bool,
     out: &mut String,
 ) {
-    let comments = Comments::of(&message.parent_file());
+    let comments = Comments::from_file(&message.parent_file());
     for field in message.fields() {
-        let inner = inner(&field, operations).filter(|_| deep);
-        let shown = match &inner {
+        let inner = inline_message(&field, operations).filter(|_| expand_nested);
+        let type_name = match &inner {
             // The nested fields follow directly, so the type needs no link.
             Some(inner) => format!("`{}`", inner.name()),
-            None => kind(&field, types, operations),
+            None => render_field_type(&field, types, operations),
         };
-        let mut words = comments.at(field.path()).to_owned();
+        let mut description = comments.at(field.path()).to_owned();
         if let Some(choice) = field.containing_oneof().filter(|choice| choice.fields().len() > 1) {
-            let _ = write!(words, " One of `{}`.", choice.name());
+            let _ = write!(description, " One of `{}`.", choice.name());
         }
         let name = format!("{prefix}{}", field.name());
-        let shown = shown.trim();
-        let _ = writeln!(out, "| `{name}` | {shown} | {} |", cell(words.trim()));
+        let type_name = type_name.trim();
+        let _ = writeln!(out, "| `{name}` | {type_name} | {} |", escape_cell(description.trim()));
         if let Some(inner) = inner {
-            let every = if field.is_list() { "[]" } else { "" };
-            rows(&inner, &format!("{name}{every}."), types, operations, false, out);
+            let list_suffix = if field.is_list() { "[]" } else { "" };
+            write_rows(&inner, &format!("{name}{list_suffix}."), types, operations, false, out);
         }
     }
 }
 
 /// Returns the field's message type if it should be expanded inline.
-fn inner(field: &FieldDescriptor, operations: &[(String, String)]) -> Option<MessageDescriptor> {
+fn inline_message(
+    field: &FieldDescriptor,
+    operations: &[(String, String)],
+) -> Option<MessageDescriptor> {
     let Kind::Message(message) = field.kind() else { return None };
-    let elsewhere = message.full_name() == REFUSAL
+    let has_own_page = message.full_name() == REFUSAL
         || operations.iter().any(|(name, _)| name == message.full_name());
-    (!field.is_map() && !elsewhere).then_some(message)
+    (!field.is_map() && !has_own_page).then_some(message)
 }
 
-fn kind(field: &FieldDescriptor, types: &mut Types, operations: &[(String, String)]) -> String {
+fn render_field_type(
+    field: &FieldDescriptor,
+    types: &mut ReferencedTypes,
+    operations: &[(String, String)],
+) -> String {
     if field.is_map()
         && let Kind::Message(entry) = field.kind()
     {
@@ -107,28 +114,28 @@ fn kind(field: &FieldDescriptor, types: &mut Types, operations: &[(String, Strin
         let value = types.link(&entry.map_entry_value_field().kind(), operations);
         return format!("map of {key} to {value}");
     }
-    let one = types.link(&field.kind(), operations);
+    let type_link = types.link(&field.kind(), operations);
     if field.is_list() {
-        return format!("list of {one}");
+        return format!("list of {type_link}");
     }
     let optional = field.supports_presence() && !matches!(field.kind(), Kind::Message(_));
-    let alone = field.containing_oneof().is_none_or(|choice| choice.fields().len() == 1);
-    if optional && alone { format!("{one}, optional") } else { one }
+    let is_standalone = field.containing_oneof().is_none_or(|choice| choice.fields().len() == 1);
+    if optional && is_standalone { format!("{type_link}, optional") } else { type_link }
 }
 
 /// Renders all types that the page references, directly or transitively.
-pub(super) fn explained(types: &mut Types, operations: &[(String, String)]) -> String {
+pub(super) fn render_types(types: &mut ReferencedTypes, operations: &[(String, String)]) -> String {
     let mut out = String::new();
-    while !types.waiting.is_empty() {
-        let next = types.waiting.remove(0);
+    while !types.pending.is_empty() {
+        let next = types.pending.remove(0);
         match &next {
             Kind::Message(message) => {
-                let comments = Comments::of(&message.parent_file());
-                let words = comments.at(message.path());
+                let comments = Comments::from_file(&message.parent_file());
+                let description = comments.at(message.path());
                 let fields = table(message, types, operations, false);
-                let _ = write!(out, "\n### {}\n\n{words}\n\n{fields}", message.name());
+                let _ = write!(out, "\n### {}\n\n{description}\n\n{fields}", message.name());
             }
-            Kind::Enum(kind) => out.push_str(&enumeration(kind)),
+            Kind::Enum(kind) => out.push_str(&render_enum(kind)),
             _ => {}
         }
     }
@@ -136,12 +143,14 @@ pub(super) fn explained(types: &mut Types, operations: &[(String, String)]) -> S
 }
 
 /// Renders the values of an enum as a table.
-pub(super) fn enumeration(kind: &EnumDescriptor) -> String {
-    let comments = Comments::of(&kind.parent_file());
-    let words = comments.at(kind.path());
-    let mut out = format!("\n### {}\n\n{words}\n\n| value | meaning |\n|---|---|\n", kind.name());
+pub(super) fn render_enum(kind: &EnumDescriptor) -> String {
+    let comments = Comments::from_file(&kind.parent_file());
+    let description = comments.at(kind.path());
+    let mut out =
+        format!("\n### {}\n\n{description}\n\n| value | meaning |\n|---|---|\n", kind.name());
     for value in kind.values() {
-        let _ = writeln!(out, "| `{}` | {} |", value.name(), cell(comments.at(value.path())));
+        let _ =
+            writeln!(out, "| `{}` | {} |", value.name(), escape_cell(comments.at(value.path())));
     }
     out
 }

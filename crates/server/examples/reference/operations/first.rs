@@ -4,7 +4,7 @@
 /// A reply's name, condition, effect and transcript labels. See `coverage.rs`.
 type Row = (&'static str, &'static str, &'static str, &'static str);
 
-const FIELD: Row = (
+const INVALID_FIELD: Row = (
     "failure `INVALID_REQUEST`",
     "a field is missing, malformed or beyond its limit",
     "nothing",
@@ -16,15 +16,15 @@ const STALE: Row = (
     "nothing",
     "",
 );
-const TENANT: Row = ("`TENANT_UNKNOWN`", "there is no such tenant", "nothing", "");
-const NAME: Row = (
+const UNKNOWN_TENANT: Row = ("`TENANT_UNKNOWN`", "there is no such tenant", "nothing", "");
+const REUSED_ID: Row = (
     "`NAME_REUSED`",
     "another request had this `request.id` in the last 20 minutes",
     "nothing",
     "",
 );
-const AGAIN: Row = ("the first answer again", "a retry within 20 minutes", "nothing", "again");
-const AGAIN_IF_ALIVE: Row = (
+const RETRY: Row = ("the first answer again", "a retry within 20 minutes", "nothing", "again");
+const RETRY_IF_ACTIVE: Row = (
     "`REVOKED`, else the first answer again",
     "a retry within 20 minutes: `REVOKED` if what it made or changed, or a root of it, was revoked \
      or suspended since. A refusal is repeated as it was",
@@ -55,7 +55,7 @@ const FORGED_UNKNOWN: Row = (
     "nothing, no log entry",
     "node",
 );
-const FRESH: Row = (
+const NOT_FRESH: Row = (
     "failure `NOT_FRESH_ENOUGH`",
     "this node can't read that fresh by the deadline",
     "nothing",
@@ -69,42 +69,48 @@ const OPERATOR_STALE: Row = (
 );
 const OPERATOR_TENANT: Row =
     ("failure `NOT_FOUND`", "there is no such tenant", "nothing", "TENANT_UNKNOWN");
-const OPERATOR_NAME: Row = (
+const OPERATOR_REUSED_ID: Row = (
     "failure `NAME_REUSED`",
     "another request had this `request_id` in the last 20 minutes",
     "nothing",
     "",
 );
-const OPERATOR_AGAIN: Row =
+const OPERATOR_RETRY: Row =
     ("the first answer again", "a retry within 20 minutes, with current data", "nothing", "again");
 
 /// Returns the shared replies of a group, or `None` for an unknown group.
-pub(super) fn rows(sort: &str) -> Option<&'static [Row]> {
-    Some(match sort {
+pub(super) fn rows(group: &str) -> Option<&'static [Row]> {
+    Some(match group {
         // An operation that defines its entire reply order.
         "nothing" => &[],
-        "field" => &[FIELD],
+        "field" => &[INVALID_FIELD],
         // A mutation that is deduplicated by request id.
-        "named" => &[FIELD, STALE, TENANT, NAME, AGAIN],
+        "named" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY],
         // A deduplicated mutation whose result can be revoked later.
-        "named_alive" => &[FIELD, STALE, TENANT, NAME, AGAIN_IF_ALIVE],
+        "named_alive" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY_IF_ACTIVE],
         // A mutation that is evaluated again on each retry.
-        "anew" => &[FIELD, STALE, TENANT],
+        "anew" => &[INVALID_FIELD, STALE, UNKNOWN_TENANT],
         // A mutation that presents a token, and is deduplicated through the family's row.
-        "token" => &[FIELD, FORGED_TENANT, FORGED, STALE, TENANT],
+        "token" => &[INVALID_FIELD, FORGED_TENANT, FORGED, STALE, UNKNOWN_TENANT],
         // A transaction checks each token, and its success reports all of them as active.
-        "transact" => &[FIELD, FORGED_PART, STALE, TENANT, NAME, AGAIN_IF_ALIVE],
+        "transact" => {
+            &[INVALID_FIELD, FORGED_PART, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY_IF_ACTIVE]
+        }
         // RFC 7009: a forged token is success.
-        "revoke_token" => &[FIELD, FORGED_TENANT, FORGED_UNKNOWN, STALE, TENANT, NAME, AGAIN],
-        "read" => &[FIELD, FRESH, TENANT],
-        "read_token" => &[FIELD, FRESH, TENANT, FORGED],
+        "revoke_token" => {
+            &[INVALID_FIELD, FORGED_TENANT, FORGED_UNKNOWN, STALE, UNKNOWN_TENANT, REUSED_ID, RETRY]
+        }
+        "read" => &[INVALID_FIELD, NOT_FRESH, UNKNOWN_TENANT],
+        "read_token" => &[INVALID_FIELD, NOT_FRESH, UNKNOWN_TENANT, FORGED],
         // Admin mutations report refusals as failures.
-        "operator" => &[FIELD, OPERATOR_STALE, OPERATOR_TENANT, OPERATOR_NAME, OPERATOR_AGAIN],
-        "operator_first" => &[FIELD, OPERATOR_STALE, OPERATOR_NAME, OPERATOR_AGAIN],
+        "operator" => {
+            &[INVALID_FIELD, OPERATOR_STALE, OPERATOR_TENANT, OPERATOR_REUSED_ID, OPERATOR_RETRY]
+        }
+        "operator_first" => &[INVALID_FIELD, OPERATOR_STALE, OPERATOR_REUSED_ID, OPERATOR_RETRY],
         // Without a tenant.
-        "operator_page" => &[FIELD, FRESH],
+        "operator_page" => &[INVALID_FIELD, NOT_FRESH],
         // Admin reads take a deadline instead of a consistency level.
-        "operator_read" => &[FIELD, FRESH, OPERATOR_TENANT],
+        "operator_read" => &[INVALID_FIELD, NOT_FRESH, OPERATOR_TENANT],
         _ => return None,
     })
 }

@@ -15,26 +15,27 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::list::PaginatedListStore;
 use object_store::{ObjectStore, RetryConfig};
 
-use super::ANSWERED_WITHIN;
+use super::RESPONSE_TIMEOUT;
 use super::connector::Connector;
 use super::credentials_file::CredentialsFile;
 use crate::backups::BackupSettings;
 
-pub(super) const NO_BUCKET: &str =
+pub(super) const INVALID_BUCKET_MESSAGE: &str =
     "names no bucket: write s3://bucket/folder, gs://bucket/folder or az://container/folder";
 
 /// Alternative sets of environment variables, each sufficient to authenticate.
 type Credentials = &'static [&'static [&'static str]];
 
-const AMAZON: Credentials = &[
+const AMAZON_CREDENTIALS: Credentials = &[
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
     &["AWS_SHARED_CREDENTIALS_FILE"],
     &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
     &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
     &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
 ];
-const GOOGLE: Credentials = &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
-const AZURE: Credentials = &[
+const GOOGLE_CREDENTIALS: Credentials =
+    &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]];
+const AZURE_CREDENTIALS: Credentials = &[
     &["AZURE_STORAGE_ACCOUNT_KEY"],
     &["AZURE_STORAGE_SAS_TOKEN"],
     &["AZURE_CLIENT_ID", "AZURE_TENANT_ID", "AZURE_FEDERATED_TOKEN_FILE"],
@@ -61,16 +62,17 @@ type Fault = (&'static str, String);
 pub(super) struct Environment(BTreeMap<String, String>);
 
 impl Environment {
-    pub(super) fn of_process() -> Self {
-        let text = |it: std::ffi::OsString| it.to_string_lossy().trim().to_owned();
-        let all = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
-        let mut all: BTreeMap<_, _> = all.filter(|(_, value)| !value.is_empty()).collect();
-        for (usual, known) in ALIASES {
-            if let Some(value) = all.remove(usual) {
-                all.entry(known.to_owned()).or_insert(value);
+    pub(super) fn from_process() -> Self {
+        let text = |raw: std::ffi::OsString| raw.to_string_lossy().trim().to_owned();
+        let variables = std::env::vars_os().map(|(name, value)| (text(name), text(value)));
+        let mut variables: BTreeMap<_, _> =
+            variables.filter(|(_, value)| !value.is_empty()).collect();
+        for (alias, canonical) in ALIASES {
+            if let Some(value) = variables.remove(alias) {
+                variables.entry(canonical.to_owned()).or_insert(value);
             }
         }
-        Self(all)
+        Self(variables)
     }
 
     /// Prepares the client of a bucket. It sends no request yet.
@@ -83,24 +85,24 @@ impl Environment {
         let connector = Connector(Transport::new(&settings.authorities));
         let retry = RetryConfig {
             max_retries: 3,
-            retry_timeout: 2 * ANSWERED_WITHIN,
+            retry_timeout: 2 * RESPONSE_TIMEOUT,
             ..Default::default()
         };
         let unusable = |error| ("backup_to", format!("names a bucket that can't be used: {error}"));
         Ok(match scheme {
             "s3" => {
-                self.require(AMAZON, settings)?;
+                self.require_credentials(AMAZON_CREDENTIALS, settings)?;
                 let amazon = self.amazon(bucket, settings)?.with_http_connector(connector);
                 Box::new(amazon.with_retry(retry).build().map_err(unusable)?)
             }
             "gs" => {
-                self.require(GOOGLE, settings)?;
+                self.require_credentials(GOOGLE_CREDENTIALS, settings)?;
                 let google = self.apply("GOOGLE_", GoogleCloudStorageBuilder::with_config);
                 let google = google.with_bucket_name(bucket).with_http_connector(connector);
                 Box::new(google.with_retry(retry).build().map_err(unusable)?)
             }
             "az" => {
-                self.require(AZURE, settings)?;
+                self.require_credentials(AZURE_CREDENTIALS, settings)?;
                 if self.get("AZURE_STORAGE_ACCOUNT_NAME").is_none() {
                     return Err(("backup_to", "needs AZURE_STORAGE_ACCOUNT_NAME, too".to_owned()));
                 }
@@ -108,28 +110,29 @@ impl Environment {
                 let azure = azure.with_container_name(bucket).with_http_connector(connector);
                 Box::new(azure.with_retry(retry).build().map_err(unusable)?)
             }
-            _ => return Err(("backup_to", NO_BUCKET.to_owned())),
+            _ => return Err(("backup_to", INVALID_BUCKET_MESSAGE.to_owned())),
         })
     }
 
     fn amazon(&self, bucket: &str, settings: &BackupSettings) -> Result<AmazonS3Builder, Fault> {
         for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN"] {
-            if self.get(name).is_some_and(|value| !is_one_word(value)) {
+            if self.get(name).is_some_and(|value| !is_header_safe(value)) {
                 return Err(("backup_to", format!("names a bucket, but {name} is not one word")));
             }
         }
-        let region = self.first_of(&settings.s3_region, &["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        let region =
+            self.setting_or_variable(&settings.s3_region, &["AWS_REGION", "AWS_DEFAULT_REGION"]);
         let region = region.unwrap_or("us-east-1");
-        if !region.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it)) {
+        if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
             return Err(("backup_s3_region", format!("is {region:?}: write it like eu-central-1")));
         }
         let mut amazon = self.apply("AWS_", AmazonS3Builder::with_config);
         // Google Cloud Storage and some others don't support bulk deletes.
         amazon = amazon.with_bucket_name(bucket).with_region(region).with_disable_bulk_delete(true);
         let variables = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-        let endpoint = self.first_of(&settings.s3_endpoint, &variables);
+        let endpoint = self.setting_or_variable(&settings.s3_endpoint, &variables);
         amazon = match endpoint {
-            Some(own) if is_endpoint(own) => amazon.with_config(AmazonS3ConfigKey::S3Endpoint, own),
+            Some(url) if is_endpoint(url) => amazon.with_config(AmazonS3ConfigKey::S3Endpoint, url),
             Some(_) => {
                 let problem =
                     "or AWS_ENDPOINT_URL is wrong: write https://HOST or https://HOST:PORT";
@@ -139,12 +142,13 @@ impl Environment {
             None => amazon.with_virtual_hosted_style_request(!bucket.contains(['.', ':'])),
         };
         // Buckets with Object Lock demand this checksum. Google has checksums of its own.
-        let wanted = self.get("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
-        let is_google = endpoint.is_some_and(|it| it.contains("storage.googleapis.com"));
-        if !wanted.eq_ignore_ascii_case("when_required") && !is_google {
+        let checksum_mode = self.get("AWS_REQUEST_CHECKSUM_CALCULATION").unwrap_or_default();
+        let is_google = endpoint.is_some_and(|url| url.contains("storage.googleapis.com"));
+        if !checksum_mode.eq_ignore_ascii_case("when_required") && !is_google {
             amazon = amazon.with_checksum_algorithm(Checksum::SHA256);
         }
-        if let Some(path) = self.get("AWS_SHARED_CREDENTIALS_FILE").filter(|_| !self.has(AMAZON[0]))
+        if let Some(path) =
+            self.get("AWS_SHARED_CREDENTIALS_FILE").filter(|_| !self.has_all(AMAZON_CREDENTIALS[0]))
         {
             let profile = self.get("AWS_PROFILE").unwrap_or("default").to_owned();
             amazon =
@@ -153,8 +157,12 @@ impl Environment {
         Ok(amazon)
     }
 
-    fn require(&self, credentials: Credentials, settings: &BackupSettings) -> Result<(), Fault> {
-        if settings.machine_role || credentials.iter().any(|names| self.has(names)) {
+    fn require_credentials(
+        &self,
+        credentials: Credentials,
+        settings: &BackupSettings,
+    ) -> Result<(), Fault> {
+        if settings.machine_role || credentials.iter().any(|names| self.has_all(names)) {
             return Ok(());
         }
         let problem = format!(
@@ -167,18 +175,18 @@ impl Environment {
 
     /// Creates a builder, and configures it from the supported variables that start with `prefix`.
     fn apply<B: Default, K: FromStr>(&self, prefix: &str, set: fn(B, K, String) -> B) -> B {
-        let own = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
-        let known =
-            own.filter_map(|(name, it)| Some((name.to_ascii_lowercase().parse().ok()?, it)));
+        let matching = self.0.iter().filter(|(name, _)| name.starts_with(prefix));
+        let known = matching
+            .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)));
         known.fold(B::default(), |builder, (key, value)| set(builder, key, value.clone()))
     }
 
-    fn first_of<'a>(&'a self, setting: &'a str, variables: &[&str]) -> Option<&'a str> {
+    fn setting_or_variable<'a>(&'a self, setting: &'a str, variables: &[&str]) -> Option<&'a str> {
         let setting = Some(setting.trim()).filter(|setting| !setting.is_empty());
         setting.or_else(|| variables.iter().find_map(|name| self.get(name)))
     }
 
-    fn has(&self, names: &[&str]) -> bool {
+    fn has_all(&self, names: &[&str]) -> bool {
         names.iter().all(|name| self.0.contains_key(*name))
     }
 
@@ -188,7 +196,7 @@ impl Environment {
 }
 
 /// Returns whether a credential is non-empty visible ASCII, and so is valid in an HTTP header.
-pub(super) fn is_one_word(text: &str) -> bool {
+pub(super) fn is_header_safe(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
@@ -203,7 +211,7 @@ mod tests {
 
     /// This test sends no requests.
     #[test]
-    fn missing_credentials_and_wrong_settings_are_named() {
+    fn errors_name_missing_credentials_and_invalid_settings() {
         let key = "AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=secret";
         for (scheme, variables, expected) in [
             ("s3", "", "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
@@ -223,8 +231,9 @@ mod tests {
             let variables = variables.replace("KEY ", &format!("{key} "));
             let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
             let environment = Environment(pairs.map(|(a, b)| (a.into(), b.into())).collect());
-            let (_, why) = environment.open(scheme, "b", &BackupSettings::default()).err().unwrap();
-            assert!(why.contains(expected), "{scheme}, {variables}: {why}");
+            let (_, reason) =
+                environment.open(scheme, "b", &BackupSettings::default()).err().unwrap();
+            assert!(reason.contains(expected), "{scheme}, {variables}: {reason}");
         }
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{Method, Response};
 use http_body_util::{BodyExt as _, Limited};
-use jeton_server_base::http_client::{Transport, origin, read_excerpt, secrets_of, without_tokens};
+use jeton_server_base::http_client::{
+    Transport, collect_secrets, origin, read_excerpt, redact_text,
+};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
@@ -15,12 +17,12 @@ use object_store::client::{
 };
 use tokio::time::timeout;
 
-use super::{ANSWERED_WITHIN, BYTES_PER_SECOND_MIN};
+use super::{BYTES_PER_SECOND_MIN, RESPONSE_TIMEOUT};
 
 /// The largest response that is not a backup, such as a page of a listing.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The prefix of this module's error messages.
-const THE_SERVER: &str = "the server at ";
+const ERROR_PREFIX: &str = "the server at ";
 
 /// Sends the requests for objects and for credentials.
 #[derive(Debug, Clone)]
@@ -28,15 +30,15 @@ pub(super) struct Connector(pub(super) Transport);
 
 /// Extracts this module's message, if any, from an `object_store` error. The wrapper repeats the
 /// whole URL.
-pub(super) fn own_words(error: &str) -> &str {
-    &error[error.find(THE_SERVER).unwrap_or(0)..]
+pub(super) fn inner_message(error: &str) -> &str {
+    &error[error.find(ERROR_PREFIX).unwrap_or(0)..]
 }
 
 impl Connector {
     async fn send(&self, request: HttpRequest, server: &str) -> io::Result<HttpResponse> {
         let path = request.uri().path().to_owned();
         let is_backup = request.method() == Method::GET && path.ends_with("backup");
-        let mut secrets = secrets_of(&request);
+        let mut secrets = collect_secrets(&request);
         secrets.retain(|secret| *secret != path);
         let token = request.headers().get("x-amz-security-token");
         secrets.extend(token.and_then(|token| token.to_str().ok()).map(str::to_owned));
@@ -45,8 +47,8 @@ impl Connector {
             let body = Limited::new(body, if is_backup { usize::MAX } else { RESPONSE_BYTES_MAX });
             HttpResponseBody::new(body.map_err(interrupted))
         } else {
-            let why = without_tokens(&reason(&read_excerpt(body).await), &secrets);
-            format!("{server} answers {}: {why}", head.status).into()
+            let message = redact_text(&parse_error_body(&read_excerpt(body).await), &secrets);
+            format!("{server} answers {}: {message}", head.status).into()
         };
         Ok(Response::from_parts(head, body))
     }
@@ -57,7 +59,7 @@ fn interrupted(error: Box<dyn std::error::Error + Send + Sync>) -> HttpError {
 }
 
 /// Extracts the code and message from a cloud's XML error. Returns other text unchanged.
-fn reason(text: &str) -> String {
+fn parse_error_body(text: &str) -> String {
     let element = |tag| text.split_once(tag)?.1.split('<').next();
     let found: Vec<_> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
     if found.is_empty() { text.to_owned() } else { found.join(": ") }
@@ -72,16 +74,16 @@ impl HttpConnector for Connector {
 #[tonic::async_trait]
 impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let server = format!("{THE_SERVER}{}", origin(request.uri()));
+        let server = format!("{ERROR_PREFIX}{}", origin(request.uri()));
         let bytes = request.body().content_length() as u64;
-        let time = ANSWERED_WITHIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
-        let why = match timeout(time, self.send(request, &server)).await {
+        let request_timeout = RESPONSE_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let message = match timeout(request_timeout, self.send(request, &server)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => format!("{server} gives no answer: {error}"),
-            Err(_) => format!("{server} gives no answer within {} s", time.as_secs()),
+            Err(_) => format!("{server} gives no answer within {} s", request_timeout.as_secs()),
         };
         // `object_store` retries this error kind. Retries are safe, since a name is never reused
         // for other content.
-        Err(HttpError::new(HttpErrorKind::Request, io::Error::other(why)))
+        Err(HttpError::new(HttpErrorKind::Request, io::Error::other(message)))
     }
 }

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use jeton_server_base::files::text;
-use jeton_tls::waiting::aside;
+use jeton_tls::waiting::run_detached;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-use crate::backups::steps::THREADS;
+use crate::backups::steps::BACKUP_THREAD_NAME;
 
 /// Provides the credentials of one profile in an AWS credentials file.
 #[derive(Debug)]
@@ -22,15 +22,16 @@ pub(super) struct CredentialsFile {
 impl CredentialsFile {
     async fn read(&self) -> io::Result<AwsCredential> {
         let path = self.path.clone();
-        let bytes = aside(THREADS, move || text::bytes_of(&path)).await??;
+        let bytes = run_detached(BACKUP_THREAD_NAME, move || text::read_bytes(&path)).await??;
         let text = text::decode(&bytes).map_err(io::Error::other)?;
         let section = format!("[{}]", self.profile);
         let lines = text.lines().map(str::trim).skip_while(|line| *line != section).skip(1);
-        let pairs = lines.take_while(|it| !it.starts_with('[')).filter_map(|it| it.split_once('='));
+        let pairs =
+            lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
         let values: BTreeMap<_, _> =
             pairs.map(|(name, value)| (name.trim().to_ascii_lowercase(), value.trim())).collect();
         let value = |name: &str| match values.get(name) {
-            Some(value) if super::clouds::is_one_word(value) => Ok((*value).to_owned()),
+            Some(value) if super::clouds::is_header_safe(value) => Ok((*value).to_owned()),
             _ => Err(io::Error::other(format!("{section} needs a line \"{name} = VALUE\""))),
         };
         let has_token = values.get("aws_session_token").is_some_and(|token| !token.is_empty());

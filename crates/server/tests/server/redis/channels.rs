@@ -12,28 +12,36 @@ async fn messages_and_events_arrive_in_order_and_only_within_their_tenant() {
     rig.create_tenant().await;
     let mut app = Redis::log_in(&rig).await;
     let mut listener = Redis::log_in(&rig).await;
-    let mut stranger = Redis::connect(&rig).await;
-    stranger.talk(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
-    app.talk(&[("PUBLISH news early", "0"), ("CONFIG SET notify-keyspace-events Egx", "OK")]).await;
+    let mut other_tenant = Redis::connect(&rig).await;
+    other_tenant.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
+    app.assert_replies(&[
+        ("PUBLISH news early", "0"),
+        ("CONFIG SET notify-keyspace-events Egx", "OK"),
+    ])
+    .await;
     let events = ("PSUBSCRIBE __keyevent@*", "[psubscribe __keyevent@* 2]");
     listener
-        .talk(&[("SUBSCRIBE news", "[subscribe news 1]"), events, ("GET a", "-ERR Can't")])
+        .assert_replies(&[
+            ("SUBSCRIBE news", "[subscribe news 1]"),
+            events,
+            ("GET a", "-ERR Can't"),
+        ])
         .await;
     let release = "redis.call('DEL', 'lock') return redis.call('PUBLISH', 'news', 'free')";
-    app.talk(&[("SET lock me", "OK"), ("PUBLISH news taken", "1")]).await;
-    assert_eq!(app.ask(&["EVAL", release, "0"]).await, "1");
-    app.talk(&[("SET brief 1 PX 1", "OK"), ("PUBSUB NUMSUB news", "[news 1]")]).await;
+    app.assert_replies(&[("SET lock me", "OK"), ("PUBLISH news taken", "1")]).await;
+    assert_eq!(app.execute(&["EVAL", release, "0"]).await, "1");
+    app.assert_replies(&[("SET brief 1 PX 1", "OK"), ("PUBSUB NUMSUB news", "[news 1]")]).await;
     for expected in [
         "[message news taken]",
         "[pmessage __keyevent@* __keyevent@0__:del lock]",
         "[message news free]",
         "[pmessage __keyevent@* __keyevent@0__:expired brief]",
     ] {
-        assert_eq!(listener.answer().await, expected);
+        assert_eq!(listener.read_reply().await, expected);
     }
-    let leaves =
+    let final_exchanges =
         [("PING a", "[pong a]"), ("UNSUBSCRIBE", "[unsubscribe news 0]"), ("PING", "PONG")];
-    stranger.talk(&leaves).await;
+    other_tenant.assert_replies(&final_exchanges).await;
     rig.stop().await;
 }
 
@@ -43,12 +51,12 @@ async fn a_subscriber_that_does_not_read_is_disconnected_and_the_other_misses_no
     let mut app = Redis::log_in(&rig).await;
     let mut subscribers = [Redis::log_in(&rig).await, Redis::log_in(&rig).await];
     for subscriber in &mut subscribers {
-        subscriber.talk(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
+        subscriber.assert_replies(&[("SUBSCRIBE news", "[subscribe news 1]")]).await;
     }
     for number in 0.. {
         let text = format!("{number}{}", "x".repeat(400_000));
-        let receivers = app.ask(&["PUBLISH", "news", &text]).await;
-        assert!(subscribers[0].answer().await == format!("[message news {text}]"), "{number}");
+        let receivers = app.execute(&["PUBLISH", "news", &text]).await;
+        assert!(subscribers[0].read_reply().await == format!("[message news {text}]"), "{number}");
         if receivers == "1" {
             break;
         }

@@ -7,18 +7,18 @@ use crate::rig::{Rig, TENANT};
 use crate::web;
 
 /// Runs the commands in `lines` as one transaction, and returns the reply to `EXEC`.
-async fn transaction(redis: &mut Redis, lines: impl Iterator<Item = String>) -> String {
+async fn run_transaction(redis: &mut Redis, lines: impl Iterator<Item = String>) -> String {
     let mut commands = vec![command(&["MULTI"])];
     commands.extend(lines.map(|line| command(&line.split(' ').collect::<Vec<_>>())));
     redis.send(&commands.concat()).await;
     for _ in &commands {
-        redis.answer().await;
+        redis.read_reply().await;
     }
-    redis.ask(&["EXEC"]).await
+    redis.execute(&["EXEC"]).await
 }
 
 /// Returns how many of a tenant's requests `limit` has refused, according to the metrics.
-async fn refusals(rig: &Rig, tenant: &str, limit: &str) -> u64 {
+async fn refusal_count(rig: &Rig, tenant: &str, limit: &str) -> u64 {
     let page = web::get(rig.addr, "/metrics").await;
     let series = format!(r#"jeton_over_limit_total{{tenant="{tenant}",limit="{limit}"}} "#);
     let count = page.body.lines().find_map(|line| line.strip_prefix(&series));
@@ -29,62 +29,62 @@ async fn refusals(rig: &Rig, tenant: &str, limit: &str) -> u64 {
 async fn a_transaction_that_copies_too_much_is_refused_but_a_pipeline_goes_through() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
-    assert_eq!(redis.ask(&["SET", "template", &"x".repeat(250_000)]).await, "OK");
+    assert_eq!(redis.execute(&["SET", "template", &"x".repeat(250_000)]).await, "OK");
     let copies = (0..9_000).map(|number| format!("COPY template {number}"));
-    let answer = transaction(&mut redis, copies).await;
-    assert!(answer.contains("WORK_MAX") && answer.contains("split it"), "{answer}");
-    assert_eq!(redis.ask(&["DBSIZE"]).await, "1");
-    assert_eq!(refusals(&rig, TENANT, "WORK_MAX").await, 1);
+    let reply = run_transaction(&mut redis, copies).await;
+    assert!(reply.contains("WORK_MAX") && reply.contains("split it"), "{reply}");
+    assert_eq!(redis.execute(&["DBSIZE"]).await, "1");
+    assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 1);
 
     let copies = (0..50).map(|number| command(&["COPY", "template", &number.to_string()]));
     redis.send(&copies.collect::<Vec<_>>().concat()).await;
     for _ in 0..50 {
-        assert_eq!(redis.answer().await, "1");
+        assert_eq!(redis.read_reply().await, "1");
     }
-    assert_eq!(redis.ask(&["DBSIZE"]).await, "51");
+    assert_eq!(redis.execute(&["DBSIZE"]).await, "51");
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn endless_patterns_are_refused_in_every_command_that_takes_one() {
+async fn expensive_patterns_are_refused_by_every_matching_command() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     let member = "a".repeat(250_000);
     let name = "a".repeat(1_000);
     let pattern = format!("*[{}]b", "a".repeat(100_000));
-    assert_eq!(redis.ask(&["SADD", &name, &member]).await, "1");
-    for words in [
+    assert_eq!(redis.execute(&["SADD", &name, &member]).await, "1");
+    for args in [
         &["SSCAN", &name, "0", "MATCH", &pattern][..],
         &["SCAN", "0", "MATCH", &pattern],
         &["KEYS", &pattern],
         &["CONFIG", "GET", &pattern],
     ] {
-        let answer = redis.ask(words).await;
-        assert!(answer.contains("WORK_MAX"), "{}: {answer:.200}", words[0]);
+        let reply = redis.execute(args).await;
+        assert!(reply.contains("WORK_MAX"), "{}: {reply:.200}", args[0]);
     }
-    assert_eq!(redis.ask(&["SSCAN", &name, "0", "MATCH", "*b"]).await, "[0 []]");
-    assert_eq!(refusals(&rig, TENANT, "WORK_MAX").await, 4);
+    assert_eq!(redis.execute(&["SSCAN", &name, "0", "MATCH", "*b"]).await, "[0 []]");
+    assert_eq!(refusal_count(&rig, TENANT, "WORK_MAX").await, 4);
     rig.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn commands_that_an_entry_has_no_room_for_are_applied_later_and_once() {
+async fn commands_beyond_the_entry_budget_are_deferred_and_applied_once() {
     let rig = Rig::start().await;
     let mut connections = Vec::new();
     for _ in 0..40 {
         connections.push(Redis::log_in(&rig).await);
     }
-    assert_eq!(connections[0].ask(&["SETRANGE", "text", "249999", "x"]).await, "250000");
+    assert_eq!(connections[0].execute(&["SETRANGE", "text", "249999", "x"]).await, "250000");
     // After many cheap commands, the leader expects more of them, and proposes them together.
     for _ in 0..10 {
-        connections[0].ask(&["SET", "small", "1"]).await;
+        connections[0].execute(&["SET", "small", "1"]).await;
     }
     for redis in &mut connections {
         redis.send(&command(&["APPEND", "text", "y"])).await;
     }
     let mut lengths = Vec::new();
     for redis in &mut connections {
-        lengths.push(redis.answer().await.parse::<u32>().expect("a length"));
+        lengths.push(redis.read_reply().await.parse::<u32>().expect("a length"));
     }
     lengths.sort_unstable();
     assert_eq!(lengths, (250_001..=250_040).collect::<Vec<_>>());
@@ -96,24 +96,26 @@ async fn refusals_for_size_are_counted_by_tenant_and_limit_at_every_protocol() {
     let rig = Rig::start().await;
     let mut redis = Redis::log_in(&rig).await;
     let large = "x".repeat(300_000);
-    assert!(redis.ask(&["SET", "session", &large]).await.starts_with("-ERR"));
-    let inside = transaction(&mut redis, [format!("SET session {large}")].into_iter()).await;
-    assert!(inside.starts_with("[-ERR"), "{inside}");
-    assert_eq!(refusals(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
-    let swallows = "redis.pcall('SET', 'session', ARGV[1]) redis.pcall('GET', 'other') return 1";
-    assert_eq!(redis.ask(&["EVAL", swallows, "0", &large]).await, "1");
-    assert_eq!(refusals(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
-    assert!(redis.ask(&["SRANDMEMBER", "set", "-99999999"]).await.starts_with("-ERR"));
-    assert_eq!(refusals(&rig, TENANT, "KEY_CHOICES_MAX").await, 1);
+    assert!(redis.execute(&["SET", "session", &large]).await.starts_with("-ERR"));
+    let exec_reply =
+        run_transaction(&mut redis, [format!("SET session {large}")].into_iter()).await;
+    assert!(exec_reply.starts_with("[-ERR"), "{exec_reply}");
+    assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 2);
+    let error_ignoring_script =
+        "redis.pcall('SET', 'session', ARGV[1]) redis.pcall('GET', 'other') return 1";
+    assert_eq!(redis.execute(&["EVAL", error_ignoring_script, "0", &large]).await, "1");
+    assert_eq!(refusal_count(&rig, TENANT, "KEY_VALUE_BYTES_MAX").await, 3);
+    assert!(redis.execute(&["SRANDMEMBER", "set", "-99999999"]).await.starts_with("-ERR"));
+    assert_eq!(refusal_count(&rig, TENANT, "KEY_CHOICES_MAX").await, 1);
 
     let path = "/v1/RevocationService/RevokeWhere";
     let long = json!({"tenant": TENANT, "subject": "alice", "reason": &large[..1_000]});
     assert_eq!(web::call(rig.addr, path, &long).await.status, 400);
-    assert_eq!(refusals(&rig, TENANT, "reason").await, 1);
+    assert_eq!(refusal_count(&rig, TENANT, "reason").await, 1);
 
-    let mut request = crate::rig::creation(1);
+    let mut request = crate::rig::create_family_request(1);
     request.payload = vec![0; 9 << 20].into();
-    rig.tokens().create_family(crate::rig::soon(request)).await.expect_err("too large");
-    assert_eq!(refusals(&rig, "", "REQUEST_SIZE").await, 1);
+    rig.tokens().create_family(crate::rig::with_deadline(request)).await.expect_err("too large");
+    assert_eq!(refusal_count(&rig, "", "REQUEST_SIZE").await, 1);
     rig.stop().await;
 }

@@ -4,12 +4,12 @@
 use jeton_wire::pb::v1;
 
 use super::{Redis, command};
-use crate::rig::{Rig, TENANT, config, name, soon};
+use crate::rig::{Rig, TENANT, config, name, with_deadline};
 use crate::web;
 
 const ALICE: &str = r#"{"id":"alice"}"#;
 const BOB: &str = r#"{"id":"bob"}"#;
-const SET: &str = "return redis.call('SET', ARGV[1], ARGV[2])";
+const SET_SCRIPT: &str = "return redis.call('SET', ARGV[1], ARGV[2])";
 
 async fn start(entries: &[&str]) -> (Rig, Redis) {
     let dir = Rig::start().await.stop().await;
@@ -26,20 +26,20 @@ async fn revoke(rig: &Rig, dry_run: bool) -> u64 {
     let subject = "alice".to_owned();
     let revoke =
         v1::RevokeWhereRequest { tenant, request: name(7), subject, dry_run, ..Default::default() };
-    let answer = rig.revocations().revoke_where(soon(revoke)).await.expect("an answer");
-    let matched = answer.into_inner().matched.expect("a count");
+    let response = rig.revocations().revoke_where(with_deadline(revoke)).await.expect("an answer");
+    let matched = response.into_inner().matched.expect("a count");
     assert!(matched.others_exact);
     matched.redis_keys
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_end_with_their_user_and_stay_ended() {
+async fn sessions_of_a_revoked_user_end_and_cannot_be_written_back() {
     let (rig, mut redis) =
         start(&[&format!("tenant={TENANT} prefix=s: id"), "tenant=other id"]).await;
-    assert_eq!(redis.ask(&["MSET", "s:1", ALICE, "s:bob", BOB, "other", ALICE]).await, "OK");
-    assert_eq!(redis.ask(&["EVAL", SET, "0", "s:2", ALICE]).await, "OK");
+    assert_eq!(redis.execute(&["MSET", "s:1", ALICE, "s:bob", BOB, "other", ALICE]).await, "OK");
+    assert_eq!(redis.execute(&["EVAL", SET_SCRIPT, "0", "s:2", ALICE]).await, "OK");
     redis
-        .talk(&[
+        .assert_replies(&[
             ("MULTI", "OK"),
             ("HSET new id alice", "QUEUED"),
             ("RENAME new s:3", "QUEUED"),
@@ -47,19 +47,19 @@ async fn sessions_end_with_their_user_and_stay_ended() {
             ("SET s:1 compressed", "OK"),
         ])
         .await;
-    for (key, answer) in [
+    for (key, expected) in [
         ("s:2", "[state OWNED subject alice reason Its value names this user.]"),
-        ("s:1", "[state OWNED subject alice reason Its value is no object in JSON"),
+        ("s:1", "[state OWNED subject alice reason Its value is not an object in JSON"),
         ("other", "[state NO_OWNER subject nil reason No entry of `redis_subjects`"),
         ("s:4", "[state ABSENT"),
     ] {
-        let said = redis.ask(&["JETON.OWNER", key]).await;
-        assert!(said.starts_with(answer), "{key}: {said}");
+        let reply = redis.execute(&["JETON.OWNER", key]).await;
+        assert!(reply.starts_with(expected), "{key}: {reply}");
     }
     assert_eq!([revoke(&rig, true).await, revoke(&rig, false).await], [3, 3]);
-    assert_eq!(redis.ask(&["EVAL", SET, "0", "s:2", ALICE]).await, "OK");
-    redis.talk(&[("EXISTS s:1 s:2 s:3", "0"), ("EXISTS s:bob other", "2")]).await;
-    assert!(redis.ask(&["JETON.OWNER", "s:2"]).await.starts_with("[state ENDED"));
+    assert_eq!(redis.execute(&["EVAL", SET_SCRIPT, "0", "s:2", ALICE]).await, "OK");
+    redis.assert_replies(&[("EXISTS s:1 s:2 s:3", "0"), ("EXISTS s:bob other", "2")]).await;
+    assert!(redis.execute(&["JETON.OWNER", "s:2"]).await.starts_with("[state ENDED"));
     let metrics = web::get(rig.addr, "/metrics").await.body;
     for metric in ["unreadable_sessions", "late_saves"] {
         let line = format!("jeton_redis_{metric}_total{{tenant=\"{TENANT}\"}} 1\n");
@@ -71,22 +71,24 @@ async fn sessions_end_with_their_user_and_stay_ended() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_save_does_not_undo_the_apps_logout_even_in_the_same_pipeline() {
     let (rig, mut redis) = start(&["prefix=s: names=unique id"]).await;
-    for (logout, left) in [(&["DEL", "s:1"][..], "nil"), (&["SET", "s:2", "{}"][..], "{}")] {
+    for (logout, remaining_value) in
+        [(&["DEL", "s:1"][..], "nil"), (&["SET", "s:2", "{}"][..], "{}")]
+    {
         let save = ["SET", logout[1], ALICE];
-        assert_eq!(redis.ask(&save).await, "OK");
+        assert_eq!(redis.execute(&save).await, "OK");
         redis.send(&[command(logout), command(&save)].concat()).await;
-        redis.answer().await;
-        assert_eq!(redis.answer().await, "OK");
-        assert_eq!(redis.ask(&["GET", logout[1]]).await, left);
+        redis.read_reply().await;
+        assert_eq!(redis.read_reply().await, "OK");
+        assert_eq!(redis.execute(&["GET", logout[1]]).await, remaining_value);
     }
-    assert!(redis.ask(&["JETON.OWNER", "s:1"]).await.starts_with("[state ENDED"));
-    assert_eq!(redis.ask(&["SET", "s:3", ALICE]).await, "OK");
-    assert_eq!(redis.ask(&["GET", "s:3"]).await, ALICE, "her next login works");
+    assert!(redis.execute(&["JETON.OWNER", "s:1"]).await.starts_with("[state ENDED"));
+    assert_eq!(redis.execute(&["SET", "s:3", ALICE]).await, "OK");
+    assert_eq!(redis.execute(&["GET", "s:3"]).await, ALICE, "her next login works");
 
     let logout = command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "s:3"]);
-    redis.send(&[logout, command(&["EVAL", SET, "1", "s:3", "s:3", ALICE])].concat()).await;
-    assert_eq!([redis.answer().await, redis.answer().await], ["1", "OK"]);
-    assert_eq!(redis.ask(&["GET", "s:3"]).await, "nil");
+    redis.send(&[logout, command(&["EVAL", SET_SCRIPT, "1", "s:3", "s:3", ALICE])].concat()).await;
+    assert_eq!([redis.read_reply().await, redis.read_reply().await], ["1", "OK"]);
+    assert_eq!(redis.execute(&["GET", "s:3"]).await, "nil");
     rig.stop().await;
 }
 
@@ -98,13 +100,14 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
     let tenant = TENANT.to_owned();
     let request = name(7);
     let suspend = v1::SuspendRequest { tenant, request, what, ..Default::default() };
-    rig.revocations().suspend(soon(suspend)).await.expect("suspended");
+    rig.revocations().suspend(with_deadline(suspend)).await.expect("suspended");
     let sessions = [BOB, BOB, ALICE, BOB, ALICE, BOB];
-    let sets = sessions.iter().enumerate().map(|(n, it)| command(&["SET", &n.to_string(), it]));
+    let sets =
+        sessions.iter().enumerate().map(|(n, session)| command(&["SET", &n.to_string(), session]));
     redis.send(&sets.collect::<Vec<_>>().concat()).await;
     for session in sessions {
-        let answer = redis.answer().await;
-        assert!(answer.starts_with(if session == BOB { "OK" } else { REFUSED }), "{answer}");
+        let reply = redis.read_reply().await;
+        assert!(reply.starts_with(if session == BOB { "OK" } else { REFUSED }), "{reply}");
     }
     // Scripts with the same first key share an entry.
     let mut clients = Vec::new();
@@ -112,14 +115,23 @@ async fn only_the_writes_of_a_suspended_user_are_refused() {
         clients.push((Redis::log_in(&rig).await, session));
     }
     for (number, (client, session)) in clients.iter_mut().enumerate() {
-        client.send(&command(&["EVAL", SET, "1", "same", &format!("s{number}"), session])).await;
+        client
+            .send(&command(&["EVAL", SET_SCRIPT, "1", "same", &format!("s{number}"), session]))
+            .await;
     }
     for (client, session) in &mut clients {
-        let answer = client.answer().await;
-        assert!(answer.starts_with(if *session == BOB { "OK" } else { REFUSED }), "{answer}");
+        let reply = client.read_reply().await;
+        assert!(reply.starts_with(if *session == BOB { "OK" } else { REFUSED }), "{reply}");
     }
     let set = format!("SET t {ALICE}");
-    redis.talk(&[("MULTI", "OK"), ("INCR n", "QUEUED"), (&set, "QUEUED"), ("EXEC", REFUSED)]).await;
-    redis.talk(&[("DBSIZE", "12")]).await;
+    redis
+        .assert_replies(&[
+            ("MULTI", "OK"),
+            ("INCR n", "QUEUED"),
+            (&set, "QUEUED"),
+            ("EXEC", REFUSED),
+        ])
+        .await;
+    redis.assert_replies(&[("DBSIZE", "12")]).await;
     rig.stop().await;
 }

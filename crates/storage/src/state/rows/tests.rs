@@ -62,7 +62,7 @@ impl Model {
     }
 
     fn in_memory(&self, kind: u8) -> usize {
-        let is_in_memory = |key: Bytes| self.state.layers().get(&key, Reach::Memory).is_ok();
+        let is_in_memory = |key: Bytes| self.state.layers().get(&key, ReadMode::Memory).is_ok();
         (0..4_000).filter(|number| is_in_memory(key(kind, *number))).count()
     }
 
@@ -70,20 +70,26 @@ impl Model {
     fn step(&mut self, random: &mut SmallRng) {
         let kind = [WARM, COLD][random.random_range(0..2)];
         let first = random.random_range(0..400);
-        let share = random.random();
+        let put_probability = random.random();
         self.write((first..first + random.random_range(0..40)).map(|number| {
-            let most = if random.random_ratio(1, 50) { 40_000 } else { 2_000 };
-            (key(kind, number), random.random_bool(share).then(|| random.random_range(0..most)))
+            let len_max = if random.random_ratio(1, 50) { 40_000 } else { 2_000 };
+            (
+                key(kind, number),
+                random.random_bool(put_probability).then(|| random.random_range(0..len_max)),
+            )
         }));
-        let [one, from] = [0; 2].map(|_| key(kind, random.random_range(0..400)));
-        assert!(self.state.view().get(&one).unwrap().as_ref() == self.rows.get(&one), "{one:?}");
+        let [probe, from] = [0; 2].map(|_| key(kind, random.random_range(0..400)));
+        assert!(
+            self.state.view().get(&probe).unwrap().as_ref() == self.rows.get(&probe),
+            "{probe:?}"
+        );
         let found = self.state.view().scan(&from, &[0xff], 30).unwrap();
         assert!(found.iter().map(|(key, value)| (key, value)).eq(self.rows.range(from..).take(30)));
     }
 }
 
 #[test]
-fn rows_that_memory_does_not_hold_are_read_and_memory_keeps_its_bound() {
+fn uncached_rows_are_read_within_the_memory_limit() {
     let mut model = Model::new(256 << 10);
     model.fill(WARM, Some(250));
     for number in 0..4_000_u32 {
@@ -104,7 +110,7 @@ fn reading_each_cold_row_once_does_not_fill_the_memory() {
 }
 
 #[test]
-fn large_values_push_as_many_small_ones_out_of_memory_even_if_those_are_in_use() {
+fn large_values_evict_small_rows_even_if_recently_used() {
     const LARGE: u8 = 0x43;
     let mut model = Model::new(1 << 20);
     model.write((0..8).map(|number| (key(LARGE, number), Some(400 << 10))));
@@ -117,19 +123,19 @@ fn large_values_push_as_many_small_ones_out_of_memory_even_if_those_are_in_use()
 }
 
 #[test]
-fn room_for_the_next_base_includes_rows_that_were_removed_after_its_checkpoint() {
+fn space_reserved_for_next_base_includes_rows_removed_after_checkpoint() {
     let mut model = Model::new(1 << 30);
     model.write([(key(WARM, 0), Some(100_000))].into_iter());
     model.state.inner.layers.write().freeze();
     model.write([(key(WARM, 0), None)].into_iter());
     model.state.checkpoint(&|_| Ok(())).unwrap();
-    assert!(model.state.left_free().load(Ordering::Relaxed) > 100_000);
+    assert!(model.state.reserved_disk_bytes().load(Ordering::Relaxed) > 100_000);
     model.state.build_base().unwrap();
     assert_eq!(model.state.layers().changes().bytes, 0);
 }
 
 #[test]
-fn a_base_takes_cold_rows_and_removals_out_of_memory_and_leaves_the_others() {
+fn new_base_evicts_only_cold_rows_and_removals() {
     let mut model = Model::new(1 << 30);
     model.fill(COLD, Some(250));
     assert!(model.in_memory(COLD) < 200);
@@ -145,7 +151,7 @@ fn a_base_takes_cold_rows_and_removals_out_of_memory_and_leaves_the_others() {
 }
 
 #[test]
-fn reads_are_right_with_any_memory_and_any_order_of_checkpoints_and_bases() {
+fn reads_match_model_for_any_memory_limit_and_checkpoint_order() {
     for seed in 0..12 {
         let mut model = Model::new(1 << (15 + seed % 6));
         let mut random = SmallRng::seed_from_u64(seed);
@@ -161,13 +167,13 @@ fn reads_are_right_with_any_memory_and_any_order_of_checkpoints_and_bases() {
 }
 
 #[test]
-fn reads_are_right_while_other_threads_load_and_unload_frames_and_replace_the_base() {
+fn reads_match_model_during_concurrent_eviction_and_base_builds() {
     let mut model = Model::new(256 << 10);
     let mut random = SmallRng::seed_from_u64(0);
     let state = model.state.clone();
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let repeat = |work: fn(&State)| {
-        while !is_over.load(Ordering::Relaxed) {
+        while !is_done.load(Ordering::Relaxed) {
             work(&state);
             std::thread::yield_now();
         }
@@ -177,7 +183,7 @@ fn reads_are_right_while_other_threads_load_and_unload_frames_and_replace_the_ba
         scope.spawn(|| repeat(|state| drop(state.build_base().unwrap())));
         scope.spawn(|| repeat(|state| drop(state.view().scan(&[WARM], &[0xff], 99).unwrap())));
         let stepped = scope.spawn(|| (0..1_000).for_each(|_| model.step(&mut random))).join();
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         stepped.unwrap();
     });
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
-use crate::history::database::limited;
+use crate::history::database::run_with_timeout;
 
 /// Timeout for opening a database and reading all of its rows.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -135,7 +135,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         // sled panics if its last sync fails.
         let db = self.db.take();
-        let _ = limited(WRITE_TIMEOUT, move || drop(db));
+        let _ = run_with_timeout(WRITE_TIMEOUT, move || drop(db));
     }
 }
 
@@ -144,5 +144,5 @@ fn with_timeout<T: Send + 'static>(
     timeout: Duration,
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    limited(timeout, call)?.map_err(io::Error::other)?
+    run_with_timeout(timeout, call)?.map_err(io::Error::other)?
 }

@@ -9,7 +9,7 @@ use sled::IVec;
 use super::{Database, key_after};
 use crate::state::error::RowsError;
 use crate::state::packed::{Row, WriteNumber};
-use crate::state::rows::{Reach, Rows};
+use crate::state::rows::{ReadMode, Rows};
 
 /// Rows that a scan reads from sled before it locks the table: about one of sled's pages.
 const SCAN_PAGE_ROWS: usize = 16;
@@ -21,15 +21,15 @@ impl Database {
         rows: &Rows,
         checkpointed: WriteNumber,
         key: &[u8],
-        reach: Reach,
+        mode: ReadMode,
     ) -> Result<Option<Bytes>, RowsError> {
         if let Some(row) = rows.read_table().get(key).filter(|row| row.number > checkpointed) {
             return Ok(row.value.map(Bytes::copy_from_slice));
         }
-        require_disk(reach)?;
+        require_disk(mode)?;
         match self.read(|db| db.get(key)) {
             Some(value) => Ok(value.as_deref().map(Bytes::copy_from_slice)),
-            None => rows.get(key, reach),
+            None => rows.get(key, mode),
         }
     }
 
@@ -39,15 +39,15 @@ impl Database {
         rows: &Rows,
         checkpointed: WriteNumber,
         (from, to): (&[u8], &[u8]),
-        reach: Reach,
-        mut each: impl FnMut(Row<'_>) -> ControlFlow<()>,
+        mode: ReadMode,
+        mut visitor: impl FnMut(Row<'_>) -> ControlFlow<()>,
     ) -> Result<(), RowsError> {
         let mut from = from.to_vec();
         while *from < *to {
-            require_disk(reach)?;
+            require_disk(mode)?;
             let page: Option<Vec<_>> =
                 self.read(|db| db.range(&from[..]..to).take(SCAN_PAGE_ROWS).collect());
-            let Some(page) = page else { return rows.visit((&from, to), reach, each) };
+            let Some(page) = page else { return rows.visit((&from, to), mode, visitor) };
             let last = page.get(SCAN_PAGE_ROWS - 1);
             let end = last.map_or_else(|| to.to_vec(), |(key, _)| key_after(key));
             let table = rows.read_table();
@@ -55,7 +55,7 @@ impl Database {
             let changes = table
                 .range((&from, Some(&end)))
                 .filter(|row| row.number > checkpointed || row.value.is_none());
-            if merge(&page, changes, &mut each).is_break() {
+            if merge(&page, changes, &mut visitor).is_break() {
                 break;
             }
             from = end;
@@ -68,20 +68,20 @@ impl Database {
 fn merge<'r>(
     page: &[(IVec, IVec)],
     changes: impl Iterator<Item = Row<'r>>,
-    mut each: impl FnMut(Row<'_>) -> ControlFlow<()>,
+    mut visitor: impl FnMut(Row<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let mut changes = changes.peekable();
     for (key, value) in page {
         while let Some(change) = changes.next_if(|change| change.cmp_key(key).is_lt()) {
-            each(change)?;
+            visitor(change)?;
         }
         let change = changes.next_if(|change| change.cmp_key(key).is_eq());
-        each(change.unwrap_or_else(|| Row::new(key, Some(value), 0)))?;
+        visitor(change.unwrap_or_else(|| Row::new(key, Some(value), 0)))?;
     }
-    changes.try_for_each(each)
+    changes.try_for_each(visitor)
 }
 
 /// Refuses callers that must not wait: sled can't restrict a read to its cache.
-fn require_disk(reach: Reach) -> Result<(), RowsError> {
-    if reach == Reach::Disk { Ok(()) } else { Err(RowsError::Waits) }
+fn require_disk(mode: ReadMode) -> Result<(), RowsError> {
+    if mode == ReadMode::Disk { Ok(()) } else { Err(RowsError::WouldBlock) }
 }

@@ -68,8 +68,8 @@ impl Node {
         report
     }
 
-    fn tend(&self, steps: usize) {
-        (0..steps).for_each(|_| self.state.tend_base().unwrap());
+    fn run_maintenance(&self, steps: usize) {
+        (0..steps).for_each(|_| self.state.maintain_base().unwrap());
     }
 
     fn database(&self) -> Arc<Database> {
@@ -101,7 +101,7 @@ fn writes_during_a_conversion_reach_sled_and_a_clean_restart_rebuilds_nothing() 
         node.checkpoint();
         node.state.build_base().unwrap();
         node.write((step..MANY_ROWS).step_by(31), None);
-        node.tend(1);
+        node.run_maintenance(1);
     }
     node.assert_served_by(Sled);
     node.checkpoint();
@@ -118,9 +118,9 @@ fn conversion_survives_a_crash_after_each_step_in_both_directions() {
     for steps in 0..3 {
         for engine in [Sled, Native] {
             node.restart(Sled);
-            node.tend(steps);
+            node.run_maintenance(steps);
             assert_eq!(node.restart(engine).findings, []);
-            node.tend(2);
+            node.run_maintenance(2);
             node.assert_served_by(engine);
             assert_eq!(node.state.sled_dir().exists(), engine == Sled);
         }
@@ -190,7 +190,7 @@ fn checkpoint_discards_a_database_with_a_wrong_digest() {
     node.plant_wrong_row();
     node.checkpoint();
     node.assert_served_by(Native);
-    node.tend(2);
+    node.run_maintenance(2);
     node.assert_served_by(Sled);
 }
 
@@ -206,7 +206,7 @@ fn reads_and_writes_continue_after_a_panic_or_a_full_disk() {
         node.assert_served_by(Native);
         node.write(5..20, Some(b"the second value"));
         node.checkpoint();
-        node.tend(2);
+        node.run_maintenance(2);
         node.assert_served_by(Sled);
     }
 }
@@ -233,7 +233,7 @@ fn erased_bytes_leave_the_database_file_on_request_or_after_a_day() {
         } else {
             node.state.inner.sled.lock().age_steps = AGE_STEPS_MAX;
         }
-        node.tend(1);
+        node.run_maintenance(1);
         assert!(!file_has_name());
     }
     node.assert_served_by(Sled);
@@ -259,7 +259,7 @@ fn child_process() {
     });
     assert!(has_failed);
     node.assert_served_by(Native);
-    node.tend(2);
+    node.run_maintenance(2);
     node.assert_served_by(Sled);
 }
 

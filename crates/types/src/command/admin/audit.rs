@@ -16,7 +16,7 @@ pub struct ChainId(pub [u8; 8]);
 impl ChainId {
     /// The id of the chain with this key.
     #[must_use]
-    pub fn of(key: &KeyMaterial) -> Self {
+    pub fn from_key(key: &KeyMaterial) -> Self {
         Self(first_bytes(&Sha256::digest(key.0)))
     }
 }

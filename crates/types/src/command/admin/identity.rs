@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Violation;
-use crate::command::check::count;
+use crate::command::check::check_count;
 use crate::ids::{IdentityName, TenantId, UnixMs};
 use crate::limits;
 
@@ -70,7 +70,7 @@ pub struct Grant {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize)]
 pub struct KeyHash(pub [u8; 32]);
 
-never_shown!(KeyHash);
+impl_redacted!(KeyHash);
 
 /// A key that authenticates an identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,12 +121,12 @@ impl SetIdentity {
     pub fn check(&self) -> Result<(), Violation> {
         let Some(identity) = &self.identity else { return Ok(()) };
         let Identity { certificates, keys, grants } = identity;
-        count("certificates", certificates.len(), limits::IDENTITY_CERTIFICATES_MAX)?;
-        count("keys", keys.len(), limits::IDENTITY_KEYS_MAX)?;
-        count("grants", grants.len(), limits::IDENTITY_GRANTS_MAX)?;
+        check_count("certificates", certificates.len(), limits::IDENTITY_CERTIFICATES_MAX)?;
+        check_count("keys", keys.len(), limits::IDENTITY_KEYS_MAX)?;
+        check_count("grants", grants.len(), limits::IDENTITY_GRANTS_MAX)?;
         for name in certificates {
-            let odd = |c: char| c.is_whitespace() || c.is_control();
-            if name.is_empty() || name.len() > limits::ID_BYTES_MAX || name.contains(odd) {
+            let is_invalid = |c: char| c.is_whitespace() || c.is_control();
+            if name.is_empty() || name.len() > limits::ID_BYTES_MAX || name.contains(is_invalid) {
                 let problem = "contains no name of a certificate: write its DNS name or its URI";
                 return Err(Violation::new("certificates", problem));
             }

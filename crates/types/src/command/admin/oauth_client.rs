@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::ApiKey;
 use crate::command::Violation;
-use crate::command::check::count;
+use crate::command::check::check_count;
 use crate::ids::{ClientId, RecordKind, TenantId};
 use crate::limits;
 
@@ -95,33 +95,33 @@ impl SetOauthClient {
     pub fn check(&self) -> Result<(), Violation> {
         let Some(client) = &self.client else { return Ok(()) };
         let OauthClient { kind, revoke, introspect, access_token_kind, secrets } = client;
-        let wrong = |field: &str, problem: &str| Err(Violation::new(field, problem));
-        count("secrets", secrets.len(), limits::OAUTH_SECRETS_MAX)?;
-        let twice = |(place, secret): (usize, &ApiKey)| {
-            secrets[..place].iter().any(|earlier| earlier.hash == secret.hash)
+        let invalid = |field: &str, problem: &str| Err(Violation::new(field, problem));
+        check_count("secrets", secrets.len(), limits::OAUTH_SECRETS_MAX)?;
+        let is_duplicate = |(index, secret): (usize, &ApiKey)| {
+            secrets[..index].iter().any(|earlier| earlier.hash == secret.hash)
         };
-        if secrets.iter().enumerate().any(twice) {
-            return wrong("secrets", "hold one twice: whoever ends it would leave the other");
+        if secrets.iter().enumerate().any(is_duplicate) {
+            return invalid("secrets", "hold one twice: whoever ends it would leave the other");
         }
         if (*revoke, *introspect) == (Reach::None, Reach::None) {
-            return wrong("revoke", "is \"none\", as introspect is: it may do nothing");
+            return invalid("revoke", "is \"none\", as introspect is: it may do nothing");
         }
         match kind {
             OauthKind::Public if *revoke == Reach::Any || *introspect != Reach::None => {
-                wrong("kind", "is \"public\": it may revoke its own tokens, and nothing else")
+                invalid("kind", "is \"public\": it may revoke its own tokens, and nothing else")
             }
             OauthKind::Public if !secrets.is_empty() => {
-                wrong("secrets", "are there, and the client is public: it can't keep any")
+                invalid("secrets", "are there, and the client is public: it can't keep any")
             }
             OauthKind::ResourceServer { audience }
                 if audience.is_empty() || audience.len() > limits::ID_BYTES_MAX =>
             {
-                wrong("audience", "must have 1 to 256 bytes: what its tokens name in aud")
+                invalid("audience", "must have 1 to 256 bytes: what its tokens name in aud")
             }
             OauthKind::ResourceServer { .. } if access_token_kind.is_none() => {
                 let problem = "is missing: a resource server sees access tokens only, so name the \
                                kind of records that they are kept in";
-                wrong("access_token_kind", problem)
+                invalid("access_token_kind", problem)
             }
             _ => Ok(()),
         }

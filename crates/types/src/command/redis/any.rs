@@ -65,27 +65,27 @@ pub enum EndWhen {
 }
 
 commands! {
-    "exists" -2 reads [1 -1 1] |it| Ok(AnyCommand::Count { names: it.all() }.into());
-    "touch" -2 reads [1 -1 1] |it| Ok(AnyCommand::Count { names: it.all() }.into());
-    "del" -2 writes [1 -1 1] |it| Ok(AnyCommand::Delete { names: it.all() }.into());
-    "unlink" -2 writes [1 -1 1] |it| Ok(AnyCommand::Delete { names: it.all() }.into());
-    "type" 2 reads [1 1 1] |it| Ok(AnyCommand::Type { name: it.text()? }.into());
-    "ttl" 2 reads [1 1 1] |it| time_left(it, true);
-    "pttl" 2 reads [1 1 1] |it| time_left(it, false);
-    "expiretime" 2 reads [1 1 1] |it| end_time(it, true);
-    "pexpiretime" 2 reads [1 1 1] |it| end_time(it, false);
-    "expire" -3 writes [1 1 1] |it| set_end(it, "EX");
-    "pexpire" -3 writes [1 1 1] |it| set_end(it, "PX");
-    "expireat" -3 writes [1 1 1] |it| set_end(it, "EXAT");
-    "pexpireat" -3 writes [1 1 1] |it| set_end(it, "PXAT");
-    "persist" 2 writes [1 1 1] |it| Ok(AnyCommand::Persist { name: it.text()? }.into());
-    "rename" 3 writes [1 2 1] |it| rename(it, false);
-    "renamenx" 3 writes [1 2 1] |it| rename(it, true);
+    "exists" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.all() }.into());
+    "touch" -2 reads [1 -1 1] |args| Ok(AnyCommand::Count { names: args.all() }.into());
+    "del" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.all() }.into());
+    "unlink" -2 writes [1 -1 1] |args| Ok(AnyCommand::Delete { names: args.all() }.into());
+    "type" 2 reads [1 1 1] |args| Ok(AnyCommand::Type { name: args.text()? }.into());
+    "ttl" 2 reads [1 1 1] |args| time_left(args, true);
+    "pttl" 2 reads [1 1 1] |args| time_left(args, false);
+    "expiretime" 2 reads [1 1 1] |args| end_time(args, true);
+    "pexpiretime" 2 reads [1 1 1] |args| end_time(args, false);
+    "expire" -3 writes [1 1 1] |args| set_end(args, "EX");
+    "pexpire" -3 writes [1 1 1] |args| set_end(args, "PX");
+    "expireat" -3 writes [1 1 1] |args| set_end(args, "EXAT");
+    "pexpireat" -3 writes [1 1 1] |args| set_end(args, "PXAT");
+    "persist" 2 writes [1 1 1] |args| Ok(AnyCommand::Persist { name: args.text()? }.into());
+    "rename" 3 writes [1 2 1] |args| rename(args, false);
+    "renamenx" 3 writes [1 2 1] |args| rename(args, true);
     "copy" -3 writes [1 2 1] copy;
-    "flushdb" -1 writes [0 0 0] |it| flush(it, false);
-    "flushall" -1 writes [0 0 0] |it| flush(it, true);
-    "publish" 3 writes [0 0 0] |it| publish(it, false);
-    "spublish" 3 writes [1 1 1] |it| publish(it, true);
+    "flushdb" -1 writes [0 0 0] |args| flush(args, false);
+    "flushall" -1 writes [0 0 0] |args| flush(args, true);
+    "publish" 3 writes [0 0 0] |args| publish(args, false);
+    "spublish" 3 writes [1 1 1] |args| publish(args, true);
     "jeton.adopt" 3 writes [1 1 1] adopt;
 }
 
@@ -95,24 +95,24 @@ fn adopt(args: &mut Args<'_>) -> Parsed {
     Ok(AnyCommand::Adopt { name, since: UnixMs(since.ok_or(RedisError::NotInteger)?) }.into())
 }
 
-fn publish(it: &mut Args<'_>, is_sharded: bool) -> Parsed {
-    let message = ChannelMessage { channel: it.text()?, text: it.text()?, is_sharded };
+fn publish(args: &mut Args<'_>, is_sharded: bool) -> Parsed {
+    let message = ChannelMessage { channel: args.text()?, text: args.text()?, is_sharded };
     Ok(AnyCommand::Publish { message, receivers: 0 }.into())
 }
 
-fn time_left(it: &mut Args<'_>, in_seconds: bool) -> Parsed {
-    Ok(AnyCommand::TimeLeft { name: it.text()?, in_seconds }.into())
+fn time_left(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
+    Ok(AnyCommand::TimeLeft { name: args.text()?, in_seconds }.into())
 }
 
-fn end_time(it: &mut Args<'_>, in_seconds: bool) -> Parsed {
-    Ok(AnyCommand::EndTime { name: it.text()?, in_seconds }.into())
+fn end_time(args: &mut Args<'_>, in_seconds: bool) -> Parsed {
+    Ok(AnyCommand::EndTime { name: args.text()?, in_seconds }.into())
 }
 
-fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
-    let name = it.text()?;
-    let end = it.end(unit, i64::MIN)?;
+fn set_end(args: &mut Args<'_>, unit: &str) -> Parsed {
+    let name = args.text()?;
+    let end = args.expiry(unit, i64::MIN)?;
     let [mut absent, mut present, mut later, mut earlier] = [false; 4];
-    while let Some(option) = it.option() {
+    while let Some(option) = args.option() {
         match &*option {
             "NX" => absent = true,
             "XX" => present = true,
@@ -124,12 +124,12 @@ fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
     let when = match (absent, present, later, earlier) {
         (true, false, false, false) => EndWhen::Absent,
         (true, ..) => {
-            let words = "ERR NX and XX, GT or LT options at the same time are not compatible";
-            return Err(RedisError::new(words));
+            let message = "ERR NX and XX, GT or LT options at the same time are not compatible";
+            return Err(RedisError::new(message));
         }
         (_, _, true, true) => {
-            let words = "ERR GT and LT options at the same time are not compatible";
-            return Err(RedisError::new(words));
+            let message = "ERR GT and LT options at the same time are not compatible";
+            return Err(RedisError::new(message));
         }
         (_, _, true, _) => EndWhen::Later,
         (_, true, _, true) => EndWhen::PresentAndEarlier,
@@ -140,26 +140,26 @@ fn set_end(it: &mut Args<'_>, unit: &str) -> Parsed {
     Ok(AnyCommand::SetEnd { name, end, when }.into())
 }
 
-fn rename(it: &mut Args<'_>, only_new: bool) -> Parsed {
-    Ok(AnyCommand::Rename { from: it.text()?, to: it.text()?, only_new }.into())
+fn rename(args: &mut Args<'_>, only_new: bool) -> Parsed {
+    Ok(AnyCommand::Rename { from: args.text()?, to: args.text()?, only_new }.into())
 }
 
-fn copy(it: &mut Args<'_>) -> Parsed {
-    let from = it.text()?;
-    let to = it.text()?;
+fn copy(args: &mut Args<'_>) -> Parsed {
+    let from = args.text()?;
+    let to = args.text()?;
     if from == to {
         return Err(RedisError::new("ERR source and destination objects are the same"));
     }
-    if it.skip("DB") {
+    if args.skip("DB") {
         return Err(RedisError::new(
             "ERR Jeton copies keys within one database only: leave DB out",
         ));
     }
-    Ok(AnyCommand::Copy { from, to, replace: it.skip("REPLACE") }.into())
+    Ok(AnyCommand::Copy { from, to, replace: args.skip("REPLACE") }.into())
 }
 
-fn flush(it: &mut Args<'_>, all: bool) -> Parsed {
+fn flush(args: &mut Args<'_>, all: bool) -> Parsed {
     // Both modes are ignored: a flush always takes effect at once, and frees memory later.
-    let _ = it.skip("ASYNC") || it.skip("SYNC");
+    let _ = args.skip("ASYNC") || args.skip("SYNC");
     Ok(AnyCommand::Flush { all }.into())
 }

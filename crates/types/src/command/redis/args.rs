@@ -7,7 +7,7 @@ use crate::ids::{DurationMs, UnixMs};
 use crate::limits;
 
 /// The longest TTL in milliseconds. Adding the current time to it can't overflow an `i64`.
-const END_MAX: i64 = i64::MAX - 253_402_300_799_999;
+const TTL_MS_MAX: i64 = i64::MAX - 253_402_300_799_999;
 
 /// A cursor over the arguments of a command.
 pub struct Args<'a> {
@@ -22,7 +22,7 @@ impl<'a> Args<'a> {
         Self { command, rest, seed }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
@@ -42,10 +42,10 @@ impl<'a> Args<'a> {
     }
 
     /// Takes the next `count` arguments.
-    pub(super) fn some(&mut self, count: usize) -> Result<Vec<Bytes>, RedisError> {
-        let (some, rest) = self.rest.split_at_checked(count).ok_or(RedisError::Syntax)?;
+    pub(super) fn take(&mut self, count: usize) -> Result<Vec<Bytes>, RedisError> {
+        let (taken, rest) = self.rest.split_at_checked(count).ok_or(RedisError::Syntax)?;
         self.rest = rest;
-        Ok(some.to_vec())
+        Ok(taken.to_vec())
     }
 
     /// All remaining arguments, which must be pairs.
@@ -74,20 +74,20 @@ impl<'a> Args<'a> {
 
     /// Parses an element count, if an argument remains.
     pub(super) fn optional_count(&mut self) -> Result<Option<u64>, RedisError> {
-        if self.is_over() { Ok(None) } else { self.count().map(Some) }
+        if self.is_empty() { Ok(None) } else { self.count().map(Some) }
     }
 
     /// Parses the number of random elements to return, if an argument remains. A negative number
     /// allows duplicates.
     pub(super) fn choices(&mut self) -> Result<Option<i64>, RedisError> {
-        if self.is_over() {
+        if self.is_empty() {
             return Ok(None);
         }
         let count = self.int()?;
         let max = limits::KEY_CHOICES_MAX as i64;
         if count < -max {
-            let words = format!("ERR value is out of range: ask for up to {max}");
-            return Err(RedisError::over_limit("KEY_CHOICES_MAX", &words));
+            let message = format!("ERR value is out of range: ask for up to {max}");
+            return Err(RedisError::over_limit("KEY_CHOICES_MAX", &message));
         }
         Ok(Some(count))
     }
@@ -111,18 +111,18 @@ impl<'a> Args<'a> {
     }
 
     /// Skips the next argument if it is one of these words, and returns its meaning.
-    pub(super) fn one_of<T, const N: usize>(&mut self, words: [(&str, T); N]) -> Option<T> {
-        words.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
+    pub(super) fn one_of<T, const N: usize>(&mut self, keywords: [(&str, T); N]) -> Option<T> {
+        keywords.into_iter().find(|(word, _)| self.skip(word)).map(|(_, meaning)| meaning)
     }
 
     /// Parses `numkeys`, and takes that many key names.
     pub(super) fn counted_names(&mut self) -> Result<Vec<Bytes>, RedisError> {
         let Ok(count @ 1..) = usize::try_from(self.int()?) else {
-            let words =
+            let message =
                 format!("ERR at least 1 input key is needed for '{}' command", self.command);
-            return Err(RedisError::new(&words));
+            return Err(RedisError::new(&message));
         };
-        self.some(count)
+        self.take(count)
     }
 
     /// Parses the arguments of `HSCAN`, `SSCAN` or `ZSCAN`. `COUNT` is validated, but ignored.
@@ -143,22 +143,26 @@ impl<'a> Args<'a> {
     }
 
     /// Parses an expiry of at least `min_ms` milliseconds. `unit` is `EX`, `PX`, `EXAT` or `PXAT`.
-    pub(super) fn end(&mut self, unit: &str, least: i64) -> Result<NewEnd, RedisError> {
-        let (is_time, scale) = match unit {
+    pub(super) fn expiry(&mut self, unit: &str, min_ms: i64) -> Result<NewEnd, RedisError> {
+        let (is_absolute, scale) = match unit {
             "EX" => (false, 1_000),
             "PX" => (false, 1),
             "EXAT" => (true, 1_000),
             "PXAT" => (true, 1),
             _ => return Err(RedisError::Syntax),
         };
-        let max = if is_time { i64::MAX } else { END_MAX };
-        let ms = self.int()?.checked_mul(scale).filter(|ms| (least..=max).contains(ms));
+        let max = if is_absolute { i64::MAX } else { TTL_MS_MAX };
+        let ms = self.int()?.checked_mul(scale).filter(|ms| (min_ms..=max).contains(ms));
         let command = self.command;
         let ms = ms.ok_or_else(|| {
             RedisError::new(&format!("ERR invalid expire time in '{command}' command"))
         })?;
         let ms = u64::try_from(ms).unwrap_or_default();
-        Ok(if is_time || ms == 0 { NewEnd::At(UnixMs(ms)) } else { NewEnd::After(DurationMs(ms)) })
+        Ok(if is_absolute || ms == 0 {
+            NewEnd::At(UnixMs(ms))
+        } else {
+            NewEnd::After(DurationMs(ms))
+        })
     }
 }
 
@@ -166,8 +170,9 @@ impl<'a> Args<'a> {
 #[inline]
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = text == b"0" || digits.first().is_some_and(|first| (b'1'..=b'9').contains(first));
-    std::str::from_utf8(text).ok()?.parse().ok().filter(|_| plain)
+    let is_canonical =
+        text == b"0" || digits.first().is_some_and(|first| (b'1'..=b'9').contains(first));
+    std::str::from_utf8(text).ok()?.parse().ok().filter(|_| is_canonical)
 }
 
 /// Parses a number that may have a fraction, or be infinite.

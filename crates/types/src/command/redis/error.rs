@@ -113,14 +113,14 @@ pub enum RedisError {
 impl RedisError {
     /// Creates an error from a message that begins with a code like `ERR`.
     #[must_use]
-    pub fn new(words: &str) -> Self {
-        Self::Said(Arc::from(words))
+    pub fn new(message: &str) -> Self {
+        Self::Said(Arc::from(message))
     }
 
     /// Creates an error for an exceeded size or cost limit. Nodes count such errors by limit name.
     #[must_use]
-    pub fn over_limit(limit: &'static str, words: &str) -> Self {
-        Self::OverLimit { limit: limit.into(), words: words.into() }
+    pub fn over_limit(limit: &'static str, message: &str) -> Self {
+        Self::OverLimit { limit: limit.into(), words: message.into() }
     }
 
     /// Returns the name of the limit, if the command was refused for its size or cost.

@@ -45,55 +45,55 @@ pub enum HashCommand {
 }
 
 commands! {
-    "hget" 3 reads [1 1 1] |it| {
-        Ok(HashCommand::Get { name: it.text()?, field: it.text()? }.into())
+    "hget" 3 reads [1 1 1] |args| {
+        Ok(HashCommand::Get { name: args.text()?, field: args.text()? }.into())
     };
-    "hmget" -3 reads [1 1 1] |it| {
-        Ok(HashCommand::GetMany { name: it.text()?, fields: it.all() }.into())
+    "hmget" -3 reads [1 1 1] |args| {
+        Ok(HashCommand::GetMany { name: args.text()?, fields: args.all() }.into())
     };
-    "hgetall" 2 reads [1 1 1] |it| Ok(HashCommand::GetAll { name: it.text()? }.into());
-    "hkeys" 2 reads [1 1 1] |it| Ok(HashCommand::Fields { name: it.text()? }.into());
-    "hvals" 2 reads [1 1 1] |it| Ok(HashCommand::Values { name: it.text()? }.into());
-    "hexists" 3 reads [1 1 1] |it| {
-        Ok(HashCommand::Has { name: it.text()?, field: it.text()? }.into())
+    "hgetall" 2 reads [1 1 1] |args| Ok(HashCommand::GetAll { name: args.text()? }.into());
+    "hkeys" 2 reads [1 1 1] |args| Ok(HashCommand::Fields { name: args.text()? }.into());
+    "hvals" 2 reads [1 1 1] |args| Ok(HashCommand::Values { name: args.text()? }.into());
+    "hexists" 3 reads [1 1 1] |args| {
+        Ok(HashCommand::Has { name: args.text()?, field: args.text()? }.into())
     };
-    "hlen" 2 reads [1 1 1] |it| Ok(HashCommand::Count { name: it.text()? }.into());
-    "hstrlen" 3 reads [1 1 1] |it| {
-        Ok(HashCommand::Length { name: it.text()?, field: it.text()? }.into())
+    "hlen" 2 reads [1 1 1] |args| Ok(HashCommand::Count { name: args.text()? }.into());
+    "hstrlen" 3 reads [1 1 1] |args| {
+        Ok(HashCommand::Length { name: args.text()?, field: args.text()? }.into())
     };
-    "hscan" -3 reads [1 1 1] |it| match it.scan()? {
+    "hscan" -3 reads [1 1 1] |args| match args.scan()? {
         MemberScan { name, pattern, cursor: 0, with_values: true } => {
             Ok(HashCommand::Scan { name, pattern }.into())
         }
         other => Ok(HashCommand::ScanFrom(other).into()),
     };
-    "hrandfield" -2 reads [1 1 1] random;
-    "hset" -4 writes [1 1 1] |it| {
-        Ok(HashCommand::Set { name: it.text()?, pairs: it.pairs()?, counts: true }.into())
+    "hrandfield" -2 reads [1 1 1] parse_random;
+    "hset" -4 writes [1 1 1] |args| {
+        Ok(HashCommand::Set { name: args.text()?, pairs: args.pairs()?, counts: true }.into())
     };
-    "hmset" -4 writes [1 1 1] |it| {
-        Ok(HashCommand::Set { name: it.text()?, pairs: it.pairs()?, counts: false }.into())
+    "hmset" -4 writes [1 1 1] |args| {
+        Ok(HashCommand::Set { name: args.text()?, pairs: args.pairs()?, counts: false }.into())
     };
-    "hsetnx" 4 writes [1 1 1] |it| {
-        let name = it.text()?;
-        let field = it.text()?;
-        Ok(HashCommand::SetNew { name, field, value: it.text()? }.into())
+    "hsetnx" 4 writes [1 1 1] |args| {
+        let name = args.text()?;
+        let field = args.text()?;
+        Ok(HashCommand::SetNew { name, field, value: args.text()? }.into())
     };
-    "hdel" -3 writes [1 1 1] |it| {
-        Ok(HashCommand::Delete { name: it.text()?, fields: it.all() }.into())
+    "hdel" -3 writes [1 1 1] |args| {
+        Ok(HashCommand::Delete { name: args.text()?, fields: args.all() }.into())
     };
-    "hincrby" 4 writes [1 1 1] |it| {
-        Ok(HashCommand::Add { name: it.text()?, field: it.text()?, by: it.int()? }.into())
+    "hincrby" 4 writes [1 1 1] |args| {
+        Ok(HashCommand::Add { name: args.text()?, field: args.text()?, by: args.int()? }.into())
     };
-    "hincrbyfloat" 4 writes [1 1 1] |it| {
-        let name = it.text()?;
-        Ok(HashCommand::AddFloat { name, field: it.text()?, by: it.float()? }.into())
+    "hincrbyfloat" 4 writes [1 1 1] |args| {
+        let name = args.text()?;
+        Ok(HashCommand::AddFloat { name, field: args.text()?, by: args.float()? }.into())
     };
 }
 
-fn random(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
-    let count = it.choices()?;
-    let with_values = count.is_some() && it.skip("WITHVALUES");
-    Ok(HashCommand::Random { name, count, with_values, seed: it.seed }.into())
+fn parse_random(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let count = args.choices()?;
+    let with_values = count.is_some() && args.skip("WITHVALUES");
+    Ok(HashCommand::Random { name, count, with_values, seed: args.seed }.into())
 }

@@ -35,86 +35,86 @@ pub enum ListCommand {
 }
 
 commands! {
-    "llen" 2 reads [1 1 1] |it| Ok(ListCommand::Count { name: it.text()? }.into());
-    "lindex" 3 reads [1 1 1] |it| {
-        Ok(ListCommand::Get { name: it.text()?, index: it.int()? }.into())
+    "llen" 2 reads [1 1 1] |args| Ok(ListCommand::Count { name: args.text()? }.into());
+    "lindex" 3 reads [1 1 1] |args| {
+        Ok(ListCommand::Get { name: args.text()?, index: args.int()? }.into())
     };
-    "lrange" 4 reads [1 1 1] |it| {
-        Ok(ListCommand::Range { name: it.text()?, from: it.int()?, to: it.int()? }.into())
+    "lrange" 4 reads [1 1 1] |args| {
+        Ok(ListCommand::Range { name: args.text()?, from: args.int()?, to: args.int()? }.into())
     };
-    "lpos" -3 reads [1 1 1] find;
-    "lpush" -3 writes [1 1 1] |it| push(it, true, false);
-    "rpush" -3 writes [1 1 1] |it| push(it, false, false);
-    "lpushx" -3 writes [1 1 1] |it| push(it, true, true);
-    "rpushx" -3 writes [1 1 1] |it| push(it, false, true);
-    "lpop" -2 writes [1 1 1] |it| pop(it, true);
-    "rpop" -2 writes [1 1 1] |it| pop(it, false);
-    "lmove" 5 writes [1 2 1] |it| {
-        let from = it.text()?;
-        let to = it.text()?;
-        let from_front = side(it)?;
-        let to_front = side(it)?;
+    "lpos" -3 reads [1 1 1] parse_find;
+    "lpush" -3 writes [1 1 1] |args| parse_push(args, true, false);
+    "rpush" -3 writes [1 1 1] |args| parse_push(args, false, false);
+    "lpushx" -3 writes [1 1 1] |args| parse_push(args, true, true);
+    "rpushx" -3 writes [1 1 1] |args| parse_push(args, false, true);
+    "lpop" -2 writes [1 1 1] |args| parse_pop(args, true);
+    "rpop" -2 writes [1 1 1] |args| parse_pop(args, false);
+    "lmove" 5 writes [1 2 1] |args| {
+        let from = args.text()?;
+        let to = args.text()?;
+        let from_front = parse_is_left(args)?;
+        let to_front = parse_is_left(args)?;
         Ok(ListCommand::Move { from, to, from_front, to_front }.into())
     };
-    "rpoplpush" 3 writes [1 2 1] |it| {
-        let from = it.text()?;
-        let to = it.text()?;
+    "rpoplpush" 3 writes [1 2 1] |args| {
+        let from = args.text()?;
+        let to = args.text()?;
         Ok(ListCommand::Move { from, to, from_front: false, to_front: true }.into())
     };
-    "lset" 4 writes [1 1 1] |it| {
-        Ok(ListCommand::Set { name: it.text()?, index: it.int()?, value: it.text()? }.into())
+    "lset" 4 writes [1 1 1] |args| {
+        Ok(ListCommand::Set { name: args.text()?, index: args.int()?, value: args.text()? }.into())
     };
-    "linsert" 5 writes [1 1 1] |it| {
-        let name = it.text()?;
-        let before = it.skip("BEFORE");
-        if !before && !it.skip("AFTER") {
+    "linsert" 5 writes [1 1 1] |args| {
+        let name = args.text()?;
+        let before = args.skip("BEFORE");
+        if !before && !args.skip("AFTER") {
             return Err(RedisError::Syntax);
         }
-        Ok(ListCommand::Insert { name, before, pivot: it.text()?, value: it.text()? }.into())
+        Ok(ListCommand::Insert { name, before, pivot: args.text()?, value: args.text()? }.into())
     };
-    "lrem" 4 writes [1 1 1] |it| {
-        let name = it.text()?;
-        Ok(ListCommand::Remove { name, count: it.int()?, value: it.text()? }.into())
+    "lrem" 4 writes [1 1 1] |args| {
+        let name = args.text()?;
+        Ok(ListCommand::Remove { name, count: args.int()?, value: args.text()? }.into())
     };
-    "ltrim" 4 writes [1 1 1] |it| {
-        Ok(ListCommand::Trim { name: it.text()?, from: it.int()?, to: it.int()? }.into())
+    "ltrim" 4 writes [1 1 1] |args| {
+        Ok(ListCommand::Trim { name: args.text()?, from: args.int()?, to: args.int()? }.into())
     };
 }
 
-fn push(it: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
-    Ok(ListCommand::Push { name: it.text()?, values: it.all(), front, only_existing }.into())
+fn parse_push(args: &mut Args<'_>, front: bool, only_existing: bool) -> Parsed {
+    Ok(ListCommand::Push { name: args.text()?, values: args.all(), front, only_existing }.into())
 }
 
-fn pop(it: &mut Args<'_>, front: bool) -> Parsed {
-    let name = it.text()?;
-    let count = it.optional_count()?;
-    if !it.is_over() {
+fn parse_pop(args: &mut Args<'_>, front: bool) -> Parsed {
+    let name = args.text()?;
+    let count = args.optional_count()?;
+    if !args.is_empty() {
         return Err(RedisError::arity(if front { "lpop" } else { "rpop" }));
     }
     Ok(ListCommand::Pop { name, count, front }.into())
 }
 
-fn side(it: &mut Args<'_>) -> Result<bool, RedisError> {
-    if it.skip("LEFT") {
+fn parse_is_left(args: &mut Args<'_>) -> Result<bool, RedisError> {
+    if args.skip("LEFT") {
         Ok(true)
-    } else if it.skip("RIGHT") {
+    } else if args.skip("RIGHT") {
         Ok(false)
     } else {
         Err(RedisError::Syntax)
     }
 }
 
-fn find(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
-    let value = it.text()?;
+fn parse_find(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let value = args.text()?;
     let mut rank = 1;
     let mut count = None;
     let mut looks_max = 0;
-    while let Some(option) = it.option() {
+    while let Some(option) = args.option() {
         match &*option {
-            "RANK" => rank = it.int()?,
-            "COUNT" => count = Some(it.natural("COUNT")?),
-            "MAXLEN" => looks_max = it.natural("MAXLEN")?,
+            "RANK" => rank = args.int()?,
+            "COUNT" => count = Some(args.natural("COUNT")?),
+            "MAXLEN" => looks_max = args.natural("MAXLEN")?,
             _ => return Err(RedisError::Syntax),
         }
     }

@@ -31,7 +31,7 @@ pub struct OwnerRule {
 pub enum OwnerRuleError {
     /// The entry has options, but no field path.
     #[error("names no field: end it with the field that contains the user, such as `userId`")]
-    NoPlace,
+    NoFieldPath,
     /// An option is unknown, empty, repeated or in the wrong place.
     #[error(
         "has the wrong option `{0}`: write `tenant=NAME`, `prefix=TEXT`, and `names=unique` or \
@@ -75,36 +75,36 @@ impl OwnerRule {
         let mut tenant = None;
         let mut prefix = "";
         let mut names = None;
-        let mut place = entry.trim();
+        let mut path = entry.trim();
         loop {
-            let (word, rest) = place.split_once(' ').unwrap_or((place, ""));
-            let wrong = || OwnerRuleError::Option(word.to_owned());
+            let (word, rest) = path.split_once(' ').unwrap_or((path, ""));
+            let invalid_option = || OwnerRuleError::Option(word.to_owned());
             match word.split_once('=') {
                 Some(("tenant", name)) if tenant.is_none() => {
-                    tenant = Some(TenantId::new(name).map_err(|_| wrong())?);
+                    tenant = Some(TenantId::new(name).map_err(|_| invalid_option())?);
                 }
                 Some(("prefix", text)) if prefix.is_empty() && !text.is_empty() => prefix = text,
                 Some(("names", value @ ("unique" | "reused"))) if names.is_none() => {
                     names = Some(value);
                 }
-                Some(("tenant" | "prefix" | "names", _)) => return Err(wrong()),
-                Some(_) if !rest.is_empty() => return Err(wrong()),
+                Some(("tenant" | "prefix" | "names", _)) => return Err(invalid_option()),
+                Some(_) if !rest.is_empty() => return Err(invalid_option()),
                 _ => break,
             }
-            place = rest.trim_start();
+            path = rest.trim_start();
         }
-        if let Some(late) = place.split(' ').skip(1).find(|word| word.contains('=')) {
-            return Err(OwnerRuleError::Option(late.to_owned()));
+        if let Some(misplaced) = path.split(' ').skip(1).find(|word| word.contains('=')) {
+            return Err(OwnerRuleError::Option(misplaced.to_owned()));
         }
         let rule = Self {
             prefix: prefix.into(),
-            place: place.into(),
+            place: path.into(),
             reuses_names: names == Some("reused"),
             closes_names: names == Some("unique"),
         };
-        match place {
+        match path {
             // Releases without options accepted an empty entry.
-            "" if !entry.trim().is_empty() => Err(OwnerRuleError::NoPlace),
+            "" if !entry.trim().is_empty() => Err(OwnerRuleError::NoFieldPath),
             Self::WHOLE_VALUE if prefix.is_empty() => Err(OwnerRuleError::NoPrefix),
             _ if rule.closes_names && prefix.is_empty() => Err(OwnerRuleError::UniqueWithoutPrefix),
             _ => Ok((tenant, rule)),

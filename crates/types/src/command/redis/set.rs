@@ -48,58 +48,58 @@ pub enum Combination {
 }
 
 commands! {
-    "smembers" 2 reads [1 1 1] |it| Ok(SetCommand::Members { name: it.text()? }.into());
-    "sismember" 3 reads [1 1 1] |it| {
-        Ok(SetCommand::Has { name: it.text()?, member: it.text()? }.into())
+    "smembers" 2 reads [1 1 1] |args| Ok(SetCommand::Members { name: args.text()? }.into());
+    "sismember" 3 reads [1 1 1] |args| {
+        Ok(SetCommand::Has { name: args.text()?, member: args.text()? }.into())
     };
-    "smismember" -3 reads [1 1 1] |it| {
-        Ok(SetCommand::HasMany { name: it.text()?, members: it.all() }.into())
+    "smismember" -3 reads [1 1 1] |args| {
+        Ok(SetCommand::HasMany { name: args.text()?, members: args.all() }.into())
     };
-    "scard" 2 reads [1 1 1] |it| Ok(SetCommand::Count { name: it.text()? }.into());
-    "sscan" -3 reads [1 1 1] |it| match it.scan()? {
+    "scard" 2 reads [1 1 1] |args| Ok(SetCommand::Count { name: args.text()? }.into());
+    "sscan" -3 reads [1 1 1] |args| match args.scan()? {
         MemberScan { name, pattern, cursor: 0, with_values: true } => {
             Ok(SetCommand::Scan { name, pattern }.into())
         }
         other => Ok(SetCommand::ScanFrom(other).into()),
     };
-    "srandmember" -2 reads [1 1 1] |it| {
-        let name = it.text()?;
-        Ok(SetCommand::Random { name, count: it.choices()?, seed: it.seed }.into())
+    "srandmember" -2 reads [1 1 1] |args| {
+        let name = args.text()?;
+        Ok(SetCommand::Random { name, count: args.choices()?, seed: args.seed }.into())
     };
-    "sinter" -2 reads [1 -1 1] |it| combine(it, Combination::Intersection, false);
-    "sunion" -2 reads [1 -1 1] |it| combine(it, Combination::Union, false);
-    "sdiff" -2 reads [1 -1 1] |it| combine(it, Combination::Difference, false);
-    "sinterstore" -3 writes [1 -1 1] |it| combine(it, Combination::Intersection, true);
-    "sunionstore" -3 writes [1 -1 1] |it| combine(it, Combination::Union, true);
-    "sdiffstore" -3 writes [1 -1 1] |it| combine(it, Combination::Difference, true);
-    "sintercard" -3 reads [0 0 0] count_common;
-    "sadd" -3 writes [1 1 1] |it| {
-        Ok(SetCommand::Add { name: it.text()?, members: it.all() }.into())
+    "sinter" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Intersection, false);
+    "sunion" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Union, false);
+    "sdiff" -2 reads [1 -1 1] |args| parse_combine(args, Combination::Difference, false);
+    "sinterstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Intersection, true);
+    "sunionstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Union, true);
+    "sdiffstore" -3 writes [1 -1 1] |args| parse_combine(args, Combination::Difference, true);
+    "sintercard" -3 reads [0 0 0] parse_count_common;
+    "sadd" -3 writes [1 1 1] |args| {
+        Ok(SetCommand::Add { name: args.text()?, members: args.all() }.into())
     };
-    "srem" -3 writes [1 1 1] |it| {
-        Ok(SetCommand::Remove { name: it.text()?, members: it.all() }.into())
+    "srem" -3 writes [1 1 1] |args| {
+        Ok(SetCommand::Remove { name: args.text()?, members: args.all() }.into())
     };
-    "spop" -2 writes [1 1 1] |it| {
-        let name = it.text()?;
-        Ok(SetCommand::Pop { name, count: it.optional_count()?, seed: it.seed }.into())
+    "spop" -2 writes [1 1 1] |args| {
+        let name = args.text()?;
+        Ok(SetCommand::Pop { name, count: args.optional_count()?, seed: args.seed }.into())
     };
-    "smove" 4 writes [1 2 1] |it| {
-        Ok(SetCommand::Move { from: it.text()?, to: it.text()?, member: it.text()? }.into())
+    "smove" 4 writes [1 2 1] |args| {
+        Ok(SetCommand::Move { from: args.text()?, to: args.text()?, member: args.text()? }.into())
     };
 }
 
-fn combine(it: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
-    let into = if stores { Some(it.text()?) } else { None };
-    Ok(SetCommand::Combine { names: it.all(), how, into }.into())
+fn parse_combine(args: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
+    let into = if stores { Some(args.text()?) } else { None };
+    Ok(SetCommand::Combine { names: args.all(), how, into }.into())
 }
 
-fn count_common(it: &mut Args<'_>) -> Parsed {
-    let count = it.int().ok().and_then(|count| usize::try_from(count).ok());
+fn parse_count_common(args: &mut Args<'_>) -> Parsed {
+    let count = args.int().ok().and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0);
     let count = count.ok_or_else(|| RedisError::new("ERR numkeys should be greater than 0"))?;
-    let names = it.some(count);
+    let names = args.take(count);
     let names = names
         .map_err(|_| RedisError::new("ERR Number of keys can't be greater than number of args"))?;
-    let max = if it.skip("LIMIT") { it.natural("LIMIT")? } else { 0 };
+    let max = if args.skip("LIMIT") { args.natural("LIMIT")? } else { 0 };
     Ok(SetCommand::CountCommon { names, max }.into())
 }

@@ -99,101 +99,101 @@ pub struct ScoreWhen {
 }
 
 commands! {
-    "zcard" 2 reads [1 1 1] |it| Ok(SortedCommand::Count { name: it.text()? }.into());
-    "zscore" 3 reads [1 1 1] |it| {
-        Ok(SortedCommand::Score { name: it.text()?, member: it.text()? }.into())
+    "zcard" 2 reads [1 1 1] |args| Ok(SortedCommand::Count { name: args.text()? }.into());
+    "zscore" 3 reads [1 1 1] |args| {
+        Ok(SortedCommand::Score { name: args.text()?, member: args.text()? }.into())
     };
-    "zmscore" -3 reads [1 1 1] |it| {
-        Ok(SortedCommand::Scores { name: it.text()?, members: it.all() }.into())
+    "zmscore" -3 reads [1 1 1] |args| {
+        Ok(SortedCommand::Scores { name: args.text()?, members: args.all() }.into())
     };
-    "zrank" -3 reads [1 1 1] |it| rank(it, false);
-    "zrevrank" -3 reads [1 1 1] |it| rank(it, true);
-    "zcount" 4 reads [1 1 1] |it| {
-        let name = it.text()?;
-        Ok(SortedCommand::CountRange { name, span: scores(it, false)? }.into())
+    "zrank" -3 reads [1 1 1] |args| parse_rank(args, false);
+    "zrevrank" -3 reads [1 1 1] |args| parse_rank(args, true);
+    "zcount" 4 reads [1 1 1] |args| {
+        let name = args.text()?;
+        Ok(SortedCommand::CountRange { name, span: score_span(args, false)? }.into())
     };
-    "zlexcount" 4 reads [1 1 1] |it| {
-        Ok(SortedCommand::CountRange { name: it.text()?, span: names(it, false)? }.into())
+    "zlexcount" 4 reads [1 1 1] |args| {
+        Ok(SortedCommand::CountRange { name: args.text()?, span: lex_span(args, false)? }.into())
     };
-    "zrange" -4 reads [1 1 1] range;
-    "zrevrange" -4 reads [1 1 1] |it| {
-        options(it.text()?, ranks(it)?, true, it)
+    "zrange" -4 reads [1 1 1] parse_range;
+    "zrevrange" -4 reads [1 1 1] |args| {
+        parse_range_options(args.text()?, rank_span(args)?, true, args)
     };
-    "zrangebyscore" -4 reads [1 1 1] |it| {
-        options(it.text()?, scores(it, false)?, false, it)
+    "zrangebyscore" -4 reads [1 1 1] |args| {
+        parse_range_options(args.text()?, score_span(args, false)?, false, args)
     };
-    "zrevrangebyscore" -4 reads [1 1 1] |it| {
-        options(it.text()?, scores(it, true)?, true, it)
+    "zrevrangebyscore" -4 reads [1 1 1] |args| {
+        parse_range_options(args.text()?, score_span(args, true)?, true, args)
     };
-    "zrangebylex" -4 reads [1 1 1] |it| {
-        options(it.text()?, names(it, false)?, false, it)
+    "zrangebylex" -4 reads [1 1 1] |args| {
+        parse_range_options(args.text()?, lex_span(args, false)?, false, args)
     };
-    "zrevrangebylex" -4 reads [1 1 1] |it| {
-        options(it.text()?, names(it, true)?, true, it)
+    "zrevrangebylex" -4 reads [1 1 1] |args| {
+        parse_range_options(args.text()?, lex_span(args, true)?, true, args)
     };
-    "zscan" -3 reads [1 1 1] |it| match it.scan()? {
+    "zscan" -3 reads [1 1 1] |args| match args.scan()? {
         MemberScan { name, pattern, cursor: 0, with_values: true } => {
             Ok(SortedCommand::Scan { name, pattern }.into())
         }
         other => Ok(SortedCommand::ScanFrom(other).into()),
     };
-    "zinter" -3 reads [0 0 0] |it| combine(it, Combination::Intersection, false);
-    "zinterstore" -4 writes [1 1 1] |it| combine(it, Combination::Intersection, true);
-    "zunion" -3 reads [0 0 0] |it| combine(it, Combination::Union, false);
-    "zunionstore" -4 writes [1 1 1] |it| combine(it, Combination::Union, true);
-    "zdiff" -3 reads [0 0 0] |it| combine(it, Combination::Difference, false);
-    "zdiffstore" -4 writes [1 1 1] |it| combine(it, Combination::Difference, true);
-    "zadd" -4 writes [1 1 1] add;
-    "zincrby" 4 writes [1 1 1] |it| {
-        let name = it.text()?;
-        let by = it.float()?;
-        let member = it.text()?;
+    "zinter" -3 reads [0 0 0] |args| parse_combine(args, Combination::Intersection, false);
+    "zinterstore" -4 writes [1 1 1] |args| parse_combine(args, Combination::Intersection, true);
+    "zunion" -3 reads [0 0 0] |args| parse_combine(args, Combination::Union, false);
+    "zunionstore" -4 writes [1 1 1] |args| parse_combine(args, Combination::Union, true);
+    "zdiff" -3 reads [0 0 0] |args| parse_combine(args, Combination::Difference, false);
+    "zdiffstore" -4 writes [1 1 1] |args| parse_combine(args, Combination::Difference, true);
+    "zadd" -4 writes [1 1 1] parse_add;
+    "zincrby" 4 writes [1 1 1] |args| {
+        let name = args.text()?;
+        let by = args.float()?;
+        let member = args.text()?;
         Ok(SortedCommand::AddTo { name, member, by, when: ScoreWhen::default() }.into())
     };
-    "zrem" -3 writes [1 1 1] |it| {
-        Ok(SortedCommand::Remove { name: it.text()?, members: it.all() }.into())
+    "zrem" -3 writes [1 1 1] |args| {
+        Ok(SortedCommand::Remove { name: args.text()?, members: args.all() }.into())
     };
-    "zremrangebyrank" 4 writes [1 1 1] |it| {
-        Ok(SortedCommand::RemoveRange { name: it.text()?, span: ranks(it)? }.into())
+    "zremrangebyrank" 4 writes [1 1 1] |args| {
+        Ok(SortedCommand::RemoveRange { name: args.text()?, span: rank_span(args)? }.into())
     };
-    "zremrangebyscore" 4 writes [1 1 1] |it| {
-        Ok(SortedCommand::RemoveRange { name: it.text()?, span: scores(it, false)? }.into())
+    "zremrangebyscore" 4 writes [1 1 1] |args| {
+        Ok(SortedCommand::RemoveRange { name: args.text()?, span: score_span(args, false)? }.into())
     };
-    "zremrangebylex" 4 writes [1 1 1] |it| {
-        Ok(SortedCommand::RemoveRange { name: it.text()?, span: names(it, false)? }.into())
+    "zremrangebylex" 4 writes [1 1 1] |args| {
+        Ok(SortedCommand::RemoveRange { name: args.text()?, span: lex_span(args, false)? }.into())
     };
-    "zpopmin" -2 writes [1 1 1] |it| pop(it, false);
-    "zpopmax" -2 writes [1 1 1] |it| pop(it, true);
+    "zpopmin" -2 writes [1 1 1] |args| parse_pop(args, false);
+    "zpopmax" -2 writes [1 1 1] |args| parse_pop(args, true);
 }
 
-fn rank(it: &mut Args<'_>, reverse: bool) -> Parsed {
-    let name = it.text()?;
-    let member = it.text()?;
-    Ok(if it.skip("WITHSCORE") {
+fn parse_rank(args: &mut Args<'_>, reverse: bool) -> Parsed {
+    let name = args.text()?;
+    let member = args.text()?;
+    Ok(if args.skip("WITHSCORE") {
         SortedCommand::RankAndScore { name, member, reverse }.into()
     } else {
         SortedCommand::Rank { name, member, reverse }.into()
     })
 }
 
-fn combine(it: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
-    let into = if stores { Some(it.text()?) } else { None };
-    let mut weighted = Vec::from_iter(it.counted_names()?.into_iter().map(|name| (name, 1.0)));
+fn parse_combine(args: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
+    let into = if stores { Some(args.text()?) } else { None };
+    let mut weighted = Vec::from_iter(args.counted_names()?.into_iter().map(|name| (name, 1.0)));
     let mut aggregate = Aggregate::Sum;
     let mut with_scores = false;
-    while let Some(option) = it.option() {
+    while let Some(option) = args.option() {
         match &*option {
             "WITHSCORES" if !stores => with_scores = true,
             "WEIGHTS" if how != Combination::Difference => {
                 for (_, weight) in &mut weighted {
-                    let wrong = || RedisError::new("ERR weight value is not a float");
-                    *weight = float(&it.text()?).ok_or_else(wrong)?;
+                    let invalid_weight = || RedisError::new("ERR weight value is not a float");
+                    *weight = float(&args.text()?).ok_or_else(invalid_weight)?;
                 }
             }
             "AGGREGATE" if how != Combination::Difference => {
                 use Aggregate::{Max, Min, Sum};
-                let named = it.one_of([("SUM", Sum), ("MIN", Min), ("MAX", Max)]);
-                aggregate = named.ok_or(RedisError::Syntax)?;
+                let parsed = args.one_of([("SUM", Sum), ("MIN", Min), ("MAX", Max)]);
+                aggregate = parsed.ok_or(RedisError::Syntax)?;
             }
             _ => return Err(RedisError::Syntax),
         }
@@ -202,34 +202,34 @@ fn combine(it: &mut Args<'_>, how: Combination, stores: bool) -> Parsed {
     Ok(SortedCommand::Combine(combination).into())
 }
 
-fn pop(it: &mut Args<'_>, max: bool) -> Parsed {
-    Ok(SortedCommand::Pop { name: it.text()?, count: it.optional_count()?, max }.into())
+fn parse_pop(args: &mut Args<'_>, max: bool) -> Parsed {
+    Ok(SortedCommand::Pop { name: args.text()?, count: args.optional_count()?, max }.into())
 }
 
-fn ranks(it: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
-    Ok(SortedSpan::Ranks(it.int()?, it.int()?))
+fn rank_span(args: &mut Args<'_>) -> Result<SortedSpan, RedisError> {
+    Ok(SortedSpan::Ranks(args.int()?, args.int()?))
 }
 
 /// Parses a score range. If `reversed`, the upper bound comes first.
-fn scores(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
+fn score_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
     let mut bound = || {
-        let text = it.text()?;
+        let text = args.text()?;
         let excluded = text.strip_prefix(b"(");
         let number = float(excluded.unwrap_or(&text));
         let number = number.ok_or_else(|| RedisError::new("ERR min or max is not a float"))?;
         let bound = if excluded.is_some() { Bound::Excluded } else { Bound::Included };
         Ok::<_, RedisError>(bound(number))
     };
-    let one = bound()?;
-    let other = bound()?;
-    Ok(if reversed { SortedSpan::Scores(other, one) } else { SortedSpan::Scores(one, other) })
+    let first = bound()?;
+    let second = bound()?;
+    Ok(if reversed { SortedSpan::Scores(second, first) } else { SortedSpan::Scores(first, second) })
 }
 
 /// Parses a lexicographical range. If `reversed`, the upper bound comes first.
-fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
-    let one = it.text()?;
-    let other = it.text()?;
-    let (from, to) = if reversed { (other, one) } else { (one, other) };
+fn lex_span(args: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
+    let first = args.text()?;
+    let second = args.text()?;
+    let (from, to) = if reversed { (second, first) } else { (first, second) };
     let bound = |text: &Bytes| match text.first() {
         Some(b'(') => Ok(Bound::Excluded(text.slice(1..))),
         Some(b'[') => Ok(Bound::Included(text.slice(1..))),
@@ -244,20 +244,20 @@ fn names(it: &mut Args<'_>, reversed: bool) -> Result<SortedSpan, RedisError> {
 }
 
 /// Parses `ZRANGE`, whose options determine the type of its bounds.
-fn range(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
-    let bounds = it.some(2)?;
-    let rest = it.all();
-    let has = |word: &str| rest.iter().any(|it| it.eq_ignore_ascii_case(word.as_bytes()));
-    let by_score = has("BYSCORE");
-    let by_name = has("BYLEX");
-    let reverse = has("REV");
-    if has("LIMIT") && !by_score && !by_name {
+fn parse_range(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let bounds = args.take(2)?;
+    let rest = args.all();
+    let has_option = |word: &str| rest.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    let by_score = has_option("BYSCORE");
+    let by_name = has_option("BYLEX");
+    let reverse = has_option("REV");
+    if has_option("LIMIT") && !by_score && !by_name {
         return Err(RedisError::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     }
-    if has("WITHSCORES") && by_name {
+    if has_option("WITHSCORES") && by_name {
         return Err(RedisError::new(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
@@ -265,28 +265,33 @@ fn range(it: &mut Args<'_>) -> Parsed {
     let mut bounds = Args::new("zrange", &bounds, 0);
     let span = match (by_score, by_name) {
         (true, true) => return Err(RedisError::Syntax),
-        (true, _) => scores(&mut bounds, reverse)?,
-        (_, true) => names(&mut bounds, reverse)?,
-        _ => ranks(&mut bounds)?,
+        (true, _) => score_span(&mut bounds, reverse)?,
+        (_, true) => lex_span(&mut bounds, reverse)?,
+        _ => rank_span(&mut bounds)?,
     };
-    let is_way = |it: &&Bytes| {
-        ["BYSCORE", "BYLEX", "REV"].iter().any(|way| it.eq_ignore_ascii_case(way.as_bytes()))
+    let is_range_mode = |arg: &&Bytes| {
+        ["BYSCORE", "BYLEX", "REV"].iter().any(|mode| arg.eq_ignore_ascii_case(mode.as_bytes()))
     };
-    let rest: Vec<Bytes> = rest.iter().filter(|it| !is_way(it)).cloned().collect();
+    let rest: Vec<Bytes> = rest.iter().filter(|arg| !is_range_mode(arg)).cloned().collect();
     let mut rest = Args::new("zrange", &rest, 0);
-    options(name, span, reverse, &mut rest)
+    parse_range_options(name, span, reverse, &mut rest)
 }
 
-fn options(name: Bytes, span: SortedSpan, reverse: bool, it: &mut Args<'_>) -> Parsed {
+fn parse_range_options(
+    name: Bytes,
+    span: SortedSpan,
+    reverse: bool,
+    args: &mut Args<'_>,
+) -> Parsed {
     let mut range = SortedRange { name, span, reverse, skip: 0, max: None, with_scores: false };
     let has_limit = !matches!(range.span, SortedSpan::Ranks(..));
-    while let Some(option) = it.option() {
+    while let Some(option) = args.option() {
         match &*option {
             "WITHSCORES" => range.with_scores = true,
             "LIMIT" if has_limit => {
                 // Redis returns nothing for a negative offset, and everything for a negative count.
-                let skip = it.int()?;
-                let max = it.int()?;
+                let skip = args.int()?;
+                let max = args.int()?;
                 range.skip = u64::try_from(skip).unwrap_or(u64::MAX);
                 range.max = u64::try_from(max).ok();
             }
@@ -296,11 +301,11 @@ fn options(name: Bytes, span: SortedSpan, reverse: bool, it: &mut Args<'_>) -> P
     Ok(SortedCommand::Range(range).into())
 }
 
-fn add(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
+fn parse_add(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
     let mut when = ScoreWhen::default();
     let mut changes = false;
-    let mut adds = false;
+    let mut increments = false;
     loop {
         let flag = [
             ("NX", &mut when.absent),
@@ -308,28 +313,28 @@ fn add(it: &mut Args<'_>) -> Parsed {
             ("GT", &mut when.greater),
             ("LT", &mut when.less),
             ("CH", &mut changes),
-            ("INCR", &mut adds),
+            ("INCR", &mut increments),
         ]
         .into_iter()
-        .find_map(|(word, flag)| it.skip(word).then_some(flag));
+        .find_map(|(word, flag)| args.skip(word).then_some(flag));
         match flag {
             Some(flag) => *flag = true,
             None => break,
         }
     }
-    let pairs = it.pairs().map_err(|_| RedisError::Syntax)?;
+    let pairs = args.pairs().map_err(|_| RedisError::Syntax)?;
     if when.absent && when.present {
-        let words = "ERR XX and NX options at the same time are not compatible";
-        return Err(RedisError::new(words));
+        let message = "ERR XX and NX options at the same time are not compatible";
+        return Err(RedisError::new(message));
     }
     if when.greater && when.less || when.absent && (when.greater || when.less) {
-        let words = "ERR GT, LT, and/or NX options at the same time are not compatible";
-        return Err(RedisError::new(words));
+        let message = "ERR GT, LT, and/or NX options at the same time are not compatible";
+        return Err(RedisError::new(message));
     }
-    let scored = |(score, member): &(Bytes, Bytes)| Some((float(score)?, member.clone()));
-    let pairs: Option<Vec<_>> = pairs.iter().map(scored).collect();
+    let parse_pair = |(score, member): &(Bytes, Bytes)| Some((float(score)?, member.clone()));
+    let pairs: Option<Vec<_>> = pairs.iter().map(parse_pair).collect();
     let mut pairs = pairs.ok_or(RedisError::NotFloat)?;
-    if !adds {
+    if !increments {
         return Ok(SortedCommand::Add { name, pairs, when, changes }.into());
     }
     if pairs.len() != 1 {

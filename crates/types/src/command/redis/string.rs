@@ -76,94 +76,94 @@ pub enum SetAnswer {
 }
 
 commands! {
-    "get" 2 reads [1 1 1] |it| Ok(TextCommand::Get { name: it.text()? }.into());
-    "mget" -2 reads [1 -1 1] |it| Ok(TextCommand::GetMany { names: it.all() }.into());
-    "strlen" 2 reads [1 1 1] |it| Ok(TextCommand::Length { name: it.text()? }.into());
-    "getrange" 4 reads [1 1 1] range;
-    "substr" 4 reads [1 1 1] range;
-    "set" -3 writes [1 1 1] set;
-    "setnx" 3 writes [1 1 1] |it| {
-        plain(it.text()?, it.text()?, EndChange::Remove, SetWhen::Absent, SetAnswer::Number)
+    "get" 2 reads [1 1 1] |args| Ok(TextCommand::Get { name: args.text()? }.into());
+    "mget" -2 reads [1 -1 1] |args| Ok(TextCommand::GetMany { names: args.all() }.into());
+    "strlen" 2 reads [1 1 1] |args| Ok(TextCommand::Length { name: args.text()? }.into());
+    "getrange" 4 reads [1 1 1] parse_range;
+    "substr" 4 reads [1 1 1] parse_range;
+    "set" -3 writes [1 1 1] parse_set;
+    "setnx" 3 writes [1 1 1] |args| {
+        new_set(args.text()?, args.text()?, EndChange::Remove, SetWhen::Absent, SetAnswer::Number)
     };
-    "setex" 4 writes [1 1 1] |it| set_with_end(it, "EX");
-    "psetex" 4 writes [1 1 1] |it| set_with_end(it, "PX");
-    "getset" 3 writes [1 1 1] |it| {
-        plain(it.text()?, it.text()?, EndChange::Remove, SetWhen::Always, SetAnswer::Old)
+    "setex" 4 writes [1 1 1] |args| parse_setex(args, "EX");
+    "psetex" 4 writes [1 1 1] |args| parse_setex(args, "PX");
+    "getset" 3 writes [1 1 1] |args| {
+        new_set(args.text()?, args.text()?, EndChange::Remove, SetWhen::Always, SetAnswer::Old)
     };
-    "mset" -3 writes [1 -1 2] |it| {
-        Ok(TextCommand::SetMany { pairs: it.pairs()?, only_new: false }.into())
+    "mset" -3 writes [1 -1 2] |args| {
+        Ok(TextCommand::SetMany { pairs: args.pairs()?, only_new: false }.into())
     };
-    "msetnx" -3 writes [1 -1 2] |it| {
-        Ok(TextCommand::SetMany { pairs: it.pairs()?, only_new: true }.into())
+    "msetnx" -3 writes [1 -1 2] |args| {
+        Ok(TextCommand::SetMany { pairs: args.pairs()?, only_new: true }.into())
     };
-    "getdel" 2 writes [1 1 1] |it| Ok(TextCommand::GetDelete { name: it.text()? }.into());
-    "getex" -2 writes [1 1 1] get_set_end;
-    "append" 3 writes [1 1 1] |it| {
-        Ok(TextCommand::Append { name: it.text()?, value: it.text()? }.into())
+    "getdel" 2 writes [1 1 1] |args| Ok(TextCommand::GetDelete { name: args.text()? }.into());
+    "getex" -2 writes [1 1 1] parse_getex;
+    "append" 3 writes [1 1 1] |args| {
+        Ok(TextCommand::Append { name: args.text()?, value: args.text()? }.into())
     };
-    "setrange" 4 writes [1 1 1] overwrite;
-    "incr" 2 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: 1 }.into());
-    "decr" 2 writes [1 1 1] |it| Ok(TextCommand::Add { name: it.text()?, by: -1 }.into());
-    "incrby" 3 writes [1 1 1] |it| {
-        Ok(TextCommand::Add { name: it.text()?, by: it.int()? }.into())
+    "setrange" 4 writes [1 1 1] parse_setrange;
+    "incr" 2 writes [1 1 1] |args| Ok(TextCommand::Add { name: args.text()?, by: 1 }.into());
+    "decr" 2 writes [1 1 1] |args| Ok(TextCommand::Add { name: args.text()?, by: -1 }.into());
+    "incrby" 3 writes [1 1 1] |args| {
+        Ok(TextCommand::Add { name: args.text()?, by: args.int()? }.into())
     };
-    "decrby" 3 writes [1 1 1] |it| {
-        let name = it.text()?;
-        let by = it.int()?;
+    "decrby" 3 writes [1 1 1] |args| {
+        let name = args.text()?;
+        let by = args.int()?;
         let by = by.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))?;
         Ok(TextCommand::Add { name, by }.into())
     };
-    "incrbyfloat" 3 writes [1 1 1] |it| {
-        Ok(TextCommand::AddFloat { name: it.text()?, by: it.float()? }.into())
+    "incrbyfloat" 3 writes [1 1 1] |args| {
+        Ok(TextCommand::AddFloat { name: args.text()?, by: args.float()? }.into())
     };
 }
 
-fn range(it: &mut Args<'_>) -> Parsed {
-    Ok(TextCommand::Range { name: it.text()?, from: it.int()?, to: it.int()? }.into())
+fn parse_range(args: &mut Args<'_>) -> Parsed {
+    Ok(TextCommand::Range { name: args.text()?, from: args.int()?, to: args.int()? }.into())
 }
 
-fn plain(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: SetAnswer) -> Parsed {
+fn new_set(name: Bytes, value: Bytes, end: EndChange, when: SetWhen, answer: SetAnswer) -> Parsed {
     Ok(TextCommand::Set(SetText { name, value, end, when, answer }).into())
 }
 
-fn set(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
-    let value = it.text()?;
+fn parse_set(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let value = args.text()?;
     let mut end = None;
     let mut when = SetWhen::Always;
     let mut answer = SetAnswer::Done;
-    while let Some(option) = it.option() {
+    while let Some(option) = args.option() {
         match &*option {
             "NX" if when != SetWhen::Present => when = SetWhen::Absent,
             "XX" if when != SetWhen::Absent => when = SetWhen::Present,
             "GET" => answer = SetAnswer::Old,
             "KEEPTTL" if end.is_none() => end = Some(EndChange::Keep),
-            unit if end.is_none() => end = Some(EndChange::Set(it.end(unit, 1)?)),
+            unit if end.is_none() => end = Some(EndChange::Set(args.expiry(unit, 1)?)),
             _ => return Err(RedisError::Syntax),
         }
     }
-    plain(name, value, end.unwrap_or(EndChange::Remove), when, answer)
+    new_set(name, value, end.unwrap_or(EndChange::Remove), when, answer)
 }
 
-fn set_with_end(it: &mut Args<'_>, unit: &str) -> Parsed {
-    let name = it.text()?;
-    let end = it.end(unit, 1)?;
-    plain(name, it.text()?, EndChange::Set(end), SetWhen::Always, SetAnswer::Done)
+fn parse_setex(args: &mut Args<'_>, unit: &str) -> Parsed {
+    let name = args.text()?;
+    let end = args.expiry(unit, 1)?;
+    new_set(name, args.text()?, EndChange::Set(end), SetWhen::Always, SetAnswer::Done)
 }
 
-fn get_set_end(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
-    let end = match it.option().as_deref() {
+fn parse_getex(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let end = match args.option().as_deref() {
         None => EndChange::Keep,
         Some("PERSIST") => EndChange::Remove,
-        Some(unit) => EndChange::Set(it.end(unit, 1)?),
+        Some(unit) => EndChange::Set(args.expiry(unit, 1)?),
     };
     Ok(TextCommand::GetSetEnd { name, end }.into())
 }
 
-fn overwrite(it: &mut Args<'_>) -> Parsed {
-    let name = it.text()?;
-    let at = it.int()?;
+fn parse_setrange(args: &mut Args<'_>) -> Parsed {
+    let name = args.text()?;
+    let at = args.int()?;
     let at = u64::try_from(at).map_err(|_| RedisError::new("ERR offset is out of range"))?;
-    Ok(TextCommand::Overwrite { name, at, value: it.text()? }.into())
+    Ok(TextCommand::Overwrite { name, at, value: args.text()? }.into())
 }

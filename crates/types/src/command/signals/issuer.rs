@@ -13,7 +13,7 @@ use crate::limits;
 #[derive(Clone, PartialEq, Eq, Deserialize, zeroize::ZeroizeOnDrop)]
 pub struct Hidden(pub Vec<u8>);
 
-never_shown!(Hidden);
+impl_redacted!(Hidden);
 
 /// A signing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,13 +42,13 @@ pub struct Issuer {
 impl Issuer {
     /// Returns the newest key whose `signs_from` has passed, or else the oldest key.
     #[must_use]
-    pub fn signs_at(&self, now: UnixMs) -> Option<&SigningKey> {
+    pub fn signing_key_at(&self, now: UnixMs) -> Option<&SigningKey> {
         let ready = self.keys.iter().rev().find(|key| key.signs_from <= now);
         ready.or(self.keys.first())
     }
 
     /// Returns the keys that are published at `now`.
-    pub fn published_at(&self, now: UnixMs) -> impl Iterator<Item = &SigningKey> {
+    pub fn published_keys_at(&self, now: UnixMs) -> impl Iterator<Item = &SigningKey> {
         self.keys.iter().filter(move |key| key.ends_at.is_none_or(|at| now < at))
     }
 }
@@ -71,11 +71,11 @@ impl SetIssuer {
     /// The [`Violation`] of the first invalid field.
     pub fn check(&self) -> Result<(), Violation> {
         let Some(Issuer { url, endpoints, keys }) = &self.issuer else { return Ok(()) };
-        check_address("url", url)?;
+        check_url("url", url)?;
         if url.contains('?') {
             return Err(Violation::new("url", "has a query: leave it out"));
         }
-        check_base("endpoints", endpoints)?;
+        check_base_url("endpoints", endpoints)?;
         let len = keys.len();
         let max = limits::SIGNING_KEYS_MAX;
         if len > max {
@@ -94,7 +94,7 @@ impl SetIssuer {
 }
 
 /// Checks that `url` is a usable HTTP or HTTPS URL.
-pub(crate) fn check_address(field: &str, url: &str) -> Result<(), Violation> {
+pub(crate) fn check_url(field: &str, url: &str) -> Result<(), Violation> {
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let problem = match host {
         None => "must begin with https://",
@@ -104,7 +104,9 @@ pub(crate) fn check_address(field: &str, url: &str) -> Result<(), Violation> {
             "contains a blank, or a character that must be escaped"
         }
         Some(host) if host.contains('#') => "has a fragment: leave it out",
-        Some(host) if host.split(['/', '?']).next().is_some_and(|it| it.contains('@')) => {
+        Some(host)
+            if host.split(['/', '?']).next().is_some_and(|authority| authority.contains('@')) =>
+        {
             "names a user: leave that out"
         }
         Some(_) => return Ok(()),
@@ -113,8 +115,8 @@ pub(crate) fn check_address(field: &str, url: &str) -> Result<(), Violation> {
 }
 
 /// Checks that paths can be appended to a URL.
-fn check_base(field: &str, url: &str) -> Result<(), Violation> {
-    check_address(field, url)?;
+fn check_base_url(field: &str, url: &str) -> Result<(), Violation> {
+    check_url(field, url)?;
     let problem = match url {
         _ if url.contains('?') => "has a query: leave it out",
         _ if url.ends_with('/') => "ends with a slash: leave it out",
@@ -125,7 +127,7 @@ fn check_base(field: &str, url: &str) -> Result<(), Violation> {
 
 /// A stored issuer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptIssuer {
+pub struct StoredIssuer {
     /// The issuer.
     pub issuer: Issuer,
     /// The version, which starts at 1 and grows with each change.

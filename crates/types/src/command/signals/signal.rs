@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::command::Violation;
-use crate::command::check::bytes;
+use crate::command::check::check_bytes;
 use crate::ids::{StreamId, SubjectId};
 use crate::limits;
 
 /// The prefix of an event's type, in front of its short name.
-const CAEP: &str = "https://schemas.openid.net/secevent/caep/event-type/";
+const CAEP_TYPE_PREFIX: &str = "https://schemas.openid.net/secevent/caep/event-type/";
 
 /// The supported events, and the required fields of each (OpenID CAEP 1.0 §3).
 const EVENTS: &[(&str, &[&str])] = &[
@@ -25,27 +25,27 @@ const EVENTS: &[(&str, &[&str])] = &[
 
 /// Returns the type of an event (a URI) from its short name or from the type itself.
 #[must_use]
-pub fn event_type(word: &str) -> Option<Arc<str>> {
-    let word = word_of(word);
-    let known = EVENTS.iter().any(|(event, _)| *event == word);
-    known.then(|| Arc::from(format!("{CAEP}{word}")))
+pub fn event_type(event_name: &str) -> Option<Arc<str>> {
+    let event_name = short_name(event_name);
+    let is_known = EVENTS.iter().any(|(event, _)| *event == event_name);
+    is_known.then(|| Arc::from(format!("{CAEP_TYPE_PREFIX}{event_name}")))
 }
 
 /// Returns the short name of an event type.
 #[must_use]
-pub fn word_of(event: &str) -> &str {
-    event.strip_prefix(CAEP).unwrap_or(event)
+pub fn short_name(event: &str) -> &str {
+    event.strip_prefix(CAEP_TYPE_PREFIX).unwrap_or(event)
 }
 
 /// Returns the short names of all events, comma-separated, for error messages and help.
 #[must_use]
-pub fn words() -> String {
-    EVENTS.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ")
+pub fn short_names() -> String {
+    EVENTS.iter().map(|(event_name, _)| *event_name).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the type URIs of all supported events.
-pub fn types() -> impl Iterator<Item = String> {
-    EVENTS.iter().map(|(word, _)| format!("{CAEP}{word}"))
+pub fn event_types() -> impl Iterator<Item = String> {
+    EVENTS.iter().map(|(event_name, _)| format!("{CAEP_TYPE_PREFIX}{event_name}"))
 }
 
 /// See [`crate::command::Operation::SendSignal`].
@@ -70,14 +70,17 @@ impl Signal {
         if self.event.is_empty() || self.event.len() > limits::ID_BYTES_MAX {
             return Err(Violation::new("event", "must have 1 to 256 bytes"));
         }
-        bytes("details", self.details.as_bytes(), limits::SIGNAL_BYTES_MAX)?;
-        let Ok(said) = serde_json::from_str::<Map<String, Value>>(&self.details) else {
+        check_bytes("details", self.details.as_bytes(), limits::SIGNAL_BYTES_MAX)?;
+        let Ok(details) = serde_json::from_str::<Map<String, Value>>(&self.details) else {
             return Err(Violation::new("details", "must be a JSON object, {\"…\":…}"));
         };
-        let word = word_of(&self.event);
-        let needed = EVENTS.iter().find(|(event, _)| *event == word).map(|(_, needed)| *needed);
-        if let Some(name) = needed.unwrap_or_default().iter().find(|it| !said.contains_key(**it)) {
-            let problem = format!("must contain {name}: see {word} in OpenID CAEP");
+        let event_name = short_name(&self.event);
+        let required =
+            EVENTS.iter().find(|(event, _)| *event == event_name).map(|(_, required)| *required);
+        if let Some(name) =
+            required.unwrap_or_default().iter().find(|field| !details.contains_key(**field))
+        {
+            let problem = format!("must contain {name}: see {event_name} in OpenID CAEP");
             return Err(Violation::new("details", problem));
         }
         Ok(())

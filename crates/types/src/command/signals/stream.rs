@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::issuer::{Hidden, check_address};
+use super::issuer::{Hidden, check_url};
 use crate::command::Violation;
 use crate::ids::{Position, StreamId, TenantId, UnixMs};
 use crate::limits;
@@ -99,7 +99,7 @@ pub struct Stream {
 
 impl Stream {
     /// The prefix of an owner that is an OAuth client rather than an identity.
-    pub const OF_CLIENT: &'static str = "client:";
+    pub const CLIENT_OWNER_PREFIX: &'static str = "client:";
     /// The number of random bytes in the hexadecimal id of a stream that a receiver creates.
     pub const RANDOM_ID_BYTES: usize = 16;
 
@@ -126,7 +126,7 @@ pub struct Acknowledged {
 impl Acknowledged {
     /// Returns whether `event` is acknowledged.
     #[must_use]
-    pub fn has(&self, event: EventPosition) -> bool {
+    pub fn contains(&self, event: EventPosition) -> bool {
         event <= self.through || self.ahead.binary_search(&event).is_ok()
     }
 }
@@ -145,13 +145,13 @@ pub struct EventPosition {
 impl EventPosition {
     /// Returns the last possible event position of a command.
     #[must_use]
-    pub fn all_of(position: Position) -> Self {
+    pub fn last_in_command(position: Position) -> Self {
         Self { position, part: u64::MAX }
     }
 
     /// Returns the last command whose events are all at or before this event.
     #[must_use]
-    pub fn before_it(self) -> Position {
+    pub fn last_complete_command(self) -> Position {
         Position(self.position.0.saturating_sub(u64::from(self.part != u64::MAX)))
     }
 
@@ -169,7 +169,7 @@ impl EventPosition {
     pub fn previous(self) -> Self {
         match self.part.checked_sub(1) {
             Some(part) => Self { part, ..self },
-            None => Self::all_of(Position(self.position.0.saturating_sub(1))),
+            None => Self::last_in_command(Position(self.position.0.saturating_sub(1))),
         }
     }
 }
@@ -206,11 +206,11 @@ impl SetStream {
     pub fn check(&self) -> Result<(), Violation> {
         let Some(stream) = &self.stream else { return Ok(()) };
         if let Some(url) = stream.delivery.url() {
-            check_address("delivery.endpoint_url", url)?;
+            check_url("delivery.endpoint_url", url)?;
         }
         let texts = [&stream.audience, &stream.description, &stream.reason, &stream.owner];
         let authorization: &[u8] = match &stream.delivery {
-            Delivery::Push { authorization: Some(it), .. } => &it.0,
+            Delivery::Push { authorization: Some(header), .. } => &header.0,
             _ => &[],
         };
         if authorization.iter().any(u8::is_ascii_control) {
@@ -230,7 +230,7 @@ impl SetStream {
 
 /// A stored stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptStream {
+pub struct StoredStream {
     /// The stream.
     pub stream: Stream,
     /// The version, which starts at 1 and grows with each change.

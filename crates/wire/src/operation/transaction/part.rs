@@ -13,7 +13,7 @@ use crate::pb::v1;
 use crate::pb::v1::operation_result::Response;
 use crate::pb::v1::transact_answer::Answer as Pb;
 use crate::pb::v1::transact_operation::Operation;
-use crate::reply::misfit;
+use crate::reply::reply_mismatch;
 
 macro_rules! table {
     (

@@ -11,12 +11,12 @@ use crate::answer::WriteOutcome;
 use crate::check::{self, Violation};
 use crate::decode::Write;
 use crate::encode::Header;
-use crate::field::{Wire, each, inside, read};
+use crate::field::{Wire, prefix_path, read, read_list};
 use crate::operation::Kind;
 use crate::pb::v1;
 use crate::pb::v1::refusal::Code;
 use crate::pb::v1::transact_response::Outcome;
-use crate::reply::bug;
+use crate::reply::internal_error;
 use crate::{Failure, refusal};
 
 /// The decoded response.
@@ -28,16 +28,16 @@ pub struct Transacted {
     /// Index of the first comparison that did not hold; then `otherwise` ran. `None` if all held.
     pub unmet: Option<u32>,
     /// The results of its operations.
-    pub ran: Ran,
+    pub ran: BranchResult,
 }
 
 /// The result of the branch that a transaction ran.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Ran {
+pub enum BranchResult {
     /// All operations took effect. Contains their responses, in order.
-    Through(Vec<PartAnswer>),
+    Committed(Vec<PartAnswer>),
     /// One operation was refused, or its rotation was superseded. None took effect.
-    Stopped {
+    Aborted {
         /// The operation's index in its branch.
         operation: u32,
         /// The operation's response.
@@ -47,10 +47,12 @@ pub enum Ran {
 
 /// Builds the request.
 #[must_use]
-pub fn encode(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
+pub fn encode_request(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
     let mut macs = header.macs_of_parts().iter();
     let mut branch = |parts: &[Part]| {
-        let parts = parts.iter().map(|it| part::encode_request(it, macs.next().and_then(Option::as_ref)));
+        let parts = parts
+            .iter()
+            .map(|operation| part::encode_request(operation, macs.next().and_then(Option::as_ref)));
         parts.collect()
     };
     let then = branch(&transact.then);
@@ -64,13 +66,14 @@ pub fn encode(header: Header<'_>, transact: &Transact) -> v1::TransactRequest {
     }
 }
 
-pub(crate) fn decode(r: v1::TransactRequest) -> Result<Write, Violation> {
-    let compare = each(r.compare).map_err(|wrong| inside("compare", wrong))?;
+pub(crate) fn decode_request(r: v1::TransactRequest) -> Result<Write, Violation> {
+    let compare = read_list(r.compare).map_err(|violation| prefix_path("compare", violation))?;
     let mut part_macs = Vec::with_capacity(r.then.len() + r.otherwise.len());
     let mut branch = |name: &str, parts: Vec<v1::TransactOperation>| {
         let parts = parts.into_iter().enumerate();
-        let parts = parts.map(|(at, it)| {
-            let (part, mac) = part(it).map_err(|wrong| inside(&format!("{name}[{at}]"), wrong))?;
+        let parts = parts.map(|(index, pb)| {
+            let (part, mac) = decode_part(pb)
+                .map_err(|violation| prefix_path(&format!("{name}[{index}]"), violation))?;
             part_macs.push(mac);
             Ok(part)
         });
@@ -79,7 +82,7 @@ pub(crate) fn decode(r: v1::TransactRequest) -> Result<Write, Violation> {
     let then = branch("then", r.then)?;
     let otherwise = branch("otherwise", r.otherwise)?;
     let command = Transact { compare, then, otherwise };
-    let write = Write::of(Operation::Transact(Box::new(command)), None);
+    let write = Write::new(Operation::Transact(Box::new(command)), None);
     Ok(Write { part_macs, ..write })
 }
 
@@ -111,41 +114,41 @@ impl Wire<v1::Comparison> for Comparison {
     fn from_wire(pb: v1::Comparison) -> Result<Self, Violation> {
         use v1::comparison::Holds;
         Ok(match check::required("holds", pb.holds)? {
-            Holds::RecordVersion(it) => Self::RecordVersion {
-                kind: read("record_version.kind", it.kind)?,
-                key: read("record_version.key", it.key)?,
-                version: it.version,
-                created: it.created_position.map(Position),
+            Holds::RecordVersion(pb) => Self::RecordVersion {
+                kind: read("record_version.kind", pb.kind)?,
+                key: read("record_version.key", pb.key)?,
+                version: pb.version,
+                created: pb.created_position.map(Position),
             },
-            Holds::RecordExists(it) => {
-                let RecordKey { kind, key } = read("record_exists", it)?;
+            Holds::RecordExists(pb) => {
+                let RecordKey { kind, key } = read("record_exists", pb)?;
                 Self::RecordExists { kind, key }
             }
-            Holds::RecordAbsent(it) => {
-                let RecordKey { kind, key } = read("record_absent", it)?;
+            Holds::RecordAbsent(pb) => {
+                let RecordKey { kind, key } = read("record_absent", pb)?;
                 Self::RecordAbsent { kind, key }
             }
-            Holds::FamilyAlive(it) => Self::FamilyAlive { family: read("family_alive", it)? },
-            Holds::LockHeld(it) => {
-                Self::LockHeld { lock: read("lock_held.lock", it.lock)?, fence: Fence(it.fence) }
+            Holds::FamilyAlive(pb) => Self::FamilyAlive { family: read("family_alive", pb)? },
+            Holds::LockHeld(pb) => {
+                Self::LockHeld { lock: read("lock_held.lock", pb.lock)?, fence: Fence(pb.fence) }
             }
         })
     }
 }
 
-fn part(it: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violation> {
-    let (field, write) = part::decode_request(check::required("operation", it.operation)?);
-    let read = write.and_then(|Write { command, mac, .. }| {
+fn decode_part(pb: v1::TransactOperation) -> Result<(Part, Option<Mac>), Violation> {
+    let (field, write) = part::decode_request(check::required("operation", pb.operation)?);
+    let result = write.and_then(|Write { command, mac, .. }| {
         command.operation.check()?;
         let part = Part::try_from(command.operation);
-        Ok((part.map_err(|no| Violation::new("operation", no.to_string()))?, mac))
+        Ok((part.map_err(|error| Violation::new("operation", error.to_string()))?, mac))
     });
-    read.map_err(|wrong| inside(field, wrong))
+    result.map_err(|violation| prefix_path(field, violation))
 }
 
 /// Always fails, because a transaction needs [`encode_response_with_parts`].
-pub(crate) fn reply(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
-    Err(bug("a transaction was answered without its operations"))
+pub(crate) fn encode_response(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Failure> {
+    Err(internal_error("a transaction was answered without its operations"))
 }
 
 /// Builds the response to a transaction. `kinds` are the operations of the branch that ran. `macs`
@@ -153,25 +156,27 @@ pub(crate) fn reply(_: Done, _: Option<&Mac>) -> Result<v1::TransactResponse, Fa
 ///
 /// # Errors
 /// [`Failure`] if the reply does not fit, which is a bug.
-pub fn reply_with(
+pub fn encode_response_with_parts(
     position: Position,
     done: reply::Transacted,
     kinds: &[Kind],
     macs: &[Option<Mac>],
 ) -> Result<v1::TransactResponse, Failure> {
-    let worded = |at: usize, answer, mac: Option<&Mac>| {
-        let kind = kinds.get(at).ok_or_else(|| bug("more answers than operations"))?;
+    let encode_part = |index: usize, answer, mac: Option<&Mac>| {
+        let kind =
+            kinds.get(index).ok_or_else(|| internal_error("more answers than operations"))?;
         part::encode_response(*kind, answer, mac)
     };
     let outcome = match done.ran {
         reply::TransactionRun::Through(answers) => {
             let answers = answers.into_iter().enumerate();
-            let answers = answers
-                .map(|(at, answer)| worded(at, answer, macs.get(at).and_then(Option::as_ref)));
+            let answers = answers.map(|(index, answer)| {
+                encode_part(index, answer, macs.get(index).and_then(Option::as_ref))
+            });
             Outcome::Done(v1::Transacted { answers: answers.collect::<Result<_, _>>()? })
         }
         reply::TransactionRun::Stopped { operation, answer } => {
-            let answer = Some(worded(operation as usize, *answer, None)?);
+            let answer = Some(encode_part(operation as usize, *answer, None)?);
             Outcome::Stopped(v1::TransactionStopped { operation, answer })
         }
     };
@@ -191,7 +196,7 @@ pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
         Outcome::Done(_) => None,
         Outcome::Refusal(refusal) => Some(refusal),
         Outcome::Stopped(stopped) => {
-            let answer = stopped.answer.as_ref().and_then(|it| it.answer.as_ref());
+            let answer = stopped.answer.as_ref().and_then(|pb| pb.answer.as_ref());
             answer.and_then(part::refusal).or(Some(&SUPERSEDED))
         }
     }
@@ -201,20 +206,20 @@ pub(crate) fn refusal(response: &v1::TransactResponse) -> Option<&v1::Refusal> {
 ///
 /// # Errors
 /// [`Violation`] if the response violates the protocol.
-pub fn answer(r: v1::TransactResponse) -> Result<Answer, Violation> {
-    let one = |answer: Option<v1::TransactAnswer>| {
-        part::decode_response(check::required("answer", answer.and_then(|it| it.answer))?)
+pub fn decode_response(r: v1::TransactResponse) -> Result<Answer, Violation> {
+    let decode_one = |answer: Option<v1::TransactAnswer>| {
+        part::decode_response(check::required("answer", answer.and_then(|pb| pb.answer))?)
     };
     let ran = match check::required("outcome", r.outcome)? {
         Outcome::Done(done) => {
-            let answers = done.answers.into_iter().map(|it| one(Some(it)));
-            Ok(Ran::Through(answers.collect::<Result<_, _>>()?))
+            let answers = done.answers.into_iter().map(|pb| decode_one(Some(pb)));
+            Ok(BranchResult::Committed(answers.collect::<Result<_, _>>()?))
         }
-        Outcome::Stopped(stopped) => Ok(Ran::Stopped {
+        Outcome::Stopped(stopped) => Ok(BranchResult::Aborted {
             operation: stopped.operation,
-            answer: Box::new(one(stopped.answer)?),
+            answer: Box::new(decode_one(stopped.answer)?),
         }),
         Outcome::Refusal(pb) => Err(refusal::decode(pb)?),
     };
-    WriteOutcome::of(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
+    WriteOutcome::new(r.position, ran.map(|ran| Transacted { unmet: r.unmet, ran }))
 }

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use super::{Input, PlaceContent};
+use super::{Input, PathContent};
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -11,35 +11,38 @@ fn trimmed(value: &[u8]) -> &[u8] {
     value.strip_prefix(BYTE_ORDER_MARK).unwrap_or(value).trim_ascii()
 }
 
-pub(super) fn begins(value: &[u8]) -> bool {
+pub(super) fn detect(value: &[u8]) -> bool {
     trimmed(value).starts_with(b"{")
 }
 
-pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let mut value = trimmed(value);
     for name in path {
-        let found = if value.starts_with(b"{") { field(value, name)? } else { None };
-        let Some(found) = found else { return Some(PlaceContent::Nothing) };
+        let found = if value.starts_with(b"{") { find_field(value, name)? } else { None };
+        let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
     Some(match value {
-        b"null" | b"false" => PlaceContent::Nothing,
-        [b'"', ..] => text(value).map_or(PlaceContent::NoId, |text| PlaceContent::of_text(&text)),
-        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => PlaceContent::of_text(value),
-        _ => PlaceContent::NoId,
+        b"null" | b"false" => PathContent::Nothing,
+        [b'"', ..] => {
+            unquote(value).map_or(PathContent::NoId, |text| PathContent::from_text(&text))
+        }
+        [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..] => PathContent::from_text(value),
+        _ => PathContent::NoId,
     })
 }
 
 /// Returns the value of the last field called `name`. `object` must be exactly one object.
-fn field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
+fn find_field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
     let mut input = Input(object.strip_prefix(b"{")?.strip_suffix(b"}")?.trim_ascii());
     let mut found = None;
     while !input.0.is_empty() {
-        let key = skip(&mut input).filter(|key| key.starts_with(b"\""))?;
+        let key = skip_value(&mut input).filter(|key| key.starts_with(b"\""))?;
         input.expect(b":")?;
-        let value = skip(&mut input)?;
+        let value = skip_value(&mut input)?;
         // An escaped character has at most six bytes.
-        if key.len() <= 6 * name.len() + 2 && text(key).is_some_and(|key| *key == *name.as_bytes())
+        if key.len() <= 6 * name.len() + 2
+            && unquote(key).is_some_and(|key| *key == *name.as_bytes())
         {
             found = Some(value);
         }
@@ -51,7 +54,7 @@ fn field<'a>(object: &'a [u8], name: &str) -> Option<Option<&'a [u8]>> {
 }
 
 /// Consumes one value and the surrounding whitespace, and returns the value.
-fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     input.0 = input.0.trim_ascii_start();
     let start = *input;
     let mut depth = 0_usize;
@@ -67,7 +70,7 @@ fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
             }
         }
         if depth == 0 {
-            let value = input.since(start);
+            let value = input.consumed_since(start);
             input.0 = input.0.trim_ascii_start();
             return Some(value);
         }
@@ -86,7 +89,7 @@ fn skip_string(input: &mut Input<'_>) -> Option<()> {
 }
 
 /// Unquotes a string. Returns `None` if it contains an invalid escape.
-fn text(string: &[u8]) -> Option<Cow<'_, [u8]>> {
+fn unquote(string: &[u8]) -> Option<Cow<'_, [u8]>> {
     if string.contains(&b'\\') {
         return serde_json::from_slice(string).ok().map(|text: String| text.into_bytes().into());
     }

@@ -1,9 +1,9 @@
 //! Reads a field path in msgpack, as written by Flask-Session.
 
-use super::{Input, PlaceContent, integer};
+use super::{Input, PathContent, decode_integer};
 
 /// The header of a value. A collection's elements follow its header.
-enum Head<'a> {
+enum ValueHeader<'a> {
     Nothing,
     Text(&'a [u8]),
     Number(i128),
@@ -14,68 +14,71 @@ enum Head<'a> {
     Other,
 }
 
-pub(super) fn begins(value: &[u8]) -> bool {
+pub(super) fn detect(value: &[u8]) -> bool {
     matches!(value.first(), Some(0x80..=0x8f | 0xde | 0xdf))
 }
 
-pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     for name in path {
         let mut input = Input(value);
-        let Head::Map(fields) = head(&mut input)? else { return Some(PlaceContent::Nothing) };
+        let ValueHeader::Map(fields) = read_header(&mut input)? else {
+            return Some(PathContent::Nothing);
+        };
         let mut found = None;
         for _ in 0..fields {
-            let key = skip(&mut input)?;
-            let field = skip(&mut input)?;
-            if matches!(head(&mut Input(key))?, Head::Text(key) if key == name.as_bytes()) {
+            let key = skip_value(&mut input)?;
+            let field = skip_value(&mut input)?;
+            let key_header = read_header(&mut Input(key))?;
+            if matches!(key_header, ValueHeader::Text(key) if key == name.as_bytes()) {
                 found = Some(field);
             }
         }
         if !input.0.is_empty() {
             return None;
         }
-        let Some(found) = found else { return Some(PlaceContent::Nothing) };
+        let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
-    Some(match head(&mut Input(value))? {
-        Head::Nothing => PlaceContent::Nothing,
-        Head::Text(text) => PlaceContent::of_text(text),
-        Head::Number(number) => PlaceContent::of_number(number),
-        Head::Map(_) | Head::Array(_) | Head::Other => PlaceContent::NoId,
+    Some(match read_header(&mut Input(value))? {
+        ValueHeader::Nothing => PathContent::Nothing,
+        ValueHeader::Text(text) => PathContent::from_text(text),
+        ValueHeader::Number(number) => PathContent::from_number(number),
+        ValueHeader::Map(_) | ValueHeader::Array(_) | ValueHeader::Other => PathContent::NoId,
     })
 }
 
 /// Consumes one value, and returns its bytes.
-fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     let start = *input;
-    let mut left = 1_usize;
-    while left > 0 {
-        let elements = match head(input)? {
-            Head::Map(fields) => fields.checked_mul(2)?,
-            Head::Array(elements) => elements,
+    let mut remaining = 1_usize;
+    while remaining > 0 {
+        let elements = match read_header(input)? {
+            ValueHeader::Map(fields) => fields.checked_mul(2)?,
+            ValueHeader::Array(elements) => elements,
             _ => 0,
         };
-        left = (left - 1).checked_add(elements)?;
+        remaining = (remaining - 1).checked_add(elements)?;
     }
-    Some(input.since(start))
+    Some(input.consumed_since(start))
 }
 
-fn head<'a>(input: &mut Input<'a>) -> Option<Head<'a>> {
+fn read_header<'a>(input: &mut Input<'a>) -> Option<ValueHeader<'a>> {
     let tag = input.byte()?;
     // Neighbouring tags differ in the size of their number, which doubles from one to the next.
     let mut number = |smallest: u8, bytes: usize, is_signed| {
-        integer(input.take(bytes << (tag - smallest))?.iter(), is_signed)
+        decode_integer(input.take(bytes << (tag - smallest))?.iter(), is_signed)
     };
     let mut length = |smallest, bytes| usize::try_from(number(smallest, bytes, false)?).ok();
     let (is_text, bytes) = match tag {
-        0x00..=0x7f | 0xe0..=0xff => return Some(Head::Number(tag.cast_signed().into())),
-        0x80..=0x8f => return Some(Head::Map(usize::from(tag - 0x80))),
-        0x90..=0x9f => return Some(Head::Array(usize::from(tag - 0x90))),
-        0xdc | 0xdd => return length(0xdc, 2).map(Head::Array),
-        0xde | 0xdf => return length(0xde, 2).map(Head::Map),
-        0xc0 | 0xc2 => return Some(Head::Nothing),
+        0x00..=0x7f | 0xe0..=0xff => return Some(ValueHeader::Number(tag.cast_signed().into())),
+        0x80..=0x8f => return Some(ValueHeader::Map(usize::from(tag - 0x80))),
+        0x90..=0x9f => return Some(ValueHeader::Array(usize::from(tag - 0x90))),
+        0xdc | 0xdd => return length(0xdc, 2).map(ValueHeader::Array),
+        0xde | 0xdf => return length(0xde, 2).map(ValueHeader::Map),
+        0xc0 | 0xc2 => return Some(ValueHeader::Nothing),
         0xc1 => return None,
-        0xcc..=0xcf => return number(0xcc, 1, false).map(Head::Number),
-        0xd0..=0xd3 => return number(0xd0, 1, true).map(Head::Number),
+        0xcc..=0xcf => return number(0xcc, 1, false).map(ValueHeader::Number),
+        0xd0..=0xd3 => return number(0xd0, 1, true).map(ValueHeader::Number),
         0xa0..=0xbf => (true, usize::from(tag - 0xa0)),
         0xc4..=0xc6 => (true, length(0xc4, 1)?),
         0xd9..=0xdb => (true, length(0xd9, 1)?),
@@ -86,5 +89,5 @@ fn head<'a>(input: &mut Input<'a>) -> Option<Head<'a>> {
         0xd4..=0xd8 => (false, 1 + (1 << (tag - 0xd4))),
     };
     let content = input.take(bytes)?;
-    Some(if is_text { Head::Text(content) } else { Head::Other })
+    Some(if is_text { ValueHeader::Text(content) } else { ValueHeader::Other })
 }

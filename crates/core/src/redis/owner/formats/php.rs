@@ -3,7 +3,7 @@
 //! A path may continue into a string that contains a serialized array or object, which is how
 //! Symfony stores its token.
 
-use super::{Input, PlaceContent};
+use super::{Input, PathContent};
 
 /// The beginning of a value, or the end of a collection.
 enum Token<'a> {
@@ -21,81 +21,81 @@ enum Token<'a> {
     Other,
 }
 
-pub(super) fn begins(value: &[u8]) -> bool {
-    matches!(token(&mut Input(value)), Some(Token::Array | Token::Object))
+pub(super) fn detect(value: &[u8]) -> bool {
+    matches!(read_token(&mut Input(value)), Some(Token::Array | Token::Object))
 }
 
 /// Detects PHP's session format. The first name must be plausible, or a `|` in user input could
 /// make another format look like a session.
-pub(super) fn begins_session(value: &[u8]) -> bool {
+pub(super) fn detect_session(value: &[u8]) -> bool {
     let mut input = Input(value);
-    let is_in_name = |it: char| !it.is_control() && !"\"{".contains(it);
-    let name = input.until(b'|').and_then(|name| str::from_utf8(name).ok());
-    name.is_some_and(|name| name.chars().all(is_in_name)) && token(&mut input).is_some()
+    let is_in_name = |character: char| !character.is_control() && !"\"{".contains(character);
+    let name = input.take_until(b'|').and_then(|name| str::from_utf8(name).ok());
+    name.is_some_and(|name| name.chars().all(is_in_name)) && read_token(&mut input).is_some()
 }
 
 /// Returns the content of a value that is exactly one string.
 pub(super) fn string(value: &[u8]) -> Option<&[u8]> {
     let mut input = Input(value);
-    let Token::Text(text) = token(&mut input)? else { return None };
+    let Token::Text(text) = read_token(&mut input)? else { return None };
     input.0.is_empty().then_some(text)
 }
 
-pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+pub(super) fn read_session(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let (name, path) = path.split_first()?;
     let mut input = Input(value);
     let mut found = None;
     while !input.0.is_empty() {
-        let key = input.until(b'|')?;
-        let field = skip(&mut input)?;
+        let key = input.take_until(b'|')?;
+        let field = skip_value(&mut input)?;
         if key == name.as_bytes() {
             found = Some(field);
         }
     }
-    found.map_or(Some(PlaceContent::Nothing), |field| read(field, path))
+    found.map_or(Some(PathContent::Nothing), |field| read(field, path))
 }
 
-pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+pub(super) fn read(mut value: &[u8], path: &[&str]) -> Option<PathContent> {
     for name in path {
-        if let Token::Text(inner) | Token::Custom(inner) = token(&mut Input(value))?
-            && begins(inner)
+        if let Token::Text(inner) | Token::Custom(inner) = read_token(&mut Input(value))?
+            && detect(inner)
         {
             value = inner;
         }
         let mut input = Input(value);
-        let found = match token(&mut input)? {
+        let found = match read_token(&mut input)? {
             Token::Array => field(input, name, |key| key)?,
             Token::Object => field(input, name, without_class)?,
-            Token::Custom(_) | Token::Other => return Some(PlaceContent::NoId),
+            Token::Custom(_) | Token::Other => return Some(PathContent::NoId),
             _ => None,
         };
-        let Some(found) = found else { return Some(PlaceContent::Nothing) };
+        let Some(found) = found else { return Some(PathContent::Nothing) };
         value = found;
     }
-    Some(match token(&mut Input(value))? {
-        Token::Nothing => PlaceContent::Nothing,
-        Token::Text(text) | Token::Number(text) => PlaceContent::of_text(text),
-        _ => PlaceContent::NoId,
+    Some(match read_token(&mut Input(value))? {
+        Token::Nothing => PathContent::Nothing,
+        Token::Text(text) | Token::Number(text) => PathContent::from_text(text),
+        _ => PathContent::NoId,
     })
 }
 
 /// Strips the class prefix, enclosed in zero bytes, from a private or protected property's name.
 fn without_class(property: &[u8]) -> &[u8] {
     let mut input = Input(property);
-    input.expect(b"\0").and_then(|()| input.until(0)).map_or(property, |_| input.0)
+    input.expect(b"\0").and_then(|()| input.take_until(0)).map_or(property, |_| input.0)
 }
 
 /// Returns the value of the last field called `name`. `input` must be exactly a collection's body.
 fn field<'a>(
     mut input: Input<'a>,
     name: &str,
-    name_of: fn(&[u8]) -> &[u8],
+    field_name: fn(&[u8]) -> &[u8],
 ) -> Option<Option<&'a [u8]>> {
     let mut found = None;
     while input.0 != b"}" {
-        let (Token::Text(key) | Token::Number(key)) = token(&mut input)? else { return None };
-        let value = skip(&mut input)?;
-        if name_of(key) == name.as_bytes() {
+        let (Token::Text(key) | Token::Number(key)) = read_token(&mut input)? else { return None };
+        let value = skip_value(&mut input)?;
+        if field_name(key) == name.as_bytes() {
             found = Some(value);
         }
     }
@@ -103,22 +103,22 @@ fn field<'a>(
 }
 
 /// Consumes one value, and returns its bytes.
-fn skip<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
+fn skip_value<'a>(input: &mut Input<'a>) -> Option<&'a [u8]> {
     let start = *input;
     let mut depth = 0_usize;
     loop {
-        match token(input)? {
+        match read_token(input)? {
             Token::Array | Token::Object => depth += 1,
             Token::End => depth = depth.checked_sub(1)?,
             _ => {}
         }
         if depth == 0 {
-            return Some(input.since(start));
+            return Some(input.consumed_since(start));
         }
     }
 }
 
-fn token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
+fn read_token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
     let tag = input.byte()?;
     match tag {
         b'}' => return Some(Token::End),
@@ -126,33 +126,39 @@ fn token<'a>(input: &mut Input<'a>) -> Option<Token<'a>> {
         _ => input.expect(b":")?,
     }
     Some(match tag {
-        b'i' => Token::Number(input.until(b';')?),
+        b'i' => Token::Number(input.take_until(b';')?),
         b'b' if input.expect(b"0;").is_some() => Token::Nothing,
-        b'b' | b'd' | b'r' | b'R' => input.until(b';').map(|_| Token::Other)?,
-        b's' => Token::Text(counted(input, b"\"", b"\";")?),
-        b'E' => counted(input, b"\"", b"\";").map(|_| Token::Other)?,
-        b'a' => open(input).map(|()| Token::Array)?,
-        b'O' => counted(input, b"\"", b"\":").and_then(|_| open(input)).map(|()| Token::Object)?,
+        b'b' | b'd' | b'r' | b'R' => input.take_until(b';').map(|_| Token::Other)?,
+        b's' => Token::Text(read_length_prefixed(input, b"\"", b"\";")?),
+        b'E' => read_length_prefixed(input, b"\"", b"\";").map(|_| Token::Other)?,
+        b'a' => open_collection(input).map(|()| Token::Array)?,
+        b'O' => read_length_prefixed(input, b"\"", b"\":")
+            .and_then(|_| open_collection(input))
+            .map(|()| Token::Object)?,
         b'C' => {
-            counted(input, b"\"", b"\":")?;
-            Token::Custom(counted(input, b"{", b"}")?)
+            read_length_prefixed(input, b"\"", b"\":")?;
+            Token::Custom(read_length_prefixed(input, b"{", b"}")?)
         }
         _ => return None,
     })
 }
 
-fn length(input: &mut Input<'_>) -> Option<usize> {
-    str::from_utf8(input.until(b':')?).ok()?.parse().ok()
+fn read_length(input: &mut Input<'_>) -> Option<usize> {
+    str::from_utf8(input.take_until(b':')?).ok()?.parse().ok()
 }
 
 /// Consumes a collection's field count and opening brace.
-fn open(input: &mut Input<'_>) -> Option<()> {
-    length(input).and_then(|_| input.expect(b"{"))
+fn open_collection(input: &mut Input<'_>) -> Option<()> {
+    read_length(input).and_then(|_| input.expect(b"{"))
 }
 
 /// Reads a length-prefixed byte string between two delimiters.
-fn counted<'a>(input: &mut Input<'a>, before: &[u8], after: &[u8]) -> Option<&'a [u8]> {
-    let bytes = length(input)?;
+fn read_length_prefixed<'a>(
+    input: &mut Input<'a>,
+    before: &[u8],
+    after: &[u8],
+) -> Option<&'a [u8]> {
+    let bytes = read_length(input)?;
     input.expect(before)?;
     let content = input.take(bytes)?;
     input.expect(after).map(|()| content)

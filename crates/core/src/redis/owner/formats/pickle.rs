@@ -3,7 +3,7 @@
 //! A pickle is a program for a stack machine. This reader only follows which item is where: it
 //! calls nothing, and keeps only those entries of dictionaries whose keys occur in the path.
 
-use super::{Input, PlaceContent, integer};
+use super::{Input, PathContent, decode_integer};
 
 /// An item on the stack or in the memo, reduced to what the path lookup needs.
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ enum Item<'a> {
 }
 
 #[derive(Default)]
-struct Machine<'a> {
+struct PickleMachine<'a> {
     path: &'a [&'a str],
     stack: Vec<Item<'a>>,
     /// The heights of the stack at its marks.
@@ -32,13 +32,13 @@ struct Machine<'a> {
 
 const STOP: u8 = b'.';
 
-pub(super) fn begins(value: &[u8]) -> bool {
+pub(super) fn detect(value: &[u8]) -> bool {
     matches!(value, [0x80, 2..=5, ..])
 }
 
-pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
+pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PathContent> {
     let mut input = Input(value);
-    let mut machine = Machine { path, ..Machine::default() };
+    let mut machine = PickleMachine { path, ..PickleMachine::default() };
     loop {
         match input.byte()? {
             STOP => return machine.content(),
@@ -47,14 +47,16 @@ pub(super) fn read(value: &[u8], path: &[&str]) -> Option<PlaceContent> {
     }
 }
 
-impl<'a> Machine<'a> {
+impl<'a> PickleMachine<'a> {
     /// Returns the content of the unpickled item at the path.
-    fn content(&self) -> Option<PlaceContent> {
+    fn content(&self) -> Option<PathContent> {
         let mut item = *self.stack.last()?;
         for name in self.path {
             let entry = |dict| {
                 let mut entries = self.entries.iter().rev();
-                entries.find(|it| it.0 == dict && it.1 == name.as_bytes()).map(|it| it.2)
+                entries
+                    .find(|entry| entry.0 == dict && entry.1 == name.as_bytes())
+                    .map(|entry| entry.2)
             };
             item = match item {
                 Item::Dict(dict) => entry(dict).unwrap_or(Item::Nothing),
@@ -64,18 +66,18 @@ impl<'a> Machine<'a> {
             };
         }
         Some(match item {
-            Item::Nothing => PlaceContent::Nothing,
-            Item::Text(text) => PlaceContent::of_text(text),
-            Item::Number(bytes, is_signed) => integer(bytes.iter().rev(), is_signed)
-                .map_or(PlaceContent::NoId, PlaceContent::of_number),
-            Item::Dict(_) | Item::Object(_) | Item::Other => PlaceContent::NoId,
+            Item::Nothing => PathContent::Nothing,
+            Item::Text(text) => PathContent::from_text(text),
+            Item::Number(bytes, is_signed) => decode_integer(bytes.iter().rev(), is_signed)
+                .map_or(PathContent::NoId, PathContent::from_number),
+            Item::Dict(_) | Item::Object(_) | Item::Other => PathContent::NoId,
         })
     }
 
     /// Interprets one opcode. The comments use the names from Python's `pickletools`.
     fn step(&mut self, opcode: u8, input: &mut Input<'a>) -> Option<()> {
         // The remaining input length is unique to each instruction, so it serves as an id.
-        let new = input.0.len();
+        let id = input.0.len();
         let item = match opcode {
             0x80 => return input.take(1).map(drop), // PROTO
             0x95 => return input.take(8).map(drop), // FRAME
@@ -88,15 +90,15 @@ impl<'a> Machine<'a> {
             b'1' | b'e' | 0x90 => return self.pop_mark(), // POP_MARK, APPENDS, ADDITEMS
             b's' => return self.set_items(self.stack.len().checked_sub(2)?), // SETITEM
             b'u' => return self.marks.pop().and_then(|mark| self.set_items(mark)), // SETITEMS
-            b'q' => return self.remember(length(input, 1)?), // BINPUT
-            b'r' => return self.remember(length(input, 4)?), // LONG_BINPUT
-            0x94 => return self.remember(self.memo.len()), // MEMOIZE
-            b'h' => *self.memo.get(length(input, 1)?)?, // BINGET
-            b'j' => *self.memo.get(length(input, 4)?)?, // LONG_BINGET
+            b'q' => return self.memoize(read_length(input, 1)?), // BINPUT
+            b'r' => return self.memoize(read_length(input, 4)?), // LONG_BINPUT
+            0x94 => return self.memoize(self.memo.len()), // MEMOIZE
+            b'h' => *self.memo.get(read_length(input, 1)?)?, // BINGET
+            b'j' => *self.memo.get(read_length(input, 4)?)?, // LONG_BINGET
             b'2' => *self.stack.last()?,              // DUP
-            b'}' => Item::Dict(new),                  // EMPTY_DICT
-            b'R' | 0x81 => self.pop(2).map(|()| Item::Object(new))?, // REDUCE, NEWOBJ
-            0x92 => self.pop(3).map(|()| Item::Object(new))?, // NEWOBJ_EX
+            b'}' => Item::Dict(id),                   // EMPTY_DICT
+            b'R' | 0x81 => self.pop(2).map(|()| Item::Object(id))?, // REDUCE, NEWOBJ
+            0x92 => self.pop(3).map(|()| Item::Object(id))?, // NEWOBJ_EX
             0x85 | b'Q' => self.pop(1).map(|()| Item::Other)?, // TUPLE1, BINPERSID
             0x86 | 0x93 => self.pop(2).map(|()| Item::Other)?, // TUPLE2, STACK_GLOBAL
             0x87 => self.pop(3).map(|()| Item::Other)?, // TUPLE3
@@ -134,7 +136,7 @@ impl<'a> Machine<'a> {
     }
 
     /// Stores the top item in the memo. Picklers number their memo without gaps, from 0 or 1.
-    fn remember(&mut self, index: usize) -> Option<()> {
+    fn memoize(&mut self, index: usize) -> Option<()> {
         if index > self.memo.len() + 1 {
             return None;
         }
@@ -147,30 +149,33 @@ impl<'a> Machine<'a> {
 /// Interprets an opcode that pushes an item without reading the stack.
 fn constant<'a>(opcode: u8, input: &mut Input<'a>) -> Option<Item<'a>> {
     Some(match opcode {
-        b'N' | 0x89 => Item::Nothing,                         // NONE, NEWFALSE
-        0x88 | b']' | b')' | 0x8f | 0x97 => Item::Other,      // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
-        0x8c | b'C' | b'U' => Item::Text(counted(input, 1)?), // SHORT_BINUNICODE and others
-        b'X' | b'B' | b'T' => Item::Text(counted(input, 4)?), // BINUNICODE, BINBYTES, BINSTRING
-        0x8d | 0x8e | 0x96 => Item::Text(counted(input, 8)?), // BINUNICODE8, BINBYTES8, BYTEARRAY8
-        b'K' => Item::Number(input.take(1)?, false),          // BININT1
-        b'M' => Item::Number(input.take(2)?, false),          // BININT2
-        b'J' => Item::Number(input.take(4)?, true),           // BININT
-        0x8a => Item::Number(counted(input, 1)?, true),       // LONG1
-        0x8b => Item::Number(counted(input, 4)?, true),       // LONG4
-        b'I' => Item::Text(input.until(b'\n')?),              // INT
-        b'G' => input.take(8).map(|_| Item::Other)?,          // BINFLOAT
+        b'N' | 0x89 => Item::Nothing,                    // NONE, NEWFALSE
+        0x88 | b']' | b')' | 0x8f | 0x97 => Item::Other, // NEWTRUE, EMPTY_LIST … NEXT_BUFFER
+        0x8c | b'C' | b'U' => Item::Text(read_prefixed(input, 1)?), // SHORT_BINUNICODE and others
+        // BINUNICODE, BINBYTES, BINSTRING
+        b'X' | b'B' | b'T' => Item::Text(read_prefixed(input, 4)?),
+        // BINUNICODE8, BINBYTES8, BYTEARRAY8
+        0x8d | 0x8e | 0x96 => Item::Text(read_prefixed(input, 8)?),
+        b'K' => Item::Number(input.take(1)?, false), // BININT1
+        b'M' => Item::Number(input.take(2)?, false), // BININT2
+        b'J' => Item::Number(input.take(4)?, true),  // BININT
+        0x8a => Item::Number(read_prefixed(input, 1)?, true), // LONG1
+        0x8b => Item::Number(read_prefixed(input, 4)?, true), // LONG4
+        b'I' => Item::Text(input.take_until(b'\n')?), // INT
+        b'G' => input.take(8).map(|_| Item::Other)?, // BINFLOAT
         0x82..=0x84 => input.take(1 << (opcode - 0x82)).map(|_| Item::Other)?, // EXT1, EXT2, EXT4
-        b'c' => input.until(b'\n').and(input.until(b'\n')).map(|_| Item::Other)?, // GLOBAL
+        // GLOBAL
+        b'c' => input.take_until(b'\n').and(input.take_until(b'\n')).map(|_| Item::Other)?,
         _ => return None,
     })
 }
 
-fn length(input: &mut Input<'_>, bytes: usize) -> Option<usize> {
-    usize::try_from(integer(input.take(bytes)?.iter().rev(), false)?).ok()
+fn read_length(input: &mut Input<'_>, bytes: usize) -> Option<usize> {
+    usize::try_from(decode_integer(input.take(bytes)?.iter().rev(), false)?).ok()
 }
 
 /// Reads a byte string with a length prefix of `length_bytes` bytes.
-fn counted<'a>(input: &mut Input<'a>, length_bytes: usize) -> Option<&'a [u8]> {
-    let bytes = length(input, length_bytes)?;
+fn read_prefixed<'a>(input: &mut Input<'a>, length_bytes: usize) -> Option<&'a [u8]> {
+    let bytes = read_length(input, length_bytes)?;
     input.take(bytes)
 }

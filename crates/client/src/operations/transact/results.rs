@@ -6,9 +6,9 @@ use jeton_wire::token::rotate::Rotated;
 use jeton_wire::transaction::part::PartAnswer;
 
 use super::StoppedBy;
-use super::step::{AnswerContext, PreparedStep};
+use super::step::{PreparedStep, ResponseContext};
 use crate::answer::Rotation;
-use crate::client::tenant::{Tenant, unless_refused};
+use crate::client::tenant::{Tenant, into_value};
 use crate::error::Error;
 use crate::operations::opaque::{OpaqueRotation, OpaqueToken};
 use crate::operations::session::{SessionEnded, SessionMade, SessionUsed};
@@ -61,72 +61,85 @@ pub enum Performed {
 }
 
 /// Builds the results of all steps.
-pub(super) fn all(
+pub(super) fn decode_steps(
     tenant: &Tenant,
     steps: Vec<PreparedStep>,
-    answers: Vec<PartAnswer>,
+    responses: Vec<PartAnswer>,
 ) -> Result<Vec<Performed>, Error> {
-    if steps.len() != answers.len() {
+    if steps.len() != responses.len() {
         return Err(Error::protocol("there are not as many answers as steps"));
     }
-    let pairs = steps.into_iter().zip(answers);
-    pairs.map(|(step, answer)| performed(tenant, step.expected, answer)).collect()
+    let pairs = steps.into_iter().zip(responses);
+    pairs.map(|(step, response)| decode_step(tenant, step.response_context, response)).collect()
 }
 
-fn performed(
+fn decode_step(
     tenant: &Tenant,
-    expected: AnswerContext,
-    answer: PartAnswer,
+    context: ResponseContext,
+    response: PartAnswer,
 ) -> Result<Performed, Error> {
-    Ok(match (expected, answer) {
-        (AnswerContext::Family(family, secret), PartAnswer::CreateFamily(answered)) => {
-            let first =
-                Issued::first(family, answered, |it, at| Issued::new(tenant.id(), secret, it, at));
+    Ok(match (context, response) {
+        (ResponseContext::Family(family, secret), PartAnswer::CreateFamily(outcome)) => {
+            let first = Issued::from_creation(family, outcome, |token, position| {
+                Issued::new(tenant.id(), secret, token, position)
+            });
             Performed::FamilyCreated(Box::new(first?))
         }
-        (AnswerContext::OpaqueFamily(family, first), PartAnswer::CreateFamily(answered)) => {
-            let issued = Issued::first(family, answered, |it, at| first.issued(it, at))?;
+        (ResponseContext::OpaqueFamily(family, first), PartAnswer::CreateFamily(outcome)) => {
+            let issued = Issued::from_creation(family, outcome, |token, position| {
+                first.to_issued(token, position)
+            })?;
             Performed::OpaqueFamilyCreated(Box::new(issued))
         }
-        (AnswerContext::Rotation(minted), PartAnswer::Rotate(answered)) => {
-            match tenant.rotation(minted, answered)? {
-                Rotation::Superseded { .. } | Rotation::Refused(_) => return Err(refused()),
-                done => Performed::Rotated(Box::new(done)),
-            }
-        }
-        (AnswerContext::OpaqueRotation(brought), PartAnswer::Rotate(answered)) => {
-            match tenant.opaque_rotation(&brought, answered)? {
-                OpaqueRotation::Superseded { .. } | OpaqueRotation::Refused(_) => {
-                    return Err(refused());
+        (ResponseContext::Rotation(parts), PartAnswer::Rotate(outcome)) => {
+            match tenant.finish_rotation(parts, outcome)? {
+                Rotation::Superseded { .. } | Rotation::Refused(_) => {
+                    return Err(unexpected_refusal());
                 }
-                done => Performed::OpaqueRotated(Box::new(done)),
+                rotation => Performed::Rotated(Box::new(rotation)),
             }
         }
-        (AnswerContext::Plain, answer) => plain(answer)?,
+        (ResponseContext::OpaqueRotation(parts), PartAnswer::Rotate(outcome)) => {
+            match tenant.finish_opaque_rotation(&parts, outcome)? {
+                OpaqueRotation::Superseded { .. } | OpaqueRotation::Refused(_) => {
+                    return Err(unexpected_refusal());
+                }
+                rotation => Performed::OpaqueRotated(Box::new(rotation)),
+            }
+        }
+        (ResponseContext::Plain, response) => decode_plain_step(response)?,
         _ => return Err(Error::protocol("the answer to a step belongs to another step")),
     })
 }
 
 /// Returns the protocol error for a refused step in a committed transaction.
-fn refused() -> Error {
+fn unexpected_refusal() -> Error {
     Error::protocol("a transaction was done although a step of it was refused")
 }
 
-fn plain(answer: PartAnswer) -> Result<Performed, Error> {
-    Ok(match answer {
-        PartAnswer::PutRecord(it) | PartAnswer::UpdateRecord(it) => {
-            Performed::RecordPut { version: unless_refused(it)? }
+fn decode_plain_step(response: PartAnswer) -> Result<Performed, Error> {
+    Ok(match response {
+        PartAnswer::PutRecord(write) | PartAnswer::UpdateRecord(write) => {
+            Performed::RecordPut { version: into_value(write)? }
         }
-        PartAnswer::DeleteRecord(it) => Performed::RecordDeleted { existed: unless_refused(it)? },
-        PartAnswer::DeleteRecords(it) => unless_refused(it).map(|()| Performed::RecordsDeleted)?,
-        PartAnswer::Consume(it) => Performed::Consumed(Box::new(unless_refused(it)?)),
-        PartAnswer::SeenOnce(it) => unless_refused(it).map(|()| Performed::Fresh)?,
-        PartAnswer::Touch(it) => unless_refused(it).map(|()| Performed::Touched)?,
-        PartAnswer::UpdateFamily(it) => Performed::FamilyUpdated { version: unless_refused(it)? },
-        PartAnswer::RevokeFamily(it) => Performed::FamilyRevoked(unless_refused(it)?),
-        PartAnswer::CreateSession(it) => Performed::SessionCreated(SessionMade::of(it)?),
-        PartAnswer::TouchSession(it) => Performed::SessionTouched(SessionUsed::of(it)?),
-        PartAnswer::EndSession(it) => Performed::SessionEnded(Box::new(SessionEnded::of(it)?)),
+        PartAnswer::DeleteRecord(write) => Performed::RecordDeleted { existed: into_value(write)? },
+        PartAnswer::DeleteRecords(write) => {
+            into_value(write).map(|()| Performed::RecordsDeleted)?
+        }
+        PartAnswer::Consume(write) => Performed::Consumed(Box::new(into_value(write)?)),
+        PartAnswer::SeenOnce(write) => into_value(write).map(|()| Performed::Fresh)?,
+        PartAnswer::Touch(write) => into_value(write).map(|()| Performed::Touched)?,
+        PartAnswer::UpdateFamily(write) => Performed::FamilyUpdated { version: into_value(write)? },
+        PartAnswer::RevokeFamily(write) => Performed::FamilyRevoked(into_value(write)?),
+        PartAnswer::CreateSession(write) => {
+            Performed::SessionCreated(SessionMade::from_outcome(write)?)
+        }
+        PartAnswer::TouchSession(write) => {
+            Performed::SessionTouched(SessionUsed::from_outcome(write)?)
+        }
+        PartAnswer::EndSession(write) => {
+            Performed::SessionEnded(Box::new(SessionEnded::from_outcome(write)?))
+        }
         PartAnswer::Rotate(_) | PartAnswer::CreateFamily(_) => {
             return Err(Error::protocol("the answer to a step belongs to another step"));
         }
@@ -134,14 +147,14 @@ fn plain(answer: PartAnswer) -> Result<Performed, Error> {
 }
 
 /// Returns why a step stopped its transaction.
-pub(super) fn stopped(answer: PartAnswer) -> Result<StoppedBy, Error> {
-    let refusal = match answer {
-        PartAnswer::Rotate(it) => match it.outcome {
+pub(super) fn decode_stop_reason(response: PartAnswer) -> Result<StoppedBy, Error> {
+    let refusal = match response {
+        PartAnswer::Rotate(write) => match write.outcome {
             Ok(Rotated::Superseded { head }) => return Ok(StoppedBy::Superseded { head }),
             outcome => outcome.err(),
         },
-        PartAnswer::CreateFamily(it) => it.outcome.err(),
-        other => plain(other).err().and_then(|error| error.refusal().cloned()),
+        PartAnswer::CreateFamily(write) => write.outcome.err(),
+        other => decode_plain_step(other).err().and_then(|error| error.refusal().cloned()),
     };
     let refusal = refusal.ok_or_else(|| Error::protocol("a step that took effect stopped others"));
     refusal.map(StoppedBy::Refused)

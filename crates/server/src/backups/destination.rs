@@ -6,20 +6,23 @@ use super::BackupSettings;
 use super::bucket::Bucket;
 
 /// A folder, or a bucket of object storage.
-pub(super) enum Place {
+pub(super) enum Destination {
     Folder(PathBuf),
     Bucket(Bucket),
 }
 
-impl Place {
+impl Destination {
     /// Parses the configured destination, if any. An error names the invalid setting.
-    pub(super) fn of(settings: &BackupSettings) -> Result<Option<Self>, (&'static str, String)> {
+    pub(super) fn from_settings(
+        settings: &BackupSettings,
+    ) -> Result<Option<Self>, (&'static str, String)> {
         let to = settings.to.trim();
         if to.is_empty() {
             return Ok(None);
         }
-        if let Some((scheme, rest)) = to.split_once("://") {
-            return Bucket::new(scheme, rest, settings).map(|it| Some(Self::Bucket(it)));
+        if let Some((scheme, location)) = to.split_once("://") {
+            return Bucket::new(scheme, location, settings)
+                .map(|bucket| Some(Self::Bucket(bucket)));
         }
         if !Path::new(to).is_absolute() {
             let problem = format!(

@@ -23,56 +23,58 @@ use crate::port;
 
 /// Timeout for waiting for a free connection slot, capped by the call's deadline. It is short, so
 /// that the caller can fail over to another node within a second.
-const CONNECTION_WAIT: Duration = Duration::from_millis(400);
+const SLOT_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
 /// Memory charged for each open HTTP/2 stream. A few bytes on the wire can open a stream with large
 /// headers.
 const STREAM_BYTES: usize = 16 * 1024;
 /// Connection age after which an HTTP/1 response carries `Connection: close`. A health checker then
 /// reconnects, instead of racing with the end of the probation.
-const LAST_ANSWER_AFTER: Duration = Duration::from_secs(30);
+const KEEP_ALIVE_AGE_MAX: Duration = Duration::from_secs(30);
 /// Received bytes after which an HTTP/1 response closes the connection. All received bytes are
 /// charged to the connection's memory.
-const LAST_ANSWER_AFTER_BYTES: usize = 16 * 1024;
+const KEEP_ALIVE_BYTES_MAX: usize = 16 * 1024;
 
 /// Handles a request on a connection that is on probation.
-pub(super) async fn answer(
+pub(super) async fn handle(
     gate: Gate,
     slot: Arc<ConnectionSlot>,
     mut request: Request<Body>,
 ) -> Result<Response<Body>, Infallible> {
     let probation = slot.probation();
-    let is_open_to_all = !gate.access.is_on();
+    let is_open_to_all = !gate.access.is_enabled();
     if !is_open_to_all {
         gate.access.recognize(&access::caller(request.extensions()));
     } else if request.body().is_end_stream() || !slot.is_within_limit() {
-        slot.remote.identify();
+        slot.remote.mark_identified();
     } else {
         let remote = Arc::clone(&slot.remote);
-        request = request.map(|body| ObservedBody::wrap(body, move || remote.identify()));
+        request = request.map(|body| ObservedBody::wrap(body, move || remote.mark_identified()));
     }
-    let stream = (request.version() >= Version::HTTP_2).then(|| OpenStream::count(probation));
+    let stream = (request.version() >= Version::HTTP_2).then(|| OpenStream::new(probation));
     let is_admitted = slot.allows(request.uri().path())
-        || slot.wait(deadline::within(request.headers(), CONNECTION_WAIT)).await;
+        || slot
+            .wait_for_permit(deadline::from_headers_capped(request.headers(), SLOT_WAIT_TIMEOUT))
+            .await;
     let mut response = if is_admitted {
-        gate.answer_within_limit(request).await?
+        gate.handle_within_limit(request).await?
     } else {
         port::refuse(&request, failures::no_connection_left())
     };
     // A streaming call is accepted before its request ends. A gRPC refusal is in the headers.
     let is_refused = response.headers().contains_key(Status::GRPC_STATUS);
     if is_open_to_all && response.status().is_success() && !is_refused {
-        slot.remote.identify();
+        slot.remote.mark_identified();
     }
     if probation.has_passed() {
         return Ok(response);
     }
     if stream.is_some() {
-        let keep = move || {
-            let _kept = &stream;
+        let hold_stream = move || {
+            let _guard = &stream;
         };
-        return Ok(response.map(|body| ObservedBody::wrap(body, keep)));
+        return Ok(response.map(|body| ObservedBody::wrap(body, hold_stream)));
     }
-    if probation.age() >= LAST_ANSWER_AFTER || probation.received() >= LAST_ANSWER_AFTER_BYTES {
+    if probation.age() >= KEEP_ALIVE_AGE_MAX || probation.received() >= KEEP_ALIVE_BYTES_MAX {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
@@ -82,27 +84,27 @@ pub(super) async fn answer(
 struct OpenStream(Arc<Probation>);
 
 impl OpenStream {
-    fn count(probation: &Arc<Probation>) -> Self {
-        probation.hold(STREAM_BYTES);
+    fn new(probation: &Arc<Probation>) -> Self {
+        probation.charge_memory(STREAM_BYTES);
         Self(Arc::clone(probation))
     }
 }
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        self.0.give_back(STREAM_BYTES);
+        self.0.release_memory(STREAM_BYTES);
     }
 }
 
 /// A body that runs a callback after its last byte has been read.
 struct ObservedBody {
     body: Body,
-    at_end: Box<dyn Fn() + Send>,
+    on_end: Box<dyn Fn() + Send>,
 }
 
 impl ObservedBody {
-    fn wrap(body: Body, at_end: impl Fn() + Send + 'static) -> Body {
-        Body::new(Self { body, at_end: Box::new(at_end) })
+    fn wrap(body: Body, on_end: impl Fn() + Send + 'static) -> Body {
+        Body::new(Self { body, on_end: Box::new(on_end) })
     }
 }
 
@@ -116,7 +118,7 @@ impl http_body::Body for ObservedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
         if frame.as_ref().is_none_or(|frame| frame.is_ok() && self.body.is_end_stream()) {
-            (self.at_end)();
+            (self.on_end)();
         }
         Poll::Ready(frame)
     }

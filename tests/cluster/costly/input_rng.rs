@@ -9,16 +9,16 @@ use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 /// The pool from which all strings are sliced. It is random, so that it compresses badly.
-static LETTERS: LazyLock<String> =
+static TEXT_POOL: LazyLock<String> =
     LazyLock::new(|| Alphanumeric.sample_string(&mut SmallRng::seed_from_u64(0), 512 * 1024));
 
 /// The source of all random choices in a phase.
-pub struct Dice {
+pub struct InputRng {
     rng: RefCell<SmallRng>,
     pub is_slice: bool,
 }
 
-impl Dice {
+impl InputRng {
     pub fn new(seed: u64, is_slice: bool) -> Self {
         Self { rng: RefCell::new(SmallRng::seed_from_u64(seed)), is_slice }
     }
@@ -46,7 +46,7 @@ impl Dice {
     ///
     /// A node refuses requests over its budget, so the most expensive request is the largest that
     /// it accepts. One of these sizes is at least a third of that request's size.
-    pub fn ladder(&self, limit: usize) -> Vec<usize> {
+    pub fn sizes_up_to(&self, limit: usize) -> Vec<usize> {
         if self.is_slice {
             return vec![1, limit];
         }
@@ -61,13 +61,13 @@ impl Dice {
     }
 
     /// Scales `count` down in a slice, which has no time to store that much data.
-    pub fn stock(&self, count: usize) -> usize {
+    pub fn scaled(&self, count: usize) -> usize {
         if self.is_slice { count.div_ceil(50) } else { count }
     }
 
     /// Returns a random alphanumeric string of at most 512 KiB.
     pub fn text(&self, bytes: usize) -> &'static str {
-        &LETTERS[self.below(LETTERS.len() - bytes + 1)..][..bytes]
+        &TEXT_POOL[self.below(TEXT_POOL.len() - bytes + 1)..][..bytes]
     }
 
     /// Returns `bytes` random bytes, base64-encoded for JSON.

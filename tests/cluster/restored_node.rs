@@ -13,11 +13,12 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use crate::world::{COME_UP, binary};
+use crate::world::{STARTUP_TIMEOUT, binary};
 
 /// The confirmation that an operator must give to keep the logins that a restore would revoke.
-pub const WORDS: &str = "I accept that what was revoked or used after this backup may come alive";
-const POLL: Duration = Duration::from_millis(25);
+pub const KEEP_CONFIRMATION: &str =
+    "I accept that what was revoked or used after this backup may come alive";
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub async fn jeton(args: &[&str]) -> Result<Output> {
     Ok(Command::new(binary()?).args(args).output().await?)
@@ -31,17 +32,17 @@ pub async fn json(args: &[&str]) -> Result<Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-pub fn text(path: &Path) -> &str {
+pub fn path_str(path: &Path) -> &str {
     path.to_str().unwrap_or_default()
 }
 
 /// Backs up the cluster at `endpoint` to a file.
 pub async fn back_up(endpoint: &str, to: &Path) -> Result<Value> {
-    json(&["backup", "create", "--to", text(to), "--endpoint", endpoint]).await
+    json(&["backup", "create", "--to", path_str(to), "--endpoint", endpoint]).await
 }
 
 /// A single node that was restored from a backup.
-pub struct Alone {
+pub struct RestoredNode {
     pub process: Process,
     pub endpoint: String,
     pub client: Client,
@@ -51,11 +52,11 @@ pub fn free_port() -> Result<String> {
     Ok(free_address()?.to_string())
 }
 
-pub fn node(data: &Path, endpoint: &str, peer: &str, log: &Path) -> Result<Process> {
+pub fn start_node(data: &Path, endpoint: &str, peer: &str, log: &Path) -> Result<Process> {
     let flags = [
         "server",
         "--data-dir",
-        text(data),
+        path_str(data),
         "--client-listen",
         endpoint,
         "--peer-listen",
@@ -68,11 +69,11 @@ pub fn node(data: &Path, endpoint: &str, peer: &str, log: &Path) -> Result<Proce
 }
 
 /// Connects to this node only, once it is ready and has a leader.
-pub async fn until_ready(endpoint: &str) -> Result<Client> {
-    let until = Instant::now() + COME_UP;
+pub async fn connect_when_ready(endpoint: &str) -> Result<Client> {
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         let config = Config::new([endpoint]).reach(Reach::Configured);
-        let why = match Client::connect(config).await {
+        let reason = match Client::connect(config).await {
             Ok(client) => match client.admin().status(Duration::from_secs(2)).await {
                 Ok(status) if status.not_ready.is_none() && status.leader_id.is_some() => {
                     return Ok(client);
@@ -81,14 +82,14 @@ pub async fn until_ready(endpoint: &str) -> Result<Client> {
             },
             Err(error) => error.to_string(),
         };
-        ensure!(Instant::now() < until, "{endpoint} does not serve: {why}");
-        tokio::time::sleep(POLL).await;
+        ensure!(Instant::now() < deadline, "{endpoint} does not serve: {reason}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Restores a backup and starts the node on a free port.
-pub async fn restore(backup: &Path, home: &Path, more: &[&str]) -> Result<Alone> {
-    restore_at(&free_port()?, backup, home, more).await
+pub async fn restore(backup: &Path, home: &Path, extra_flags: &[&str]) -> Result<RestoredNode> {
+    restore_at(&free_port()?, backup, home, extra_flags).await
 }
 
 /// Restores a backup and starts the node at this endpoint.
@@ -96,8 +97,8 @@ pub async fn restore_at(
     endpoint: &str,
     backup: &Path,
     home: &Path,
-    more: &[&str],
-) -> Result<Alone> {
+    extra_flags: &[&str],
+) -> Result<RestoredNode> {
     std::fs::create_dir_all(home)?;
     let endpoint = endpoint.to_owned();
     let peer = free_port()?;
@@ -105,18 +106,18 @@ pub async fn restore_at(
     let args = [
         "backup",
         "restore",
-        text(backup),
+        path_str(backup),
         "--data-dir",
-        text(&data),
+        path_str(&data),
         "--peer-address",
         &peer,
         "--client-address",
         &endpoint,
     ];
-    let restored = json(&[&args, more].concat()).await?;
+    let restored = json(&[&args, extra_flags].concat()).await?;
     ensure!(restored["result"] == "RESTORED", "{restored}");
     ensure!(restored["new_cluster"] != restored["cluster"], "{restored}");
-    let process = node(&data, &endpoint, &peer, &home.join("log"))?;
-    let client = until_ready(&endpoint).await?;
-    Ok(Alone { process, endpoint, client })
+    let process = start_node(&data, &endpoint, &peer, &home.join("log"))?;
+    let client = connect_when_ready(&endpoint).await?;
+    Ok(RestoredNode { process, endpoint, client })
 }

@@ -8,69 +8,69 @@ use std::time::Duration;
 
 /// A request from the callers to the fault injector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum FaultRequest {
     /// All faults end, and no new ones begin.
-    Calm,
+    HealAll,
     /// Partitions this node from the others.
-    CutOff(usize),
+    Isolate(usize),
     /// Holds the callers' messages to this node until `HealAll`.
     Delay(usize),
     /// Freezes this node until `HealAll`, leaving requests in its sockets.
-    StandStill(usize),
+    Freeze(usize),
     /// These two nodes can only talk to each other.
-    CutOffBoth(usize, usize),
+    IsolatePair(usize, usize),
     /// Makes each fsync on this node take one second.
-    Stall(usize),
+    StallDisk(usize),
     /// All nodes but this one lose their power, and start again.
-    PowerFailsBeside(usize),
+    PowerCycleExcept(usize),
     /// Cuts the power of all nodes, except the given one, until `HealAll`.
-    OutageBeside(Option<usize>),
+    OutageExcept(Option<usize>),
 }
 
 #[derive(Default)]
-pub struct Stage {
-    order: Cell<Option<Order>>,
+pub struct FaultControl {
+    request: Cell<Option<FaultRequest>>,
     /// The node that led at the last check.
     pub leader: Cell<Option<usize>>,
     /// The nodes that were or will be removed from the cluster, and may therefore stop.
     pub removed: RefCell<BTreeSet<usize>>,
     /// The nodes that each workload is currently using.
-    pub used: RefCell<BTreeMap<usize, BTreeSet<usize>>>,
+    pub nodes_in_use: RefCell<BTreeMap<usize, BTreeSet<usize>>>,
     /// Whether any clock has been skewed. After a full outage, the leader trusts the earlier of two
     /// clocks until the third voter reports, so lifetimes may last longer.
-    pub clock_was_wrong: Cell<bool>,
+    pub clock_was_skewed: Cell<bool>,
     /// The number of operations that the callers have completed.
     pub operations: Cell<usize>,
-    pub changes: Cell<usize>,
+    pub member_changes: Cell<usize>,
 }
 
-impl Stage {
+impl FaultControl {
     pub fn new() -> Rc<Self> {
         Rc::default()
     }
 
     /// Submits a request, and waits until the fault injector has applied it.
-    pub async fn order(&self, order: Order) {
-        self.order.set(Some(order));
-        while self.order.get().is_some() {
+    pub async fn request(&self, request: FaultRequest) {
+        self.request.set(Some(request));
+        while self.request.get().is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 
     /// Returns the pending request.
-    pub fn ordered(&self) -> Option<Order> {
-        self.order.get()
+    pub fn pending_request(&self) -> Option<FaultRequest> {
+        self.request.get()
     }
 
     /// Marks the pending request as applied.
-    pub fn done(&self) {
-        self.order.set(None);
+    pub fn complete_request(&self) {
+        self.request.set(None);
     }
 
     /// Marks `node` for removal, and waits until no workload uses it.
-    pub async fn release(&self, node: usize) {
+    pub async fn drain(&self, node: usize) {
         self.removed.borrow_mut().insert(node);
-        while self.used.borrow().values().any(|nodes| nodes.contains(&node)) {
+        while self.nodes_in_use.borrow().values().any(|nodes| nodes.contains(&node)) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -78,10 +78,10 @@ impl Stage {
     /// Returns whether the node's removal is complete. Until then it votes, and must restart after
     /// crashes.
     pub fn is_removed(&self, node: usize) -> bool {
-        self.changes.get() == 2 && self.removed.borrow().contains(&node)
+        self.member_changes.get() == 2 && self.removed.borrow().contains(&node)
     }
 
-    pub fn count(&self, operations: usize) {
+    pub fn add_operations(&self, operations: usize) {
         self.operations.set(self.operations.get() + operations);
     }
 }

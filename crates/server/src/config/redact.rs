@@ -1,6 +1,6 @@
 //! Renders the settings for diagnostics, with all secrets redacted.
 
-use jeton_server_base::http_client::without_secrets;
+use jeton_server_base::http_client::redact_url;
 
 use super::{Config, KEYS, gateway};
 
@@ -11,13 +11,13 @@ impl Config {
     pub fn without_secrets(&self) -> String {
         let mut effective = self.clone().with_timers_set();
         for key in &mut effective.encryption_keys {
-            let is_place = ["file:", "env:"].iter().any(|begin| key.starts_with(begin));
-            if !is_place && key != "off" {
+            let is_reference = ["file:", "env:"].iter().any(|prefix| key.starts_with(prefix));
+            if !is_reference && key != "off" {
                 let kind = key.split_once(':').map_or("", |(kind, _)| kind);
                 *key = format!("{kind}:…");
             }
         }
-        effective.trace_collector = without_secrets(&effective.trace_collector);
+        effective.trace_collector = redact_url(&effective.trace_collector);
         let line = |name| {
             let value = match name {
                 "gateway_clients" => gateway::without_hashes(&effective.gateway_clients),
@@ -46,7 +46,7 @@ mod tests {
     use crate::config::Layers;
 
     #[test]
-    fn no_secret_in_the_settings_is_shown() {
+    fn secrets_in_settings_are_redacted() {
         let hash = "5ec4e7".repeat(11)[..64].to_owned();
         let clients = format!(r#"[{{ id = "web", tenant = "acme", secret_sha256 = "{hash}" }}]"#);
         let flags = [
@@ -58,15 +58,15 @@ mod tests {
         ];
         let flags = flags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         let explained = Layers { flags: flags.collect(), ..Layers::default() }.explain();
-        let shown = explained.config.without_secrets();
-        assert!(!shown.contains("5ec4e7"), "{shown}");
+        let redacted = explained.config.without_secrets();
+        assert!(!redacted.contains("5ec4e7"), "{redacted}");
         for line in [
             r#"encryption_keys = ["command:…", "file:/etc/jeton/disk.key"]"#,
             r#"backup_s3_endpoint = "https://…@s3.example:9000/x""#,
             r#"audit_log = "/var/log/jeton/audit.jsonl""#,
         ] {
-            assert!(shown.lines().any(|it| it == line), "{line} is not in\n{shown}");
+            assert!(redacted.lines().any(|actual| actual == line), "{line} is not in\n{redacted}");
         }
-        assert!(shown.contains(r#"id = "web""#), "{shown}");
+        assert!(redacted.contains(r#"id = "web""#), "{redacted}");
     }
 }

@@ -23,7 +23,8 @@ impl CredentialArgs {
     /// Lists the credentials that are unexpired at `now`, and states whether they were ended.
     pub fn printout(&self, survey: &Survey, now: UnixMs) -> Printout {
         let valid = |credential: &&Credential| credential.ends_at.is_none_or(|end| now < end);
-        let all: Vec<Printout> = survey.credentials.iter().filter(valid).map(credential).collect();
+        let items: Vec<Printout> =
+            survey.credentials.iter().filter(valid).map(credential_printout).collect();
         let heading = if self.end_credentials {
             "\nThese credentials have ended. Hand out new ones, and enable the streams:"
         } else {
@@ -31,23 +32,23 @@ impl CredentialArgs {
                  empty the new directory, and repeat the command with --end-credentials:"
         };
         Printout::default()
-            .notes((!all.is_empty()).then_some(heading))
+            .notes((!items.is_empty()).then_some(heading))
             .json("credentials_ended", self.end_credentials)
-            .parts("credentials", all)
+            .parts("credentials", items)
     }
 }
 
 /// Explains which proofs the new cluster refuses, because it doesn't know which ones were used.
-pub fn refused_proofs(proofs_live: DurationMs) -> String {
+pub fn refused_proofs_note(proof_lifetime: DurationMs) -> String {
     format!(
         "\nClient assertions and DPoP proofs that are issued within the next minute are refused as \
          replays. If a caller of SeenOnce passes no time of issue, all its proofs that expire \
          within {} are refused.",
-        rounded_duration(Duration::from_millis(proofs_live.0))
+        rounded_duration(Duration::from_millis(proof_lifetime.0))
     )
 }
 
-fn credential(Credential { name, tenant, kind, .. }: &Credential) -> Printout {
+fn credential_printout(Credential { name, tenant, kind, .. }: &Credential) -> Printout {
     let printout = Printout::default();
     let (kind, text, printout) = match kind {
         CredentialKind::ApiKey(number) => {
@@ -64,16 +65,19 @@ fn credential(Credential { name, tenant, kind, .. }: &Credential) -> Printout {
         }
         CredentialKind::Stream => ("stream", "stream".to_owned(), printout),
     };
-    let place = tenant.as_ref().map(|tenant| format!(" in {tenant}")).unwrap_or_default();
+    let tenant_suffix = tenant.as_ref().map(|tenant| format!(" in {tenant}")).unwrap_or_default();
     printout
         .json("kind", kind)
         .json("name", name.as_str())
         .json_if("tenant", tenant.as_ref().map(ToString::to_string))
-        .note(format!("  {text} {name}{place}"))
+        .note(format!("  {text} {name}{tenant_suffix}"))
 }
 
 /// Lists restored records under `heading`. Each item of `kinds` is a tenant, a kind and a count.
-pub fn records(heading: &str, kinds: impl IntoIterator<Item = (String, String, u64)>) -> Printout {
+pub fn records_printout(
+    heading: &str,
+    kinds: impl IntoIterator<Item = (String, String, u64)>,
+) -> Printout {
     let kind = |(tenant, kind, records): (String, String, u64)| {
         Printout::default()
             .note(format!("  {records} of the kind {kind} in {tenant}"))
@@ -81,8 +85,8 @@ pub fn records(heading: &str, kinds: impl IntoIterator<Item = (String, String, u
             .json("kind", kind)
             .json("records", records)
     };
-    let all: Vec<Printout> = kinds.into_iter().map(kind).collect();
+    let items: Vec<Printout> = kinds.into_iter().map(kind).collect();
     Printout::default()
-        .notes((!all.is_empty()).then(|| format!("\n{heading}")))
-        .parts("lasting_records", all)
+        .notes((!items.is_empty()).then(|| format!("\n{heading}")))
+        .parts("lasting_records", items)
 }

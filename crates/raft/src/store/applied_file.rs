@@ -25,8 +25,8 @@ use jeton_storage::data_dir::DataDir;
 use jeton_storage::disk::DiskFile;
 use parking_lot::Mutex;
 
-const APPLIED: &str = "APPLIED";
-const VERSION: u8 = 1;
+const APPLIED_FILE_NAME: &str = "APPLIED";
+const FORMAT_VERSION: u8 = 1;
 
 /// The content of the `APPLIED` file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -41,60 +41,60 @@ pub(crate) struct AppliedIndex {
 
 impl AppliedIndex {
     pub(crate) fn read(dir: &DataDir) -> Self {
-        let file = dir.disk().open_to_read(&dir.path().join(APPLIED));
+        let file = dir.disk().open_to_read(&dir.path().join(APPLIED_FILE_NAME));
         let bytes = file.and_then(|file| file.read_all()).unwrap_or_default();
         Self::decode(&bytes).unwrap_or_default()
     }
 
     fn encode(self) -> Vec<u8> {
-        let head = [VERSION, u8::from(self.is_exact)];
+        let head = [FORMAT_VERSION, u8::from(self.is_exact)];
         let indexes = [self.index, self.stopped_at].map(u64::to_be_bytes).concat();
-        let check = (row_digest(&head, &indexes) as u32).to_be_bytes();
-        [&head[..], &indexes[..], &check[..]].concat()
+        let checksum = (row_digest(&head, &indexes) as u32).to_be_bytes();
+        [&head[..], &indexes[..], &checksum[..]].concat()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let ([_, exact], rest) = bytes.split_first_chunk::<2>()?;
         let (index, rest) = rest.split_first_chunk::<8>()?;
         let stopped_at = u64::from_be_bytes(*rest.first_chunk()?);
-        let noted = Self { index: u64::from_be_bytes(*index), is_exact: *exact == 1, stopped_at };
-        bytes.starts_with(&noted.encode()).then_some(noted)
+        let stored = Self { index: u64::from_be_bytes(*index), is_exact: *exact == 1, stopped_at };
+        bytes.starts_with(&stored.encode()).then_some(stored)
     }
 }
 
 /// Writes the `APPLIED` file. Ignores write errors, because a node must run on a full disk.
-pub(crate) struct AppliedNote {
+pub(crate) struct AppliedFile {
     index: AtomicU64,
     is_exact: AtomicBool,
     stopped_at: AtomicU64,
     /// Whether the record was inexact at startup.
-    has_lagged: bool,
+    was_inexact: bool,
     /// The file and its current content. `None` if it can't be opened, or the node has stopped.
     file: Mutex<Option<(Arc<dyn DiskFile>, AppliedIndex)>>,
 }
 
-impl AppliedNote {
+impl AppliedFile {
     pub(crate) fn open(dir: &DataDir, is_replaying: bool) -> Self {
-        let noted = AppliedIndex::read(dir);
-        let path = dir.path().join(APPLIED);
+        let stored = AppliedIndex::read(dir);
+        let path = dir.path().join(APPLIED_FILE_NAME);
         let existed = dir.disk().exists(&path).unwrap_or(true);
-        let has_lagged = !noted.is_exact && existed;
-        let is_exact = is_replaying && !has_lagged;
+        let was_inexact = !stored.is_exact && existed;
+        let is_exact = is_replaying && !was_inexact;
         let file = dir.disk().open_or_create(&path).ok();
         if !existed {
             // After a power cut, a missing file would look like the directory of an older release.
             let _ = dir.disk().sync_dir(dir.path());
         }
-        let file = Mutex::new(file.map(|file| (file, noted)));
-        let note = Self {
-            index: noted.index.into(),
+        let file = Mutex::new(file.map(|file| (file, stored)));
+        let applied_file = Self {
+            index: stored.index.into(),
             is_exact: is_exact.into(),
-            stopped_at: noted.stopped_at.into(),
-            has_lagged,
+            stopped_at: stored.stopped_at.into(),
+            was_inexact,
             file,
         };
-        note.write();
-        note
+        applied_file.write();
+        applied_file
     }
 
     /// Records an entry before its replies are sent. Blocks on disk only if the file permits a
@@ -106,14 +106,14 @@ impl AppliedNote {
             self.write();
         }
         if self.is_exact.load(Ordering::Acquire) {
-            self.is_exact.store(is_replaying && !self.has_lagged, Ordering::Release);
+            self.is_exact.store(is_replaying && !self.was_inexact, Ordering::Release);
             self.write();
         }
     }
 
     /// Records that a command of the entry at `index` may stop the node.
     pub(crate) fn stop_at(&self, index: u64, is_replaying: bool) {
-        if is_replaying && self.has_lagged {
+        if is_replaying && self.was_inexact {
             self.stopped_at.store(index, Ordering::Release);
             self.write();
         } else {
@@ -140,17 +140,17 @@ impl AppliedNote {
     /// Brings the file up to date.
     pub(crate) fn write(&self) {
         let mut open = self.file.lock();
-        let Some((file, noted)) = &mut *open else { return };
+        let Some((file, stored)) = &mut *open else { return };
         let is_exact = self.is_exact.load(Ordering::Acquire);
         let stopped_at = self.stopped_at.load(Ordering::Acquire);
         let current =
             AppliedIndex { index: self.index.load(Ordering::Acquire), is_exact, stopped_at };
-        if current == *noted || file.write_at(&current.encode(), 0).is_err() {
+        if current == *stored || file.write_at(&current.encode(), 0).is_err() {
             return;
         }
-        let begins_to_lag = noted.is_exact && !is_exact || noted.stopped_at > stopped_at;
-        if !begins_to_lag || file.sync().is_ok() {
-            *noted = current;
+        let needs_fsync = stored.is_exact && !is_exact || stored.stopped_at > stopped_at;
+        if !needs_fsync || file.sync().is_ok() {
+            *stored = current;
         }
     }
 }
@@ -160,22 +160,22 @@ mod tests {
     use std::path::Path;
 
     use jeton_core::ids::ClusterId;
-    use jeton_storage::data_dir::Expect;
+    use jeton_storage::data_dir::ExpectedOwner;
     use jeton_storage::disk::{Loss, MemDisk};
 
     use super::*;
 
     fn open(disk: &MemDisk) -> DataDir {
-        let dir = DataDir::open(Arc::new(disk.clone()), Path::new("/d"), Expect::default());
+        let dir = DataDir::open(Arc::new(disk.clone()), Path::new("/d"), ExpectedOwner::default());
         let dir = dir.unwrap();
         dir.stamp(ClusterId([9; 16]), 1).unwrap();
         dir
     }
 
     #[test]
-    fn a_replay_that_is_cut_short_forgets_no_applied_entry() {
+    fn interrupted_replay_preserves_applied_index() {
         let dir = open(&MemDisk::new());
-        let serving = AppliedNote::open(&dir, false);
+        let serving = AppliedFile::open(&dir, false);
         serving.advance(9, false);
         serving.write();
         assert_eq!(
@@ -184,7 +184,7 @@ mod tests {
         );
         serving.advance(10, false);
 
-        let replay = AppliedNote::open(&dir, true);
+        let replay = AppliedFile::open(&dir, true);
         assert!(!AppliedIndex::read(&dir).is_exact, "entry 10 was answered, but not noted");
         // A harmless command is logged as a suspect, and then applied.
         replay.stop_at(4, true);
@@ -197,8 +197,8 @@ mod tests {
         );
 
         // Later starts preserve the index of the command that stopped the node.
-        AppliedNote::open(&dir, true).stop_at(11, true);
-        AppliedNote::open(&dir, true).advance(4, true);
+        AppliedFile::open(&dir, true).stop_at(11, true);
+        AppliedFile::open(&dir, true).advance(4, true);
         assert_eq!(
             AppliedIndex::read(&dir),
             AppliedIndex { index: 9, is_exact: false, stopped_at: 11 }
@@ -206,25 +206,25 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_after_an_early_power_cut_leaves_a_note_that_lags() {
+    fn record_stays_inexact_in_replay_after_early_power_cut() {
         let disk = MemDisk::new();
-        AppliedNote::open(&open(&disk), false).advance(9, false);
+        AppliedFile::open(&open(&disk), false).advance(9, false);
         disk.crash(Loss::Unsynced);
         let dir = open(&disk);
-        AppliedNote::open(&dir, true).advance(4, true);
+        AppliedFile::open(&dir, true).advance(4, true);
         assert!(!AppliedIndex::read(&dir).is_exact);
     }
 
     #[test]
-    fn a_power_cut_under_a_serving_node_leaves_a_note_that_lags() {
+    fn power_cut_while_serving_leaves_inexact_record() {
         let disk = MemDisk::new();
         let dir = open(&disk);
-        let note = AppliedNote::open(&dir, true);
-        dir.disk().open(&dir.path().join(APPLIED)).unwrap().sync().unwrap();
+        let applied_file = AppliedFile::open(&dir, true);
+        dir.disk().open(&dir.path().join(APPLIED_FILE_NAME)).unwrap().sync().unwrap();
         dir.disk().sync_dir(dir.path()).unwrap();
-        note.advance(5, false);
-        note.advance(6, false);
-        note.write();
+        applied_file.advance(5, false);
+        applied_file.advance(6, false);
+        applied_file.write();
         drop(dir);
         disk.crash(Loss::Unsynced);
         assert_eq!(
@@ -234,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn a_note_keeps_its_bytes_and_damage_is_noticed() {
+    fn encoding_is_stable_and_corruption_is_detected() {
         let bytes = AppliedIndex { index: 258, is_exact: true, stopped_at: 0 }.encode();
         assert_eq!(bytes[..10], [1, 1, 0, 0, 0, 0, 0, 0, 1, 2]);
-        for at in 0..bytes.len() {
+        for offset in 0..bytes.len() {
             let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
+            damaged[offset] ^= 1;
             assert_eq!(AppliedIndex::decode(&damaged), None);
-            assert_eq!(AppliedIndex::decode(&bytes[..at]), None);
+            assert_eq!(AppliedIndex::decode(&bytes[..offset]), None);
         }
     }
 }

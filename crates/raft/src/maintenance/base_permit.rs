@@ -14,26 +14,26 @@ use tokio::time::Instant;
 use crate::types::NodeId;
 
 /// How long a request or a refusal stays valid. Reports renew both once a second.
-const LASTS: Duration = Duration::from_secs(3);
+const PERMIT_TTL: Duration = Duration::from_secs(3);
 
 /// Tracks this member's request for the permit to write a base file and, on the leader, its holder.
 #[derive(Default)]
-pub(crate) struct BaseTurn {
+pub(crate) struct BasePermit {
     /// When this member may proceed unless it is refused. `None` if it doesn't want the permit.
     waits_until: Mutex<Option<Instant>>,
     /// The member that holds the permit, and the time of its last request.
     holder: Mutex<Option<(NodeId, Instant)>>,
 }
 
-impl BaseTurn {
+impl BasePermit {
     /// Requests the permit until [`BasePermit::release`] is called. Returns whether this member
     /// holds it.
-    pub(super) fn ask(&self) -> bool {
+    pub(super) fn try_acquire(&self) -> bool {
         let now = Instant::now();
-        *self.waits_until.lock().get_or_insert(now + LASTS) <= now
+        *self.waits_until.lock().get_or_insert(now + PERMIT_TTL) <= now
     }
 
-    pub(super) fn give_back(&self) {
+    pub(super) fn release(&self) {
         *self.waits_until.lock() = None;
     }
 
@@ -42,16 +42,18 @@ impl BaseTurn {
     }
 
     /// Records whether the leader has granted the permit to another member.
-    pub(crate) fn note_answer(&self, is_taken: bool) {
-        if let Some(until) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
-            *until = Instant::now() + LASTS;
+    pub(crate) fn record_response(&self, is_taken: bool) {
+        if let Some(deadline) = self.waits_until.lock().as_mut().filter(|_| is_taken) {
+            *deadline = Instant::now() + PERMIT_TTL;
         }
     }
 
     /// Records a member's report on the leader. Returns whether another member holds the permit.
-    pub(crate) fn note_report(&self, node: NodeId, is_wanted: bool) -> bool {
+    pub(crate) fn record_report(&self, node: NodeId, is_wanted: bool) -> bool {
         let mut holder = self.holder.lock();
-        let is_taken = holder.is_some_and(|(other, at)| other != node && at.elapsed() < LASTS);
+        let is_taken = holder.is_some_and(|(other, requested_at)| {
+            other != node && requested_at.elapsed() < PERMIT_TTL
+        });
         if !is_taken {
             *holder = is_wanted.then(|| (node, Instant::now()));
         }
@@ -66,24 +68,25 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn members_take_turns_and_a_silent_one_loses_its_turn() {
-        let leader = BaseTurn::default();
-        let members = <[BaseTurn; 3]>::default();
-        let writers_after_reports = async |reporting: &[usize], asking: &[usize]| {
+    async fn one_member_holds_the_permit_until_it_releases_or_stops_reporting() {
+        let leader = BasePermit::default();
+        let members = <[BasePermit; 3]>::default();
+        let writers_after_reports = async |reporting: &[usize], requesting: &[usize]| {
             let mut writers = Vec::new();
             for _ in 0..8 {
-                writers = asking.iter().copied().filter(|nth| members[*nth].ask()).collect();
+                writers =
+                    requesting.iter().copied().filter(|nth| members[*nth].try_acquire()).collect();
                 assert!(writers.len() <= 1, "{writers:?}");
                 for &nth in reporting {
                     let member = &members[nth];
-                    member.note_answer(leader.note_report(nth as NodeId, member.is_wanted()));
+                    member.record_response(leader.record_report(nth as NodeId, member.is_wanted()));
                 }
                 sleep(Duration::from_secs(1)).await;
             }
             writers
         };
         assert_eq!(writers_after_reports(&[0, 1, 2], &[0, 1, 2]).await, [0]);
-        members[0].give_back();
+        members[0].release();
         assert_eq!(writers_after_reports(&[0, 1, 2], &[1, 2]).await, [1]);
         assert_eq!(writers_after_reports(&[0, 2], &[2]).await, [2]);
         assert_eq!(writers_after_reports(&[], &[0]).await, [0], "there is no leader");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::rows::first_root;
 use super::sources::{self, RowSource};
-use super::step::{RowCursor, Step};
+use super::step::{RowCursor, StepBudget};
 use super::{Candidate, SubjectCursor, SubjectRow, backfill};
 use crate::context::level;
 use crate::context::subject_index::NameDigest;
@@ -21,15 +21,15 @@ use crate::tables::{ReadTables, RowsResult};
 
 /// The number of the first source in an indexed scan. Cursors with lower numbers belong to a scan
 /// without the subject index.
-const FIRST_INDEXED: u8 = 128;
+const FIRST_INDEXED_SOURCE: u8 = 128;
 
 /// A resumable scan over the rows of a subject.
-pub(super) struct SubjectWalk<'a> {
+pub(super) struct SubjectScan<'a> {
     id: &'a TenantId,
     subject: &'a SubjectId,
-    erases: bool,
+    is_erasure: bool,
     sources: Vec<RowSource>,
-    place: SubjectCursor,
+    progress: SubjectCursor,
     /// The remaining rows of the current source.
     cursor: Option<RowCursor>,
     root: Option<PendingRoot>,
@@ -45,48 +45,50 @@ struct PendingRoot {
     records: Vec<u8>,
 }
 
-impl<'a> SubjectWalk<'a> {
+impl<'a> SubjectScan<'a> {
     /// Creates the scan of an erasure, which needs a complete index. An erasure that began without
     /// the index restarts with it; rows that it has already erased no longer match.
-    pub(super) fn of_erasure(
+    pub(super) fn for_erasure(
         id: &'a TenantId,
         subject: &'a SubjectId,
-        place: Option<&SubjectCursor>,
+        progress: Option<&SubjectCursor>,
     ) -> Self {
-        let place = place.filter(|place| place.source >= FIRST_INDEXED).cloned();
-        let place = place.unwrap_or(SubjectCursor::at(FIRST_INDEXED));
+        let progress = progress.filter(|progress| progress.source >= FIRST_INDEXED_SOURCE).cloned();
+        let progress = progress.unwrap_or(SubjectCursor::from_source(FIRST_INDEXED_SOURCE));
         let sources = sources::indexed(id, subject, true);
-        Self { id, subject, erases: true, sources, place, cursor: None, root: None }
+        Self { id, subject, is_erasure: true, sources, progress, cursor: None, root: None }
     }
 
     /// Creates the scan of an export. An export that began without the index continues without it,
     /// so that it returns no row twice.
-    pub(super) fn of_export(
+    pub(super) fn for_export(
         tables: &dyn ReadTables,
         id: &'a TenantId,
         subject: &'a SubjectId,
-        place: Option<&SubjectCursor>,
+        progress: Option<&SubjectCursor>,
     ) -> RowsResult<Self> {
-        let first = if backfill::is_complete(tables)? { FIRST_INDEXED } else { 0 };
-        let place = place.filter(|place| place.source < FIRST_INDEXED || first == FIRST_INDEXED);
-        let place = place.cloned().unwrap_or(SubjectCursor::at(first));
-        let sources = if place.source >= FIRST_INDEXED {
+        let first = if backfill::is_complete(tables)? { FIRST_INDEXED_SOURCE } else { 0 };
+        let progress = progress.filter(|progress| {
+            progress.source < FIRST_INDEXED_SOURCE || first == FIRST_INDEXED_SOURCE
+        });
+        let progress = progress.cloned().unwrap_or(SubjectCursor::from_source(first));
+        let sources = if progress.source >= FIRST_INDEXED_SOURCE {
             sources::indexed(id, subject, false)
         } else {
             let ranges = sources::unindexed(id, subject, false, level::in_force(tables)?);
             ranges.into_iter().map(RowSource::Rows).collect()
         };
-        Ok(Self { id, subject, erases: false, sources, place, cursor: None, root: None })
+        Ok(Self { id, subject, is_erasure: false, sources, progress, cursor: None, root: None })
     }
 
     /// Returns the next row of the subject; `None` at the end, or if the step is full.
     pub(super) fn next(
         &mut self,
         tables: &dyn ReadTables,
-        step: &Step,
+        step: &StepBudget,
     ) -> RowsResult<Option<SubjectRow>> {
         while self.source().is_some() && step.admits_row(tables) {
-            let tables = step.counting(tables);
+            let tables = step.metered(tables);
             let found = match self.root.take() {
                 Some(root) => self.visit_record(&tables, root)?,
                 None => self.visit_source(&tables)?,
@@ -99,17 +101,19 @@ impl<'a> SubjectWalk<'a> {
     }
 
     /// Returns the cursor at which to resume, or `None` if the scan is complete.
-    pub(super) fn into_place(self) -> Option<SubjectCursor> {
-        self.source().is_some().then_some(self.place)
+    pub(super) fn into_cursor(self) -> Option<SubjectCursor> {
+        self.source().is_some().then_some(self.progress)
     }
 
     fn source(&self) -> Option<&RowSource> {
-        self.sources.get(usize::from(self.place.source % FIRST_INDEXED))
+        self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
     }
 
     /// Advances by one row of the current source, or to the next source.
     fn visit_source(&mut self, tables: &dyn ReadTables) -> RowsResult<Option<SubjectRow>> {
-        let Some(source) = self.sources.get(usize::from(self.place.source % FIRST_INDEXED)) else {
+        let Some(source) =
+            self.sources.get(usize::from(self.progress.source % FIRST_INDEXED_SOURCE))
+        else {
             return Ok(None);
         };
         let cursor = self.cursor.get_or_insert_with(|| {
@@ -117,16 +121,16 @@ impl<'a> SubjectWalk<'a> {
                 RowSource::Rows(range) => range.clone(),
                 RowSource::Index(prefix) => keys::range(prefix.clone()),
             };
-            RowCursor::new(range, self.place.after.as_deref())
+            RowCursor::new(range, self.progress.after.as_deref())
         });
         let Some((key, value)) = cursor.next(tables)? else {
-            self.place = SubjectCursor::at(self.place.source + 1);
+            self.progress = SubjectCursor::from_source(self.progress.source + 1);
             self.cursor = None;
             return Ok(None);
         };
         let found = match source {
             RowSource::Rows(_) => self.filter(tables, None, (key.to_vec(), value))?,
-            RowSource::Index(prefix) => self.follow(tables, prefix, &key)?,
+            RowSource::Index(prefix) => self.load_target(tables, prefix, &key)?,
         };
         let root = found.as_ref().and_then(|(key, _)| root_name(key));
         match (found, root.filter(|_| matches!(source, RowSource::Index(_)))) {
@@ -135,7 +139,7 @@ impl<'a> SubjectWalk<'a> {
                 self.visit_record(tables, PendingRoot { entry: key, row, records })
             }
             (found, _) => {
-                self.place.after = Some(key.to_vec());
+                self.progress.after = Some(key.to_vec());
                 Ok(found)
             }
         }
@@ -150,20 +154,20 @@ impl<'a> SubjectWalk<'a> {
     ) -> RowsResult<Option<SubjectRow>> {
         let (first, to) = keys::range(root.records.clone());
         // The cursor may belong to another root, which was removed since the last step.
-        let after = self.place.after_record.take().filter(|it| it.starts_with(&root.records));
-        let from = after.map_or(first, |after| keys::behind(&after));
+        let after = self.progress.after_record.take().filter(|key| key.starts_with(&root.records));
+        let from = after.map_or(first, |after| keys::successor(&after));
         let Some((entry, _)) = tables.scan(&from, &to, 1)?.pop() else {
-            self.place.after = Some(root.entry.to_vec());
+            self.progress.after = Some(root.entry.to_vec());
             return Ok(Some(root.row));
         };
-        let found = self.follow(tables, &root.records, &entry)?;
-        self.place.after_record = Some(entry.to_vec());
+        let found = self.load_target(tables, &root.records, &entry)?;
+        self.progress.after_record = Some(entry.to_vec());
         self.root = Some(root);
         Ok(found)
     }
 
     /// Returns the target row of an index entry under `prefix`, if the row belongs to the subject.
-    fn follow(
+    fn load_target(
         &self,
         tables: &dyn ReadTables,
         prefix: &[u8],
@@ -171,11 +175,10 @@ impl<'a> SubjectWalk<'a> {
     ) -> RowsResult<Option<SubjectRow>> {
         let key = match entry[0] {
             kind::FAMILY_INDEX => {
-                keys::index_target(entry).map(|(_, it)| keys::family(self.id, it))
+                keys::index_target(entry).map(|(_, family)| keys::family(self.id, family))
             }
-            kind::SESSION_INDEX => {
-                keys::session_entry_of(prefix, entry).map(|it| keys::session(self.id, it))
-            }
+            kind::SESSION_INDEX => keys::parse_session_entry(prefix, entry)
+                .map(|session| keys::session(self.id, session)),
             _ => keys::subject::target(entry, self.subject),
         };
         let Some(key) = key else { return Ok(None) };
@@ -194,7 +197,7 @@ impl<'a> SubjectWalk<'a> {
         let row = Candidate { id: self.id, subject: self.subject, key: &key, bytes: &bytes };
         let is_found = match entry {
             // Up to three entries lead to a record, and an export must return it only once.
-            Some(entry) if key[0] == kind::RECORD && !self.erases => first_root(tables, row)?
+            Some(entry) if key[0] == kind::RECORD && !self.is_erasure => first_root(tables, row)?
                 .is_some_and(|name| keys::subject::entry(name, &key) == entry),
             _ => dispatch::is_about(tables, row)?,
         };
@@ -205,8 +208,8 @@ impl<'a> SubjectWalk<'a> {
 /// Returns the name under which the records of a family or session are indexed, given its key.
 fn root_name(key: &[u8]) -> Option<NameDigest> {
     match key[0] {
-        kind::FAMILY => keys::family_of(key).map(|(_, family)| NameDigest::of_family(family)),
-        kind::SESSION => keys::session_of(key).as_ref().map(NameDigest::of_session),
+        kind::FAMILY => keys::parse_family(key).map(|(_, family)| NameDigest::from_family(family)),
+        kind::SESSION => keys::parse_session(key).as_ref().map(NameDigest::from_session),
         _ => None,
     }
 }

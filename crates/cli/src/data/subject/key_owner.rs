@@ -10,7 +10,7 @@ use jeton_cli_base::input::connect;
 use jeton_cli_base::input::flags::Connection;
 use jeton_cli_base::output::Printout;
 
-const STATES: [&str; 5] = ["OWNED", "SUSPENDED", "NO_OWNER", "ENDED", "ABSENT"];
+const OWNERSHIP_STATES: [&str; 5] = ["OWNED", "SUSPENDED", "NO_OWNER", "ENDED", "ABSENT"];
 
 /// A key of the Redis protocol.
 #[derive(Debug, Args)]
@@ -26,14 +26,14 @@ pub struct KeyArgs {
     db: u8,
 }
 
-pub(super) async fn ask(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
+pub(super) async fn fetch_owner(connection: &Connection, key: KeyArgs) -> anyhow::Result<Printout> {
     let config = connect::config(connection)?;
     let tenant = TenantId::new(&key.tenant)?;
     let commands =
         [vec!["SELECT".to_owned(), key.db.to_string()], vec!["JETON.OWNER".into(), key.name]];
-    let asking = async { RedisConnection::log_in(&config, &tenant).await?.ask(&commands).await };
-    let answers = timeout(connection.timeout, asking).await.context("no answer in time")??;
-    let fields = match &answers[..] {
+    let request = async { RedisConnection::log_in(&config, &tenant).await?.ask(&commands).await };
+    let replies = timeout(connection.timeout, request).await.context("no answer in time")??;
+    let fields = match &replies[..] {
         [RedisAnswer::Error(error), _] | [_, RedisAnswer::Error(error)] => bail!("{error}"),
         [_, RedisAnswer::List(fields)] => fields,
         other => bail!("the node answered {other:?}"),
@@ -46,7 +46,7 @@ pub(super) async fn ask(connection: &Connection, key: KeyArgs) -> anyhow::Result
             _ => None,
         })
     };
-    let state = STATES.into_iter().find(|state| text("state").as_deref() == Some(*state));
+    let state = OWNERSHIP_STATES.into_iter().find(|state| text("state").as_deref() == Some(*state));
     let printout = Printout::result(state.unwrap_or("UNKNOWN"));
-    Ok(printout.fact_if("subject", text("subject")).fact_if("reason", text("reason")))
+    Ok(printout.field_if("subject", text("subject")).field_if("reason", text("reason")))
 }

@@ -9,7 +9,7 @@ use crate::maintenance::personal_data::backfill;
 use crate::record::{RecordRow, delete, logins};
 use crate::reply::MatchCount;
 use crate::revocation::roots::{self, Roots};
-use crate::revocation::view::{LoginWalk, MatchScope};
+use crate::revocation::view::{LoginCounter, MatchScope};
 use crate::rows::keys::{self, kind};
 use crate::tables::{ReadTables, RowsResult};
 use crate::tenant::{Tenant, TenantRows};
@@ -23,11 +23,11 @@ const KIND_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Counts a revocation's matches incrementally, in up to [`limits::COUNT_EXACT_MAX`] rows of each
 /// kind.
 #[derive(Debug, Clone)]
-pub struct MatchWalk {
+pub struct MatchCounter {
     matching: Criteria,
     /// Whether records count only if they are logins.
     all_users: bool,
-    logins: LoginWalk,
+    logins: LoginCounter,
     /// The running count; `None` until families and sessions have been counted.
     count: Option<MatchCount>,
     /// The kinds that are still to be counted, the current one last.
@@ -44,17 +44,17 @@ struct KindProgress {
     bytes: usize,
 }
 
-impl MatchWalk {
+impl MatchCounter {
     /// Creates a counter for the rows that match the criteria.
     #[must_use]
-    pub fn new(matching: Criteria, counted: MatchScope) -> Self {
+    pub fn new(matching: Criteria, scope: MatchScope) -> Self {
         // Predicates match neither kind, and a key has no other root than its subject.
         let kinds = match matching.keys() {
             _ if !matching.is_exact() => Vec::new(),
             [_, None, None, None] => vec![kind::REDIS_KEY, kind::RECORD],
             _ => vec![kind::RECORD],
         };
-        let logins = LoginWalk::new(matching.clone(), counted);
+        let logins = LoginCounter::new(matching.clone(), scope);
         let progress = KindProgress::default();
         Self { matching, all_users: false, logins, count: None, kinds, progress }
     }
@@ -63,7 +63,7 @@ impl MatchWalk {
     #[must_use]
     pub fn dry_run(revocation: RevokeWhere) -> Self {
         let RevokeWhere { matching, except, all_users, .. } = revocation;
-        Self { all_users, ..Self::new(matching, MatchScope::Would(except)) }
+        Self { all_users, ..Self::new(matching, MatchScope::Proposed(except)) }
     }
 
     /// Visits up to `rows_max` more rows. Returns the count once it is complete.
@@ -83,13 +83,13 @@ impl MatchWalk {
             self.count = logins.map(|logins| MatchCount { others_exact: true, ..logins });
             return Ok(self.count.filter(|_| self.kinds.is_empty()));
         };
-        let known = Tenant::known(tables, tenant)?;
+        let decoded = Tenant::require(tables, tenant)?;
         for _ in 0..rows_max.div_ceil(PAGE_ROWS).max(1) {
             let Some(&kind) = self.kinds.last() else { break };
-            let is_through = self.count_page(known.rows(tables, now), kind, &mut count)?;
+            let is_complete = self.count_page(decoded.rows(tables, now), kind, &mut count)?;
             let KindProgress { rows, bytes, .. } = self.progress;
-            if is_through || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
-                count.others_exact &= is_through;
+            if is_complete || rows > limits::COUNT_EXACT_MAX || bytes > KIND_BYTES_MAX {
+                count.others_exact &= is_complete;
                 self.kinds.pop();
                 self.progress = KindProgress::default();
             }
@@ -110,66 +110,70 @@ impl MatchWalk {
     ) -> RowsResult<bool> {
         if self.progress.after.is_none() && backfill::is_complete(rows.tables)? {
             let Criteria { subject, session, .. } = &self.matching;
-            let name = session.as_ref().map(NameDigest::of_session);
-            let name = name.or_else(|| subject.as_ref().map(NameDigest::of_subject));
+            let name = session.as_ref().map(NameDigest::from_session);
+            let name = name.or_else(|| subject.as_ref().map(NameDigest::from_subject));
             self.progress.index = name.map(|name| keys::subject::entries(rows.id(), name, kind));
         }
         let (first, to) = match &self.progress.index {
             Some(prefix) => keys::range(prefix.clone()),
-            None => keys::all_of_tenant(kind, rows.id()),
+            None => keys::tenant_range(kind, rows.id()),
         };
-        let from = self.progress.after.as_deref().map_or(first, keys::behind);
+        let from = self.progress.after.as_deref().map_or(first, keys::successor);
         let found = rows.tables.scan(&from, &to, PAGE_ROWS)?;
-        for (at, value) in &found {
-            self.progress.after = Some(at.to_vec());
+        for (entry, value) in &found {
+            self.progress.after = Some(entry.to_vec());
             self.progress.rows += 1;
             let (key, row) = match &self.progress.index {
                 // The prefix ends with the first byte of the row's key.
                 Some(prefix) => {
-                    (&at[prefix.len() - 1..], rows.tables.get(&at[prefix.len() - 1..])?)
+                    (&entry[prefix.len() - 1..], rows.tables.get(&entry[prefix.len() - 1..])?)
                 }
-                None => (&at[..], Some(value.clone())),
+                None => (&entry[..], Some(value.clone())),
             };
             let Some(row) = row else { continue };
             self.progress.bytes += row.len();
             match kind {
-                kind::RECORD => count.records += u64::from(self.hits_record(rows, key, &row)?),
-                _ => count.redis_keys += u64::from(self.hits_key(rows, key, &row)?),
+                kind::RECORD => count.records += u64::from(self.matches_record(rows, key, &row)?),
+                _ => count.redis_keys += u64::from(self.matches_key(rows, key, &row)?),
             }
         }
         Ok(found.len() < PAGE_ROWS)
     }
 
-    fn hits_record(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
+    fn matches_record(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let row: RecordRow = decode_row(row)?;
-        let Some((_, kind, _)) = keys::record::record_of(key) else { return Ok(false) };
+        let Some((_, kind, _)) = keys::record::parse_record(key) else { return Ok(false) };
         Ok(row.consumed_at.is_none()
             && (!self.all_users || logins::is_login(rows, &kind, &row)?)
-            && self.hits(rows, &logins::stored_roots(rows, &kind, &row)?, row.expires_at)?
+            && self.matches_roots(
+                rows,
+                &logins::stored_roots(rows, &kind, &row)?,
+                row.expires_at,
+            )?
             && !delete::is_cut(rows.tables, rows.id(), &kind, &row.index)?)
     }
 
-    fn hits_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
+    fn matches_key(&self, rows: TenantRows<'_>, key: &[u8], row: &[u8]) -> RowsResult<bool> {
         let head = redis::KeyHead::decode(rows.tables, row)?;
         let Some(owner) = &head.owner else { return Ok(false) };
-        Ok(self.hits(rows, &owner.roots(), head.end.map(|end| end.at))?
-            && !redis::flush::has_removed(rows.tables, key, &head)?)
+        Ok(self.matches_roots(rows, &owner.roots(), head.end.map(|end| end.at))?
+            && !redis::flush::is_flushed(rows.tables, key, &head)?)
     }
 
     /// Whether the revocation matches these roots, and is the reason that their row ends.
-    fn hits(
+    fn matches_roots(
         &self,
         rows: TenantRows<'_>,
         roots: &Roots<'_>,
         expires_at: Option<UnixMs>,
     ) -> RowsResult<bool> {
-        let names = ids::names(roots.subject, roots.client, roots.device, roots.session);
+        let names = ids::cutoff_keys(roots.subject, roots.client, roots.device, roots.session);
         let mut pairs = self.matching.keys().into_iter().zip(names);
-        if pairs.any(|(named, name)| named.is_some() && named != name) {
+        if pairs.any(|(wanted, name)| wanted.is_some() && wanted != name) {
             return Ok(false);
         }
-        let by = roots::dead_by(rows, roots)?.filter(|by| by.is_for_ever());
+        let by = roots::revoked_by(rows, roots)?.filter(|by| by.is_permanent());
         let ends_at = expires_at.unwrap_or(UnixMs(u64::MAX));
-        Ok(self.logins.hits(roots, by.is_none() && rows.now < ends_at, by.as_ref(), ends_at))
+        Ok(self.logins.applies_to(roots, by.is_none() && rows.now < ends_at, by.as_ref(), ends_at))
     }
 }

@@ -8,15 +8,15 @@ use std::path::Path;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::{PATIENCE, code, errors, jeton, json};
+use super::{TEST_TIMEOUT, code, jeton, json, stderr_text};
 
 /// Covers level 9: writes that identify their record by its creation position, in extensible log
 /// entries.
 #[tokio::test]
-async fn entries_of_9aea81b_are_read_and_judged_as_they_were() {
+async fn log_of_commit_9aea81b_replays_with_same_results() {
     let dir = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-9aea81b.tar.gz");
-    let unpack = Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(dir.path()).status();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-9aea81b.tar.gz");
+    let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
     let data = dir.path().join("data").display().to_string();
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
@@ -27,21 +27,21 @@ async fn entries_of_9aea81b_are_read_and_judged_as_they_were() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while code(&jeton("health", client).await) != 0 {
         assert!(Instant::now() < deadline, "it does not serve");
     }
     // Ann's lock expired and Ben acquired it. Ann's late release did not remove Ben's lock.
     let get = "record --tenant acme --timeout 60s get lock report";
     let (lock, exit) = json(get, client).await;
-    let seen = (lock["value"].as_str(), lock["version"].as_u64(), exit);
-    assert_eq!(seen, (Some("ben, still"), Some(2), 0), "{lock}");
+    let actual = (lock["value"].as_str(), lock["version"].as_u64(), exit);
+    assert_eq!(actual, (Some("ben, still"), Some(2), 0), "{lock}");
     let created = lock["created_position"].as_str().unwrap();
-    let late = "record --tenant acme delete lock report --if-created 1";
-    assert_eq!(code(&jeton(late, client).await), 1, "that was another one");
+    let stale_delete = "record --tenant acme delete lock report --if-created 1";
+    assert_eq!(code(&jeton(stale_delete, client).await), 1, "that was another one");
     let delete = format!("record --tenant acme delete lock report --if-created {created}");
     let deleted = jeton(&delete, client).await;
-    assert_eq!(code(&deleted), 0, "{}", errors(&deleted));
+    assert_eq!(code(&deleted), 0, "{}", stderr_text(&deleted));
     server.kill().await.unwrap();
 }
 
@@ -49,8 +49,8 @@ async fn entries_of_9aea81b_are_read_and_judged_as_they_were() {
 #[tokio::test]
 async fn an_encrypted_directory_of_the_first_format_opens_with_its_key() {
     let dir = tempfile::tempdir().unwrap();
-    let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-encrypted.tar.gz");
-    let unpack = Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(dir.path()).status();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept/data-encrypted.tar.gz");
+    let unpack = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(unpack.await.unwrap().success());
     let addresses = [(); 2].map(|()| jeton_harness::ports::free_address().unwrap().to_string());
     let [client, peer] = &addresses;
@@ -61,7 +61,7 @@ async fn an_encrypted_directory_of_the_first_format_opens_with_its_key() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TEST_TIMEOUT;
     while code(&jeton("health", client).await) != 0 {
         assert!(Instant::now() < deadline, "it does not serve");
     }

@@ -14,17 +14,17 @@ use jeton_client::{
 use jeton_core::ids::{Position, RequestId, TenantId};
 use jeton_core::token::NativeToken;
 
-use super::plan::{PATIENCE, TenantPlan};
-use crate::history::{FamilyKey, Redeemed, Roots, RotationSeen, Successor};
+use super::plan::{CALL_TIMEOUT, TenantPlan};
+use crate::history::{FamilyKey, ObservedRotation, RedemptionOutcome, Roots, Successor};
 
 /// How long a client retries a rotation. It reports the time of its first attempt each time, so a
 /// token that was presented within its grace period doesn't count as stolen later.
-const ROTATION_TIME: Duration = Duration::from_secs(120);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates a tenant without a limit on rotations, unless it exists already.
 pub(crate) async fn create_tenant(client: &Client, plan: &TenantPlan) -> Result<()> {
     let settings = SettingsChange::new().grace_default(plan.grace).rotations_per_s(0);
-    match client.admin().create_tenant(plan.name, settings, PATIENCE).await {
+    match client.admin().create_tenant(plan.name, settings, CALL_TIMEOUT).await {
         Ok(_) | Err(Error::Failed { code: "ALREADY_EXISTS", .. }) => Ok(()),
         Err(error) => Err(error).with_context(|| format!("can't make tenant {}", plan.name)),
     }
@@ -40,7 +40,7 @@ pub(crate) async fn create_family(
     if let Some(device) = &roots.device {
         new = new.device(device);
     }
-    let issued = client.tenant(tenant)?.create_family(new, PATIENCE).await?;
+    let issued = client.tenant(tenant)?.create_family(new, CALL_TIMEOUT).await?;
     Ok((issued.token, issued.position))
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn put_code(
         .subject(&roots.subject)
         .client(&roots.client)
         .precondition(CODE_CLIENT, roots.client.as_str());
-    let put = client.tenant(tenant).ok()?.put_record(new, PATIENCE).await;
+    let put = client.tenant(tenant).ok()?.put_record(new, CALL_TIMEOUT).await;
     put.ok().map(|put| put.position)
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn redeem(
     roots: &Roots,
     as_client: &str,
     revoke_on_replay: bool,
-) -> (Redeemed, Position) {
+) -> (RedemptionOutcome, Position) {
     let mut code = Consumption::new(CODE_KIND, digest(code)).precondition(CODE_CLIENT, as_client);
     if revoke_on_replay {
         code = code.revoke_on_replay();
@@ -86,25 +86,29 @@ pub(crate) async fn redeem(
     if let Some(device) = &roots.device {
         new = new.device(device);
     }
-    let answer = match client.tenant(tenant) {
-        Ok(client) => client.create_family(new, PATIENCE).await,
+    let response = match client.tenant(tenant) {
+        Ok(client) => client.create_family(new, CALL_TIMEOUT).await,
         Err(error) => Err(error),
     };
-    let seen = match answer {
+    let seen = match response {
         Ok(issued) => {
             let key = FamilyKey { tenant: tenant.clone(), family: issued.family };
-            return (Redeemed::First(key), issued.position);
+            return (RedemptionOutcome::First(key), issued.position);
         }
-        Err(Error::Refused(Refusal::Code(CodeRefusal::Already { .. }))) => Redeemed::Already,
-        Err(Error::Refused(Refusal::Code(CodeRefusal::PreconditionFailed))) => Redeemed::Mismatch,
+        Err(Error::Refused(Refusal::Code(CodeRefusal::Already { .. }))) => {
+            RedemptionOutcome::Already
+        }
+        Err(Error::Refused(Refusal::Code(CodeRefusal::PreconditionFailed))) => {
+            RedemptionOutcome::Mismatch
+        }
         Err(Error::Refused(Refusal::Revoked(_) | Refusal::Code(CodeRefusal::NotFound))) => {
-            Redeemed::Gone
+            RedemptionOutcome::Gone
         }
-        Err(Error::Refused(refusal)) => Redeemed::Refused(format!("{refusal:?}")),
+        Err(Error::Refused(refusal)) => RedemptionOutcome::Refused(format!("{refusal:?}")),
         Err(Error::InvalidArgument { violations }) => {
-            Redeemed::Refused(format!("invalid: {violations:?}"))
+            RedemptionOutcome::Refused(format!("invalid: {violations:?}"))
         }
-        Err(_) => Redeemed::Unknown,
+        Err(_) => RedemptionOutcome::Unknown,
     };
     (seen, Position::default())
 }
@@ -116,43 +120,43 @@ pub(crate) async fn rotate(
     token: &RefreshToken,
     roots: &Roots,
     request: RequestId,
-) -> (RotationSeen, Option<RefreshToken>) {
+) -> (ObservedRotation, Option<RefreshToken>) {
     let tenant = match client.tenant(tenant) {
         Ok(tenant) => tenant,
-        Err(error) => return (RotationSeen::Refused(error.to_string()), None),
+        Err(error) => return (ObservedRotation::Refused(error.to_string()), None),
     };
     let context = RotateContext::new(&roots.client).request_id(request);
-    match tenant.rotate(token, context, ROTATION_TIME).await {
-        Ok(rotation) => seen(rotation),
+    match tenant.rotate(token, context, ROTATION_TIMEOUT).await {
+        Ok(rotation) => classify_rotation(rotation),
         Err(Error::InvalidArgument { violations }) => {
-            (RotationSeen::Refused(format!("invalid: {violations:?}")), None)
+            (ObservedRotation::Refused(format!("invalid: {violations:?}")), None)
         }
-        Err(_) => (RotationSeen::Unknown, None),
+        Err(_) => (ObservedRotation::Unknown, None),
     }
 }
 
-fn seen(rotation: Rotation) -> (RotationSeen, Option<RefreshToken>) {
+fn classify_rotation(rotation: Rotation) -> (ObservedRotation, Option<RefreshToken>) {
     match rotation {
-        Rotation::Rotated(issued) => with_token(RotationSeen::Rotated, issued),
-        Rotation::Replayed(issued) => with_token(RotationSeen::Replayed, issued),
-        Rotation::Superseded { head, .. } => (RotationSeen::Superseded { head }, None),
+        Rotation::Rotated(issued) => with_token(ObservedRotation::Rotated, issued),
+        Rotation::Replayed(issued) => with_token(ObservedRotation::Replayed, issued),
+        Rotation::Superseded { head, .. } => (ObservedRotation::Superseded { head }, None),
         Rotation::Refused(Refusal::Reused(reuse)) => {
-            (RotationSeen::Reused { revoked: reuse.revoked }, None)
+            (ObservedRotation::Reused { revoked: reuse.revoked }, None)
         }
         Rotation::Refused(Refusal::Revoked(by)) => {
-            (RotationSeen::Revoked { cause: by.cause, position: by.position }, None)
+            (ObservedRotation::Revoked { cause: by.cause, position: by.position }, None)
         }
-        Rotation::Refused(refusal) => (RotationSeen::Refused(format!("{refusal:?}")), None),
+        Rotation::Refused(refusal) => (ObservedRotation::Refused(format!("{refusal:?}")), None),
     }
 }
 
 fn with_token(
-    seen: fn(Successor) -> RotationSeen,
+    seen: fn(Successor) -> ObservedRotation,
     issued: Issued,
-) -> (RotationSeen, Option<RefreshToken>) {
+) -> (ObservedRotation, Option<RefreshToken>) {
     let text = issued.token.expose();
     let Ok(native) = NativeToken::parse(text.expose()) else {
-        return (RotationSeen::Refused("the successor is not a native token".into()), None);
+        return (ObservedRotation::Refused("the successor is not a native token".into()), None);
     };
     let (presented, _) = native.presented();
     let successor = Successor {
@@ -172,8 +176,8 @@ pub(crate) async fn revoke_family(
 ) -> Option<Position> {
     let tenant = client.tenant(&key.tenant).ok()?;
     let revoked = match token {
-        Some(token) => tenant.revoke_token(token, &roots.client, PATIENCE).await,
-        None => tenant.revoke_family(key.family, Some("logged out"), PATIENCE).await,
+        Some(token) => tenant.revoke_token(token, &roots.client, CALL_TIMEOUT).await,
+        None => tenant.revoke_family(key.family, Some("logged out"), CALL_TIMEOUT).await,
     };
     revoked.ok().map(|revoked| revoked.position)
 }

@@ -8,39 +8,39 @@ use parking_lot::Mutex;
 use crate::types::NodeId;
 
 /// Cap on a member's estimate, so that a member that was down is retried when the others are slow.
-const SLOWEST: Duration = Duration::from_secs(1);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Recent response times of the members.
 #[derive(Default)]
-pub(crate) struct AnswerTimes(Mutex<BTreeMap<NodeId, Duration>>);
+pub(crate) struct ResponseTimes(Mutex<BTreeMap<NodeId, Duration>>);
 
-impl AnswerTimes {
+impl ResponseTimes {
     /// Returns a member's estimated response time. It is zero at first, so that the member is
     /// queried.
-    pub(crate) fn of(&self, node: NodeId) -> Duration {
+    pub(crate) fn get(&self, node: NodeId) -> Duration {
         self.0.lock().get(&node).copied().unwrap_or_default()
     }
 
     /// Adds a sample to a member's moving average, which smooths out brief load spikes.
-    pub(crate) fn answered(&self, node: NodeId, took: Duration) {
-        let mut known = self.0.lock();
-        let old = known.entry(node).or_insert(took);
-        *old = (*old * 3 + took) / 4;
+    pub(crate) fn record_response(&self, node: NodeId, elapsed: Duration) {
+        let mut estimates = self.0.lock();
+        let estimate = estimates.entry(node).or_insert(elapsed);
+        *estimate = (*estimate * 3 + elapsed) / 4;
     }
 
     /// Doubles the estimate of a member that has not responded within `waited`.
-    pub(crate) fn silent(&self, node: NodeId, since: Duration) {
-        let mut known = self.0.lock();
-        let old = known.entry(node).or_default();
-        *old = (*old).max(since).saturating_mul(2).min(SLOWEST);
+    pub(crate) fn record_timeout(&self, node: NodeId, waited: Duration) {
+        let mut estimates = self.0.lock();
+        let estimate = estimates.entry(node).or_default();
+        *estimate = (*estimate).max(waited).saturating_mul(2).min(RESPONSE_TIME_MAX);
     }
 
     /// Clamps the estimate between the `shortest` recent round trip and the latest. So a member
     /// that timed out is queried again, and none times out before its response could arrive.
-    pub(super) fn measured(&self, node: NodeId, took: Duration, shortest: Duration) {
-        let mut known = self.0.lock();
-        let old = known.entry(node).or_insert(took);
-        *old = took.min(shortest.max(*old));
+    pub(super) fn record_round_trip(&self, node: NodeId, elapsed: Duration, shortest: Duration) {
+        let mut estimates = self.0.lock();
+        let estimate = estimates.entry(node).or_insert(elapsed);
+        *estimate = elapsed.min(shortest.max(*estimate));
     }
 }
 
@@ -54,19 +54,19 @@ mod tests {
 
     /// Returns the estimate after a timeout of `silence`, followed by a round trip of 120 ms.
     fn after_silence(silence: Duration) -> Duration {
-        let times = AnswerTimes::default();
-        times.silent(2, silence);
-        times.measured(2, ms(120), ms(110));
-        times.of(2)
+        let times = ResponseTimes::default();
+        times.record_timeout(2, silence);
+        times.record_round_trip(2, ms(120), ms(110));
+        times.get(2)
     }
 
     #[test]
-    fn a_member_that_was_asked_before_its_first_measurement_gets_a_whole_round_trip() {
+    fn estimate_is_at_least_the_shortest_round_trip() {
         assert_eq!(after_silence(ms(1)), ms(110));
     }
 
     #[test]
-    fn a_member_that_answers_again_is_no_longer_the_slowest() {
+    fn estimate_recovers_when_member_responds_again() {
         assert_eq!(after_silence(ms(900)), ms(120));
     }
 }

@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use jeton_client::Client;
 use jeton_client::admin::ClusterStatus;
-use jeton_harness::cluster::{Cluster, status_of};
+use jeton_harness::cluster::{Cluster, fetch_status};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::nodes::PATIENCE;
-use super::probe::Probe;
+use super::nodes::STEP_TIMEOUT;
+use super::probe::StallProbe;
 
 /// Interval for polling the status for new checkpoints. Shorter than a checkpoint takes to write.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The nodes that are measured.
 pub trait Nodes {
@@ -51,16 +51,16 @@ impl Nodes for Cluster {
 
 /// Measures the nodes' resource usage between `start` and `stop`.
 #[derive(Debug)]
-pub struct Clock {
+pub struct UsageMeter {
     clients: Vec<Client>,
     before: Vec<ClusterStatus>,
-    upkeep: Arc<Mutex<Vec<FileCounts>>>,
+    file_counts: Arc<Mutex<Vec<FileCounts>>>,
     /// The polling tasks, which are aborted on drop.
-    _watch: JoinSet<()>,
-    probe: Probe,
-    disk_probe: Option<Probe>,
+    _pollers: JoinSet<()>,
+    probe: StallProbe,
+    disk_probe: Option<StallProbe>,
     cpu: Duration,
-    at: Instant,
+    started_at: Instant,
 }
 
 /// The resources used during a measurement.
@@ -71,9 +71,9 @@ pub struct ResourceUsage {
     /// CPU time of all nodes.
     pub cpu: Duration,
     /// The longest scheduling stall on the callers' machine.
-    pub standstill: Duration,
+    pub max_stall: Duration,
     /// The longest fsync stall on the nodes' disk, if the nodes are local.
-    pub disk_standstill: Option<Duration>,
+    pub max_disk_stall: Option<Duration>,
     /// Number of log fsyncs on all nodes.
     pub log_syncs: u64,
     /// Number of entries that one node appended to its log.
@@ -81,7 +81,7 @@ pub struct ResourceUsage {
     /// Commands that one node applied.
     pub commands: u64,
     /// The files that each node wrote.
-    pub upkeep: Vec<FileCounts>,
+    pub file_counts: Vec<FileCounts>,
 }
 
 /// The files that a node wrote so that it can purge its log.
@@ -93,55 +93,60 @@ pub struct FileCounts {
     pub bases: u32,
 }
 
-impl Clock {
+impl UsageMeter {
     /// Starts the measurement.
     pub async fn start(nodes: &impl Nodes) -> Result<Self> {
         let clients = nodes.clients()?;
         let before = statuses(&clients).await?;
-        let upkeep = Arc::new(Mutex::new(vec![FileCounts::default(); clients.len()]));
-        let mut watch = JoinSet::new();
+        let file_counts = Arc::new(Mutex::new(vec![FileCounts::default(); clients.len()]));
+        let mut pollers = JoinSet::new();
         for (node, client) in clients.iter().cloned().enumerate() {
-            watch.spawn(count_files(client, before[node].clone(), node, Arc::clone(&upkeep)));
+            pollers.spawn(count_files(
+                client,
+                before[node].clone(),
+                node,
+                Arc::clone(&file_counts),
+            ));
         }
-        let probe = Probe::of_machine()?;
-        let disk_probe = nodes.dir().map(Probe::of_disk).transpose()?;
+        let probe = StallProbe::for_machine()?;
+        let disk_probe = nodes.dir().map(StallProbe::for_disk).transpose()?;
         // Read last, so that the requests above don't count.
         let cpu = nodes.cpu_time().map_or_else(|| reported_cpu_time(&before), Ok)?;
         Ok(Self {
             clients,
             before,
-            upkeep,
-            _watch: watch,
+            file_counts,
+            _pollers: pollers,
             probe,
             disk_probe,
             cpu,
-            at: Instant::now(),
+            started_at: Instant::now(),
         })
     }
 
     /// Ends the measurement.
     pub async fn stop(self, nodes: &impl Nodes) -> Result<ResourceUsage> {
-        let time = self.at.elapsed();
+        let time = self.started_at.elapsed();
         let cpu = nodes.cpu_time();
-        let standstill = self.probe.stop()?;
-        let disk_standstill = self.disk_probe.map(Probe::stop).transpose()?;
-        let upkeep = self.upkeep.lock().clone();
+        let max_stall = self.probe.stop()?;
+        let max_disk_stall = self.disk_probe.map(StallProbe::stop).transpose()?;
+        let file_counts = self.file_counts.lock().clone();
         let after = statuses(&self.clients).await?;
         let cpu = cpu.map_or_else(|| reported_cpu_time(&after), Ok)?.saturating_sub(self.cpu);
         let pairs = || self.before.iter().zip(&after);
-        let grown = |counter: fn(&ClusterStatus) -> u64| {
+        let deltas = |counter: fn(&ClusterStatus) -> u64| {
             pairs().map(move |(before, after)| counter(after).saturating_sub(counter(before)))
         };
-        let of_first = |counter| grown(counter).next().unwrap_or_default();
+        let first_node_delta = |counter| deltas(counter).next().unwrap_or_default();
         Ok(ResourceUsage {
             time,
             cpu,
-            standstill,
-            disk_standstill,
-            log_syncs: grown(|status| status.log_syncs).sum(),
-            entries: of_first(|status| status.log_entries),
-            commands: of_first(|status| status.commands_applied),
-            upkeep,
+            max_stall,
+            max_disk_stall,
+            log_syncs: deltas(|status| status.log_syncs).sum(),
+            entries: first_node_delta(|status| status.log_entries),
+            commands: first_node_delta(|status| status.commands_applied),
+            file_counts,
         })
     }
 }
@@ -149,21 +154,22 @@ impl Clock {
 async fn statuses(clients: &[Client]) -> Result<Vec<ClusterStatus>> {
     let mut statuses = Vec::new();
     for client in clients {
-        statuses.push(client.admin().status(PATIENCE).await?);
+        statuses.push(client.admin().status(STEP_TIMEOUT).await?);
     }
     Ok(statuses)
 }
 
 /// Sums the CPU time that each node reports for itself.
 fn reported_cpu_time(statuses: &[ClusterStatus]) -> Result<Duration> {
-    let mut all = Duration::ZERO;
+    let mut total = Duration::ZERO;
     for ClusterStatus { node_id, members, .. } in statuses {
-        let own = members.iter().find(|member| member.node_id == *node_id);
-        let cpu_ms = own.and_then(|member| member.report.cpu_ms);
-        let older = || format!("node {node_id} doesn't report its CPU time: upgrade it first");
-        all += Duration::from_millis(cpu_ms.with_context(older)?);
+        let local_member = members.iter().find(|member| member.node_id == *node_id);
+        let cpu_ms = local_member.and_then(|member| member.report.cpu_ms);
+        let upgrade_hint =
+            || format!("node {node_id} doesn't report its CPU time: upgrade it first");
+        total += Duration::from_millis(cpu_ms.with_context(upgrade_hint)?);
     }
-    Ok(all)
+    Ok(total)
 }
 
 /// Counts the files that one node writes, until the task is aborted.
@@ -175,9 +181,9 @@ async fn count_files(
 ) {
     let mut last = (first.checkpoint_index, first.base_index);
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(STATUS_POLL_INTERVAL).await;
         // If the node is too busy to respond, retry at the next poll.
-        let Ok(status) = status_of(&client).await else { continue };
+        let Ok(status) = fetch_status(&client).await else { continue };
         let now = (status.checkpoint_index, status.base_index);
         let count = &mut counts.lock()[node];
         count.checkpoints += u32::from(now.0 != last.0);

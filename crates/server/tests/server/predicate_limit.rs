@@ -7,26 +7,26 @@ use jeton_wire::Failure;
 use jeton_wire::pb::v1;
 use tonic::{Code, Status};
 
-use crate::rig::{Rig, TENANT, config, creation, soon, within};
+use crate::rig::{Rig, TENANT, config, create_family_request, with_deadline, with_grpc_timeout};
 
 /// Enough families for a sweep to take many log entries at one row per entry.
 const FAMILIES: u32 = 800;
 /// Maximum number of active predicates in a tenant.
-const ROOM: u32 = 64;
+const ACTIVE_PREDICATES_MAX: u32 = 64;
 
 /// Builds a 16-byte id from a namespace and a 32-bit number.
-fn id(space: u8, number: u32) -> Bytes {
-    let mut bytes = [space; 16];
+fn id(namespace: u8, number: u32) -> Bytes {
+    let mut bytes = [namespace; 16];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
     Bytes::copy_from_slice(&bytes)
 }
 
-fn request(space: u8, number: u32) -> Option<v1::RequestName> {
-    Some(v1::RequestName { id: id(space, number), ..Default::default() })
+fn request(namespace: u8, number: u32) -> Option<v1::RequestName> {
+    Some(v1::RequestName { id: id(namespace, number), ..Default::default() })
 }
 
 /// Builds a revocation of the subnet `10.<number>.0.0/16`.
-fn office(number: u32) -> v1::RevokeWhereRequest {
+fn subnet_revocation(number: u32) -> v1::RevokeWhereRequest {
     v1::RevokeWhereRequest {
         tenant: TENANT.to_owned(),
         request: request(2, number),
@@ -35,38 +35,43 @@ fn office(number: u32) -> v1::RevokeWhereRequest {
     }
 }
 
-async fn families(rig: &Rig) {
-    let made = (0..FAMILIES).map(|number| {
+async fn create_families(rig: &Rig) {
+    let created = (0..FAMILIES).map(|number| {
         let mut tokens = rig.tokens();
         let create = v1::CreateFamilyRequest {
             request: request(1, number),
             family_id: id(1, number),
-            ..creation(1)
+            ..create_family_request(1)
         };
-        async move { tokens.create_family(soon(create)).await }
+        async move { tokens.create_family(with_deadline(create)).await }
     });
-    for made in join_all(made).await {
-        made.expect("a family");
+    for created in join_all(created).await {
+        created.expect("a family");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_finds_no_room_waits_as_long_as_its_deadline_allows() {
+async fn revocation_waits_for_a_free_predicate_slot_until_its_deadline() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = config(dir.path());
     config.revocation_step_rows = 1;
     let rig = Rig::start_with(dir, config).await;
     rig.create_tenant().await;
-    families(&rig).await;
-    let revoke = async |asked| rig.revocations().revoke_where(asked).await;
-    let first = join_all((0..ROOM).map(|number| revoke(soon(office(number))))).await;
+    create_families(&rig).await;
+    let revoke = async |revocation| rig.revocations().revoke_where(revocation).await;
+    let first = join_all(
+        (0..ACTIVE_PREDICATES_MAX).map(|number| revoke(with_deadline(subnet_revocation(number)))),
+    )
+    .await;
     first.into_iter().collect::<Result<Vec<_>, Status>>().expect("there is room for these");
 
     // The deadline is too short for the node's next retry, so the request is never accepted. On a
     // busy machine, the deadline may pass before the refusal arrives.
-    let hurried = revoke(within(office(ROOM), "340m")).await.expect_err("no room yet");
-    let failure = Failure::from(&hurried);
-    match hurried.code() {
+    let status = revoke(with_grpc_timeout(subnet_revocation(ACTIVE_PREDICATES_MAX), "340m"))
+        .await
+        .expect_err("no room yet");
+    let failure = Failure::from(&status);
+    match status.code() {
         Code::DeadlineExceeded | Code::Cancelled => {}
         code => {
             assert_eq!((code, &*failure.reason), (Code::ResourceExhausted, "SWEEPS_PENDING"));
@@ -75,8 +80,12 @@ async fn who_finds_no_room_waits_as_long_as_its_deadline_allows() {
     }
 
     // With a longer deadline, the same request succeeds, and so does a concurrent one.
-    let waited = join_all([office(ROOM), office(ROOM + 1)].map(|asked| revoke(soon(asked)))).await;
-    for response in waited {
+    let responses = join_all(
+        [subnet_revocation(ACTIVE_PREDICATES_MAX), subnet_revocation(ACTIVE_PREDICATES_MAX + 1)]
+            .map(|revocation| revoke(with_deadline(revocation))),
+    )
+    .await;
+    for response in responses {
         let response = response.expect("room, when a walk is through").into_inner();
         assert!(response.position > 0, "{response:?}");
     }

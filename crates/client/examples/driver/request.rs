@@ -8,33 +8,33 @@ use jeton_client::{
 use serde_json::Value;
 
 /// The reason why the driver could not complete a request.
-pub enum NoResult {
+pub enum DriverError {
     Untypable,
     Unsupported,
     Client(Error),
     Other(String),
 }
 
-impl From<Error> for NoResult {
+impl From<Error> for DriverError {
     fn from(error: Error) -> Self {
         Self::Client(error)
     }
 }
 
-impl From<Refusal> for NoResult {
+impl From<Refusal> for DriverError {
     fn from(refusal: Refusal) -> Self {
         Self::Client(Error::Refused(refusal))
     }
 }
 
-pub type Result<T> = std::result::Result<T, NoResult>;
+pub type Result<T> = std::result::Result<T, DriverError>;
 
 /// A JSON request, or a value nested in it. A `null` is read as an empty string or zero.
 #[derive(Clone, Copy)]
-pub struct Question<'a>(pub &'a Value);
+pub struct Request<'a>(pub &'a Value);
 
-impl<'a> Question<'a> {
-    pub fn part(self, name: &str) -> Self {
+impl<'a> Request<'a> {
+    pub fn field(self, name: &str) -> Self {
         Self(&self.0[name])
     }
 
@@ -44,16 +44,16 @@ impl<'a> Question<'a> {
     }
 
     /// Reads a field with `read`. Returns `None` if the field is absent.
-    pub fn given<T>(self, name: &str, read: fn(Self, &str) -> Result<T>) -> Result<Option<T>> {
+    pub fn optional<T>(self, name: &str, read: fn(Self, &str) -> Result<T>) -> Result<Option<T>> {
         self.0.get(name).map(|_| read(self, name)).transpose()
     }
 
     pub fn as_text(self) -> Result<&'a str> {
-        if self.0.is_null() { Ok("") } else { self.0.as_str().ok_or(NoResult::Untypable) }
+        if self.0.is_null() { Ok("") } else { self.0.as_str().ok_or(DriverError::Untypable) }
     }
 
     pub fn text(self, name: &str) -> Result<&'a str> {
-        self.part(name).as_text()
+        self.field(name).as_text()
     }
 
     /// Returns the entries of a JSON object whose values are strings.
@@ -64,7 +64,7 @@ impl<'a> Question<'a> {
 
     pub fn number(self, name: &str) -> Result<u64> {
         let value = &self.0[name];
-        if value.is_null() { Ok(0) } else { value.as_u64().ok_or(NoResult::Untypable) }
+        if value.is_null() { Ok(0) } else { value.as_u64().ok_or(DriverError::Untypable) }
     }
 
     pub fn duration(self, name: &str) -> Result<Duration> {
@@ -85,11 +85,11 @@ impl<'a> Question<'a> {
 
     pub fn family(self, name: &str) -> Result<FamilyId> {
         let bytes = jeton_types::text::hex::decode_array(self.text(name)?);
-        bytes.map(FamilyId).ok_or(NoResult::Untypable)
+        bytes.map(FamilyId).ok_or(DriverError::Untypable)
     }
 
     pub fn request_id(self, name: &str) -> Result<RequestId> {
-        self.text(name)?.as_bytes().try_into().map(RequestId).map_err(|_| NoResult::Untypable)
+        self.text(name)?.as_bytes().try_into().map(RequestId).map_err(|_| DriverError::Untypable)
     }
 
     /// Parses the token. A malformed token is `NotFound`, as the manual maps both to
@@ -99,16 +99,16 @@ impl<'a> Question<'a> {
     }
 
     pub fn claims(self) -> Result<Claims<'a>> {
-        let claims = self.part("claims");
+        let claims = self.field("claims");
         Ok(Claims {
-            jti: claims.given("jti", Self::text)?,
-            subject: claims.given("subject", Self::text)?,
-            client: claims.given("client", Self::text)?,
-            device: claims.given("device", Self::text)?,
-            session: claims.given("session", Self::text)?,
-            family: claims.given("family", Self::family)?,
-            position: claims.given("position", Self::position)?,
-            issued_at: claims.given("issued_at_ms", Self::time)?,
+            jti: claims.optional("jti", Self::text)?,
+            subject: claims.optional("subject", Self::text)?,
+            client: claims.optional("client", Self::text)?,
+            device: claims.optional("device", Self::text)?,
+            session: claims.optional("session", Self::text)?,
+            family: claims.optional("family", Self::family)?,
+            position: claims.optional("position", Self::position)?,
+            issued_at: claims.optional("issued_at_ms", Self::time)?,
         })
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{FOLDER, Operation, first, operations};
 
 /// Internal maintenance commands and the Redis protocol, which have no reference pages.
-const UPKEEP: &[&str] = &[
+const INTERNAL_COMMANDS: &[&str] = &[
     "DigestAt",
     "ExpireLeases",
     "NameMember",
@@ -25,13 +25,13 @@ const UPKEEP: &[&str] = &[
 ];
 
 /// Maps each reply of an operation to the titles of the transcripts that cover it.
-type Shown<'a> = BTreeMap<&'a str, &'a str>;
+type ReplyCoverage<'a> = BTreeMap<&'a str, &'a str>;
 
 /// Returns the mismatches between the pages and the contents of `shown.txt`.
 #[must_use]
-pub fn differences(shown: &str) -> Vec<String> {
-    let mut by_operation: BTreeMap<&str, Shown<'_>> = BTreeMap::new();
-    for line in shown.lines().filter(|line| !line.starts_with('#')) {
+pub fn differences(covered: &str) -> Vec<String> {
+    let mut by_operation: BTreeMap<&str, ReplyCoverage<'_>> = BTreeMap::new();
+    for line in covered.lines().filter(|line| !line.starts_with('#')) {
         let (names, titles) = line.split_once(": ").unwrap_or((line, ""));
         let (operation, reply) = names.split_once(' ').unwrap_or((names, ""));
         by_operation.entry(operation).or_default().insert(reply, titles);
@@ -39,36 +39,36 @@ pub fn differences(shown: &str) -> Vec<String> {
     let mut faults = Vec::new();
     for operation in operations() {
         let method = operation.method.name().to_owned();
-        let shown = by_operation.remove(method.as_str()).unwrap_or_default();
-        compare(&operation, &shown, &mut faults);
+        let covered = by_operation.remove(method.as_str()).unwrap_or_default();
+        compare(&operation, &covered, &mut faults);
     }
-    let others = by_operation.into_keys().filter(|name| !UPKEEP.contains(name));
+    let others = by_operation.into_keys().filter(|name| !INTERNAL_COMMANDS.contains(name));
     faults.extend(others.map(|name| format!("{name} is shown in transcripts, and has no page")));
     faults
 }
 
-fn compare(operation: &Operation, shown: &Shown<'_>, faults: &mut Vec<String>) {
+fn compare(operation: &Operation, covered: &ReplyCoverage<'_>, faults: &mut Vec<String>) {
     let name = &operation.name;
     let mut listed = BTreeSet::new();
     for row in rows(operation) {
         if row.names.is_empty() {
             faults.push(format!("{name}: what do transcripts show of {}? See {FOLDER}", row.reply));
         }
-        for label in row.names.iter().filter(|label| **label != NODE) {
-            let needed = label.strip_prefix('?');
-            if needed.is_none() && !shown.contains_key(label) {
+        for label in row.names.iter().filter(|label| **label != NODE_LABEL) {
+            let optional = label.strip_prefix('?');
+            if optional.is_none() && !covered.contains_key(label) {
                 faults.push(format!("{name}: no transcript shows {label}, {}", row.reply));
             }
-            listed.insert(needed.unwrap_or(label));
+            listed.insert(optional.unwrap_or(label));
         }
     }
-    for (reply, titles) in shown {
+    for (reply, titles) in covered {
         if !listed.contains(reply) {
             faults.push(format!("{name} answers {reply} in {titles}: its page doesn't list it"));
         }
     }
     for title in operation.entry.iter().flat_map(|entry| &entry.transcripts) {
-        if !shown.values().any(|titles| titles.split(", ").any(|one| one == title)) {
+        if !covered.values().any(|titles| titles.split(", ").any(|candidate| candidate == title)) {
             faults.push(format!("{title:?} doesn't show {name}, as its page says"));
         }
     }
@@ -76,37 +76,42 @@ fn compare(operation: &Operation, shown: &Shown<'_>, faults: &mut Vec<String>) {
 
 /// Returns the mismatches between the documented reply order and `order.txt`.
 #[must_use]
-pub fn misplaced(order: &str) -> Vec<String> {
+pub fn order_mismatches(order: &str) -> Vec<String> {
     let mut faults = Vec::new();
-    let mut operations: BTreeMap<String, (Operation, bool)> =
-        operations().into_iter().map(|it| (it.method.name().to_owned(), (it, false))).collect();
+    let mut operations: BTreeMap<String, (Operation, bool)> = operations()
+        .into_iter()
+        .map(|operation| (operation.method.name().to_owned(), (operation, false)))
+        .collect();
     for line in order.lines().filter(|line| !line.starts_with('#')) {
-        let (method, answers) = line.split_once(": ").unwrap_or((line, ""));
-        let Some((operation, climbed)) = operations.get_mut(method) else {
+        let (method, replies) = line.split_once(": ").unwrap_or((line, ""));
+        let Some((operation, has_order)) = operations.get_mut(method) else {
             faults.push(format!("{method} has an order, and no page"));
             continue;
         };
-        *climbed = true;
+        *has_order = true;
         let rows = rows(operation);
-        let mut at = 0;
-        for label in answers.split(", ") {
-            let holds = |row: &Row<'_>| row.names.contains(&label);
+        let mut index = 0;
+        for label in replies.split(", ") {
+            let has_label = |row: &Row<'_>| row.names.contains(&label);
             // Skip optional labels, which the node's field validation may also return.
-            let Some(last) = rows.iter().rposition(holds) else { continue };
-            match rows[at..].iter().position(holds) {
-                Some(further) => at += further,
+            let Some(last) = rows.iter().rposition(has_label) else { continue };
+            match rows[index..].iter().position(has_label) {
+                Some(offset) => index += offset,
                 None => faults.push(format!(
                     "{method}: {label} comes after {:?}, and stands before it, at {} of its page",
-                    rows[at].reply,
+                    rows[index].reply,
                     last + 1
                 )),
             }
         }
     }
-    for (name, (operation, climbed)) in operations {
-        let refusals: BTreeSet<&str> =
-            rows(&operation).iter().flat_map(|row| row.names.clone()).filter(is_name).collect();
-        if refusals.len() > 1 && !climbed {
+    for (name, (operation, has_order)) in operations {
+        let refusals: BTreeSet<&str> = rows(&operation)
+            .iter()
+            .flat_map(|row| row.names.clone())
+            .filter(is_refusal_code)
+            .collect();
+        if refusals.len() > 1 && !has_order {
             faults.push(format!("{name}: no ladder shows which of its refusals comes first"));
         }
     }
@@ -114,7 +119,7 @@ pub fn misplaced(order: &str) -> Vec<String> {
 }
 
 /// Labels a reply that comes from the node, never from the state machine.
-const NODE: &str = "node";
+const NODE_LABEL: &str = "node";
 
 /// A documented reply and its labels in transcripts.
 struct Row<'a> {
@@ -126,15 +131,18 @@ fn rows(operation: &Operation) -> Vec<Row<'_>> {
     let Some(entry) = &operation.entry else { return Vec::new() };
     let first = first::rows(&entry.first).unwrap_or_default().iter();
     let first = first.map(|row| (row.0, row.3));
-    let own = entry.replies.iter().map(|row| (row.0.as_str(), row.3.as_str()));
-    let rows = first.chain(own).map(|(reply, names)| match names {
-        "" => Row { reply, names: reply.split('`').skip(1).step_by(2).filter(is_name).collect() },
+    let specific = entry.replies.iter().map(|row| (row.0.as_str(), row.3.as_str()));
+    let rows = first.chain(specific).map(|(reply, names)| match names {
+        "" => Row {
+            reply,
+            names: reply.split('`').skip(1).step_by(2).filter(is_refusal_code).collect(),
+        },
         names => Row { reply, names: names.split(' ').collect() },
     });
     rows.collect()
 }
 
 /// Returns whether a word is uppercase, like a refusal code.
-fn is_name(word: &&str) -> bool {
+fn is_refusal_code(word: &&str) -> bool {
     word.chars().all(|c| c.is_ascii_uppercase() || c == '_')
 }

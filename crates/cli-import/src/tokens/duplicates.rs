@@ -1,0 +1,116 @@
+//! Finds tokens that appear in several rows, as happens in SQL joins. The row with the earliest end
+//! wins, so a token is never valid, even briefly, if any row marks it as ended.
+//!
+//! Rows are partitioned by digest, and the partitions are sorted one at a time. Large partitions
+//! spill to unnamed temporary files, so a crash leaves nothing behind.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
+
+use tempfile::SpooledTempFile;
+
+use super::dates::NEVER;
+use super::entry::RowContent;
+use super::values::SkipReason;
+
+const PARTITION_COUNT: usize = 64;
+/// A partition of up to this size stays in memory.
+const PARTITION_BYTES_MAX: usize = 256 << 10;
+
+/// The expiry of a token that its row marks as ended. Sorts first.
+const ENDED: u64 = 0;
+
+/// A row's sort key, as big-endian numbers: both halves of its digest, its expiry, its issue time,
+/// a hash of its owners, and its index in the file.
+type SortKey = [[u8; 8]; 6];
+
+/// The reason why another row overrides an active row.
+#[derive(Clone, Copy)]
+enum DuplicateKind {
+    Ended,
+    Repeated,
+    OtherOwner,
+}
+
+/// Collects the rows of a file to find duplicate tokens.
+pub struct DuplicateFinder {
+    partitions: Vec<BufWriter<SpooledTempFile>>,
+    owner_hasher: RandomState,
+}
+
+impl DuplicateFinder {
+    pub fn new() -> Self {
+        let partitions =
+            (0..PARTITION_COUNT).map(|_| BufWriter::new(SpooledTempFile::new(PARTITION_BYTES_MAX)));
+        Self { partitions: partitions.collect(), owner_hasher: RandomState::new() }
+    }
+
+    pub fn add(&mut self, index: usize, content: &RowContent) -> io::Result<()> {
+        let (digest, end, issued, owner) = match content {
+            RowContent::Active(entry) => (
+                entry.digest,
+                entry.expires_at.unwrap_or(NEVER).0,
+                entry.issued_at.unwrap_or_default().0,
+                self.owner_hasher.hash_one((&entry.subject, &entry.client, &entry.device)),
+            ),
+            RowContent::Skipped(_, Some(digest)) => (*digest, ENDED, 0, 0),
+            RowContent::Skipped(_, None) => return Ok(()),
+        };
+        let digest = digest.expose();
+        let partition = &mut self.partitions[usize::from(digest[0]) % PARTITION_COUNT];
+        partition.write_all(&digest[..])?;
+        partition.write_all([end, issued, owner, index as u64].map(u64::to_be_bytes).as_flattened())
+    }
+
+    pub fn finish(self) -> io::Result<Duplicates> {
+        let mut duplicates = Duplicates::default();
+        for partition in self.partitions {
+            let mut partition = partition.into_inner()?;
+            let mut bytes = Vec::new();
+            partition.rewind()?;
+            partition.read_to_end(&mut bytes)?;
+            let keys: &mut [SortKey] = bytes.as_chunks_mut().0.as_chunks_mut().0;
+            keys.sort_unstable();
+            keys.chunk_by(|previous, next| previous[..2] == next[..2])
+                .for_each(|rows| duplicates.resolve(rows));
+        }
+        Ok(duplicates)
+    }
+}
+
+/// The overridden rows, by index. Takes at most one byte per row.
+#[derive(Default)]
+pub struct Duplicates(Vec<Option<DuplicateKind>>);
+
+impl Duplicates {
+    /// Marks the overridden rows among the sorted rows of one token.
+    fn resolve(&mut self, rows: &[SortKey]) {
+        let [[_, _, end, _, owner, _], others @ ..] = rows else { return };
+        let (reason, overridden) = if u64::from_be_bytes(*end) == ENDED {
+            (DuplicateKind::Ended, others)
+        } else if others.iter().all(|[.., other, _]| other == owner) {
+            (DuplicateKind::Repeated, others)
+        } else {
+            (DuplicateKind::OtherOwner, rows)
+        };
+        for index in overridden.iter().map(|[.., index]| u64::from_be_bytes(*index) as usize) {
+            self.0.resize(self.0.len().max(index + 1), None);
+            self.0[index] = Some(reason);
+        }
+    }
+
+    /// Returns a row's content after duplicates are resolved. Fails if their owners conflict.
+    pub fn apply(&self, index: usize, content: RowContent) -> Result<RowContent, String> {
+        match (self.0.get(index).copied().flatten(), content) {
+            (None, content) => Ok(content),
+            (_, RowContent::Skipped(reason, _)) => Ok(RowContent::Skipped(reason, None)),
+            (Some(DuplicateKind::Ended), _) => Ok(RowContent::Skipped(SkipReason::Revoked, None)),
+            (Some(DuplicateKind::Repeated), _) => {
+                Ok(RowContent::Skipped(SkipReason::Repeated, None))
+            }
+            (Some(DuplicateKind::OtherOwner), _) => Err("another row has its token with another \
+                subject, client or device: keep only the right row"
+                .to_owned()),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! The deadline of a lease and the time of its next renewal. `lease.rs` explains why the
+//! holder's deadline always comes before the cluster's.
+
+use std::time::Duration;
+
+use jeton_types::command::LeaseName;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::tenant::Tenant;
+
+/// Largest error of a monotonic clock's rate, in percent.
+const CLOCK_DRIFT_PERCENT: u32 = 2;
+/// A lease is renewed after this fraction (1/n) of its duration.
+const RENEWAL_INTERVAL_DIVISOR: u32 = 3;
+
+/// The state of a lease, shared with the [`Renewer`](crate::client::renewer::Renewer).
+pub(crate) struct LeaseState {
+    pub(crate) tenant: Tenant,
+    pub(crate) name: LeaseName,
+    pub(crate) ttl: Duration,
+    /// The holder's local deadline, which is earlier than the lease's expiry in the cluster.
+    pub(crate) deadline: watch::Sender<Instant>,
+    /// The time of the next renewal.
+    renew_at: Mutex<Instant>,
+}
+
+impl LeaseState {
+    /// Creates the state of a lease whose acquire request was sent at `sent_at`.
+    pub(crate) fn new(tenant: Tenant, name: LeaseName, ttl: Duration, sent_at: Instant) -> Self {
+        let deadline = watch::Sender::new(local_deadline(sent_at, ttl));
+        Self {
+            tenant,
+            name,
+            ttl,
+            deadline,
+            renew_at: Mutex::new(sent_at + ttl / RENEWAL_INTERVAL_DIVISOR),
+        }
+    }
+
+    /// Restarts the lease from a renewal sent at `sent_at`, even if its deadline has passed.
+    pub(crate) fn restart(&self, sent_at: Instant) {
+        self.deadline.send_replace(local_deadline(sent_at, self.ttl));
+        self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
+    }
+
+    /// Returns the time of the next renewal.
+    pub(crate) fn renew_at(&self) -> Instant {
+        *self.renew_at.lock()
+    }
+
+    pub(crate) fn set_renew_at(&self, renew_at: Instant) {
+        *self.renew_at.lock() = renew_at;
+    }
+
+    /// Returns the time at which the holder must stop relying on the lease.
+    pub(crate) fn deadline(&self) -> Instant {
+        *self.deadline.borrow()
+    }
+
+    /// Extends the lease after a successful request that was sent at `sent_at`. A lease that was
+    /// lost in the meantime stays lost.
+    pub(crate) fn record_renewal(&self, sent_at: Instant) {
+        let now = Instant::now();
+        self.deadline.send_if_modified(|deadline| {
+            let new_deadline = local_deadline(sent_at, self.ttl);
+            let extends = now < *deadline && new_deadline > *deadline;
+            if extends {
+                *deadline = new_deadline;
+            }
+            extends
+        });
+        self.set_renew_at(sent_at + self.ttl / RENEWAL_INTERVAL_DIVISOR);
+    }
+
+    /// Ends the lease now, whatever its deadline was.
+    pub(crate) fn mark_lost(&self) {
+        let now = Instant::now();
+        self.deadline.send_if_modified(|deadline| {
+            let was_held = *deadline > now;
+            if was_held {
+                *deadline = now;
+            }
+            was_held
+        });
+    }
+}
+
+/// Returns the holder's deadline for a request sent at `sent_at`, with a margin for clock drift.
+fn local_deadline(sent_at: Instant, ttl: Duration) -> Instant {
+    sent_at + ttl * (100 - 2 * CLOCK_DRIFT_PERCENT) / 100
+}

@@ -1,0 +1,80 @@
+//! Measures the round-trip latency to the configured endpoints.
+//!
+//! Each measurement uses a separate connection, so it never delays a call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use jeton_wire::pb::admin_v1::GetStatusRequest;
+use jeton_wire::pb::admin_v1::cluster_service_client::ClusterServiceClient;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::node;
+use crate::config::Config;
+
+/// An endpoint within this margin of the lowest latency counts as equally near.
+const LATENCY_TOLERANCE: Duration = Duration::from_millis(5);
+/// The number of calls per measurement. The fastest call gives the latency.
+const SAMPLE_COUNT: u32 = 3;
+/// The interval between measurements of a ready node.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_secs(60);
+/// The delay before an unavailable node is measured again.
+const MEASUREMENT_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// An endpoint's latency, or `None` if it is unavailable, and the time of the next measurement.
+type Measurement = (Option<Duration>, Instant);
+
+/// The latest latency measurement of each endpoint.
+#[derive(Default)]
+pub(super) struct Latencies(Mutex<BTreeMap<Arc<str>, Measurement>>);
+
+impl Latencies {
+    /// Measures the endpoints that are due.
+    pub async fn update(&self, config: &Config) {
+        let is_due = |uri: &&String| {
+            self.0.lock().get(uri.as_str()).is_none_or(|entry| entry.1 <= Instant::now())
+        };
+        let measured = config.endpoints.iter().filter(is_due).map(async |uri| {
+            let latency =
+                timeout(config.connect_timeout * SAMPLE_COUNT, measure(uri, config)).await;
+            self.record(uri, latency.ok().flatten());
+        });
+        join_all(measured).await;
+    }
+
+    /// Records an endpoint's latency. `None` marks the endpoint as unavailable.
+    pub fn record(&self, uri: &str, latency: Option<Duration>) {
+        let due = Instant::now()
+            + if latency.is_some() { MEASUREMENT_INTERVAL } else { MEASUREMENT_RETRY_DELAY };
+        self.0.lock().insert(uri.into(), (latency, due));
+    }
+
+    /// Returns the nearest endpoint, unless `current` is about as near.
+    pub fn nearer_than(&self, current: &str) -> Option<Arc<str>> {
+        let measurements = self.0.lock();
+        let (lowest, nearest) =
+            measurements.iter().filter_map(|(uri, entry)| Some((entry.0?, uri))).min()?;
+        let current_latency = measurements.get(current).and_then(|entry| entry.0);
+        current_latency
+            .is_none_or(|current_latency| current_latency > lowest + LATENCY_TOLERANCE)
+            .then(|| Arc::clone(nearest))
+    }
+}
+
+async fn measure(uri: &str, config: &Config) -> Option<Duration> {
+    let mut cluster = ClusterServiceClient::new(node::channel(uri, config).await.ok()?);
+    let mut lowest = Duration::MAX;
+    for _ in 0..SAMPLE_COUNT {
+        let sent_at = Instant::now();
+        cluster
+            .get_status(GetStatusRequest {})
+            .await
+            .ok()
+            .filter(|response| response.get_ref().ready)?;
+        lowest = lowest.min(sent_at.elapsed());
+    }
+    Some(lowest)
+}

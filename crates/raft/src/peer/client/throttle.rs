@@ -1,0 +1,168 @@
+//! Sends fewer and larger appends to a follower that the majority doesn't need.
+//!
+//! When writes arrive one at a time, each costs every follower a request, an fsync and a response.
+//! But a commit only waits for the faster half of the followers. So once an entry commits without a
+//! follower, its stream is throttled: it waits briefly after each append, and the next append
+//! batches the accumulated entries. Throttling ends when an entry fails to commit during a delay.
+//!
+//! This only affects performance. If a faster follower stalls, writes wait for two delays.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::store::follower_waiters::{APPEND_DELAY, FollowerWaiters};
+
+/// Throttling ends after this many delays, in case the follower has become the faster one.
+const CONSECUTIVE_DELAYS_MAX: u32 = 64;
+/// A slower follower is never throttled: it may be in another region, where callers wait for it.
+const NEARBY_ROUND_TRIP_MAX: Duration = APPEND_DELAY.saturating_mul(3);
+/// A larger append is not throttled: it amortizes its fsync, and the follower may be catching up.
+const THROTTLED_BYTES_MAX: usize = 8 << 10;
+const THROTTLED_ENTRIES_MAX: u64 = 32;
+
+/// The highest index that any throttled stream of this leader has sent.
+pub(crate) type ThrottledIndex = Arc<AtomicU64>;
+
+/// The log indexes in an append request.
+#[derive(Clone, Copy)]
+pub(super) struct AppendIndexes {
+    pub(super) previous: u64,
+    pub(super) last: u64,
+    pub(super) committed: u64,
+}
+
+/// Decides when one replication stream delays its next append.
+#[derive(Default)]
+pub(super) struct AppendThrottle {
+    throttled_index: ThrottledIndex,
+    acked_index: u64,
+    /// The index and send time of the append whose round trip is being measured.
+    latency_probe: Option<(u64, Instant)>,
+    is_near: bool,
+    delays_left: u32,
+    delay: Option<Pin<Box<Sleep>>>,
+}
+
+impl AppendThrottle {
+    pub(super) fn new(throttled_index: ThrottledIndex) -> Self {
+        Self { throttled_index, ..Self::default() }
+    }
+
+    /// Records an append of `bytes` bytes, or a commit notice.
+    pub(super) fn record_append(
+        &mut self,
+        AppendIndexes { previous, last, committed }: AppendIndexes,
+        bytes: usize,
+    ) {
+        // Unthrottled streams alone committed this entry, so they still form a majority.
+        let is_unneeded =
+            committed > self.acked_index.max(self.throttled_index.load(Ordering::Relaxed));
+        if last > previous {
+            self.latency_probe.get_or_insert((last, Instant::now()));
+        }
+        self.delays_left = match self.delays_left {
+            _ if !self.is_near
+                || bytes > THROTTLED_BYTES_MAX
+                || last - previous > THROTTLED_ENTRIES_MAX =>
+            {
+                0
+            }
+            0 if is_unneeded => CONSECUTIVE_DELAYS_MAX,
+            delays_left @ 1.. if committed > previous => delays_left - 1,
+            _ => 0,
+        };
+        if self.delays_left > 0 {
+            self.throttled_index.fetch_max(last, Ordering::Relaxed);
+            self.delay = Some(Box::pin(sleep(APPEND_DELAY)));
+        } else if committed > previous {
+            // These entries were sent late, so their commit doesn't show that the follower is slow.
+            self.acked_index = self.acked_index.max(last);
+        }
+    }
+
+    /// Records that the follower has acknowledged all entries up to `index`.
+    pub(super) fn record_ack(&mut self, index: u64) {
+        self.acked_index = self.acked_index.max(index);
+        if let Some((_, sent)) =
+            self.latency_probe.take_if(|(latency_probe, _)| *latency_probe <= index)
+        {
+            self.is_near = sent.elapsed() < NEARBY_ROUND_TRIP_MAX;
+        }
+    }
+
+    /// Returns whether the stream must wait. If so, the task is woken when the delay ends or a
+    /// request starts waiting for followers.
+    pub(super) fn is_delayed(&mut self, waiters: &FollowerWaiters, cx: &mut Context<'_>) -> bool {
+        self.delay
+            .take_if(|timer| waiters.has_waiters(cx.waker()) || timer.as_mut().poll(cx).is_ready());
+        self.delay.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    /// Returns a throttle whose follower has acknowledged entry 1 after `latency`.
+    async fn stream(shared: &ThrottledIndex, latency: Duration) -> AppendThrottle {
+        let mut stream = AppendThrottle::new(Arc::clone(shared));
+        assert!(!is_delayed_after(&mut stream, [0, 1, 0]).await);
+        sleep(latency).await;
+        stream.record_ack(1);
+        stream
+    }
+
+    async fn is_delayed_after(
+        stream: &mut AppendThrottle,
+        [previous, last, committed]: [u64; 3],
+    ) -> bool {
+        stream.record_append(AppendIndexes { previous, last, committed }, 100);
+        let waiters = FollowerWaiters::default();
+        let mut cx = Context::from_waker(Waker::noop());
+        let delayed = stream.is_delayed(&waiters, &mut cx);
+        if delayed {
+            sleep(APPEND_DELAY).await;
+            assert!(!stream.is_delayed(&waiters, &mut cx));
+        }
+        delayed
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_is_throttled_while_others_commit_without_it() {
+        let shared = ThrottledIndex::default();
+        let mut slow = stream(&shared, APPEND_DELAY).await;
+        let mut fast = stream(&shared, APPEND_DELAY).await;
+        assert!(!is_delayed_after(&mut slow, [1, 2, 1]).await);
+        assert!(is_delayed_after(&mut slow, [2, 2, 2]).await);
+        assert!(is_delayed_after(&mut slow, [2, 7, 6]).await);
+        assert!(
+            !is_delayed_after(&mut fast, [7, 7, 7]).await,
+            "the slow one may have committed that"
+        );
+        assert!(!is_delayed_after(&mut slow, [7, 8, 7]).await, "the fast one has stalled");
+        assert!(is_delayed_after(&mut fast, [8, 8, 8]).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distant_lagging_or_awaited_follower_is_not_throttled() {
+        let shared = ThrottledIndex::default();
+        assert!(
+            !is_delayed_after(&mut stream(&shared, NEARBY_ROUND_TRIP_MAX).await, [2, 2, 2]).await
+        );
+        assert!(!is_delayed_after(&mut stream(&shared, APPEND_DELAY).await, [1, 200, 9_000]).await);
+        let mut stream = stream(&shared, APPEND_DELAY).await;
+        let waiters = FollowerWaiters::default();
+        stream.record_append(AppendIndexes { previous: 2, last: 2, committed: 2 }, 0);
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(stream.is_delayed(&waiters, &mut cx));
+        waiters.record_waiter();
+        assert!(!stream.is_delayed(&waiters, &mut cx));
+    }
+}
