@@ -394,7 +394,7 @@ fn read_run(dir: &Path, run: &EntryRun) -> Result<Vec<Bytes>, LogError> {
             .filter(|header| header.kind == record::Kind::Entry && header.index == index)
             .and_then(|header| run.file.open(&header, bytes.slice_ref(header.payload(rest)?)))
             .ok_or_else(|| {
-                let reason = format!("entry {index} was already removed");
+                let reason = format!("entry {index} has an invalid header or checksum");
                 LogError::damaged(&path, *offset as usize, reason)
             })?;
         entries.push(entry);
