@@ -387,6 +387,25 @@ fn flush_impersonation_and_rule_change_do_not_block_a_unique_key_name() {
 }
 
 #[test]
+fn a_user_who_is_revoked_while_impersonating_others_cannot_switch_back() {
+    let ends: [fn(&mut App); 2] = [|app| _ = app.revoke(), App::erase];
+    for end in ends {
+        let mut app = App::new(UNIQUE_NAME_RULES);
+        app.run("SET s @alice");
+        for number in 0..12 {
+            app.run(&format!(r#"SET s {{"id":"user{number}"}}"#));
+        }
+        app.advance_and_sweep(DurationMs::from_secs(2 * 60 * 60));
+        end(&mut app);
+        app.advance_and_sweep(DurationMs::from_secs(20 * 24 * 60 * 60));
+        assert_eq!(app.run("SET s @alice").late, 1);
+        assert_eq!(app.owner("s"), "user11");
+        app.run(r#"MSET s {"id":"user0"} new @alice"#);
+        assert_eq!([app.owner("s"), app.owner("new")], ["user0", "alice"]);
+    }
+}
+
+#[test]
 fn a_logout_of_all_users_ends_their_sessions_and_keeps_other_keys() {
     let mut app = App::new(UNIQUE_NAME_RULES);
     app.run("MSET s1 @alice s2 @bob s3 {} denied @alice");

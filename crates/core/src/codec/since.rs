@@ -66,6 +66,7 @@ since! {
     "KeysRan" { unreadable: OF_OWNER_RULES, late: OF_OWNER_RULES, refused: OF_OWNER_RULES }
     "StoredKey" { pages: OF_PAGED_COLLECTIONS, long_name: OF_LONG_KEY_NAMES }
     "KeyOwner" { has_unique_name: OF_OWNER_RULES, closes_name: OF_CLOSED_NAMES }
+    "EndedSession" { was_switched: OF_CLOSED_NAMES }
     "OwnerRule" { closes_names: OF_CLOSED_NAMES }
     "Stream" {
         pairwise: OF_KEYS, opaque_subjects: OF_SHUFFLED_LISTS, redirected: OF_REDIRECTED_STREAMS,

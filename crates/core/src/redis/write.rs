@@ -55,6 +55,7 @@ pub(super) fn write_changes(
         let row_key = keys::redis::key(tenant, db, &name);
         let old = ctx.tables.get(&row_key)?;
         let mut old_head = old.as_ref().map(|old| KeyHead::decode(ctx.tables, old)).transpose()?;
+        let mut switches_user = false;
         if let Some(old_head) = &mut old_head {
             if old_head.ends_at().is_some_and(|end| end <= ctx.now) {
                 notify_removal(ctx, &row_key, old_head)?;
@@ -67,6 +68,10 @@ pub(super) fn write_changes(
                     None => old_owner.closes_name |= KeyRules::new(rules, &name).closes_name(),
                     // This is not a logout: a user who impersonates another user switches back
                     // later.
+                    Some(owner) if owner.subject != old_owner.subject => {
+                        switches_user = true;
+                        old_owner.closes_name = owner.closes_name;
+                    }
                     Some(owner) if *owner != *old_owner => old_owner.closes_name = false,
                     Some(_) => {}
                 }
@@ -78,7 +83,7 @@ pub(super) fn write_changes(
             continue;
         };
         if let Some(old_head) = old_head.as_ref().filter(|old_head| old_head.owner != owner) {
-            mark_if_ended(ctx, &row_key, old_head)?;
+            mark_if_ended(ctx, &row_key, old_head, switches_user)?;
         }
         let (due, old_owner) =
             old_head.map(|old_head| (old_head.due, old_head.owner)).unwrap_or_default();
@@ -172,7 +177,7 @@ pub(crate) fn erase(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
 }
 
 fn remove_row(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes, head: &KeyHead) -> RowsResult<()> {
-    mark_if_ended(ctx, key, head)?;
+    mark_if_ended(ctx, key, head, false)?;
     if let Some(due) = head.due {
         ctx.remove(&keys::expiry(due, key))?;
     }
@@ -198,7 +203,7 @@ pub(crate) fn visit(ctx: &mut Context<'_>, key: &[u8], bytes: &Bytes) -> RowsRes
         }
         KeyState::Expired | KeyState::Revoked(_) => {
             let head = KeyHead::decode(ctx.tables, bytes)?;
-            mark_if_ended(ctx, key, &head)?;
+            mark_if_ended(ctx, key, &head, false)?;
             notify_removal(ctx, key, &head)?;
             drop_pages(ctx, key, &head)?;
             return Ok(VisitResult::Remove);

@@ -175,7 +175,7 @@ impl OwnerAssignment<'_> {
                 return Ok(false);
             }
             if let Some(subject) = &subject
-                && ended.is_revoked_after_logout(rows, name, subject)?
+                && ended.is_revoked_after_logout(rows, name, subject, closes_name)?
             {
                 return Ok(false);
             }

@@ -9,6 +9,10 @@
 //! key. For that case a short-lived tombstone keeps the session's position, which revocations are
 //! compared with. Under `names=unique`, that tombstone alone blocks writes to the key name, and an
 //! expiry also leaves one.
+//!
+//! A session can also switch to another user and back, as in an impersonation. A revocation of the
+//! first user finds no key meanwhile. So under `names=unique`, the tombstone keeps that user's
+//! position for as long as it would keep a revocation.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -29,7 +33,7 @@ use crate::rows::keys::redis::RedisKey;
 use crate::tables::RowsResult;
 use crate::tenant::TenantRows;
 
-/// The maximum number of ended sessions that a tombstone remembers. The latest are retained.
+/// The maximum number of ended sessions that a tombstone remembers.
 const ENDED_SESSIONS_MAX: usize = 8;
 
 /// The tombstone of a key name, which lists the sessions that have ended under that name.
@@ -40,6 +44,7 @@ pub(crate) struct EndedKey {
 
 /// A session that has ended.
 #[derive(Debug, Serialize, Deserialize)]
+#[serde(rename = "EndedSession")]
 pub(crate) struct EndedSession {
     /// Digest of the key's name and its user. Without the name, it can't confirm a guessed user.
     owner: [u8; 16],
@@ -48,6 +53,8 @@ pub(crate) struct EndedSession {
     /// The session's start position, if a logout by the app or an expiry ended it before any
     /// revocation.
     logged_out: Option<Position>,
+    /// Whether the key switched to another user. It may switch back, unless this user is revoked.
+    was_switched: bool,
 }
 
 impl EndedKey {
@@ -123,22 +130,40 @@ impl EndedKey {
             .filter(move |session| now_for(session) < session.blocked_until(has_unique_name)))
     }
 
-    /// Returns whether the app has just logged this user's session out, and the user was revoked
-    /// since.
+    /// Returns whether the app has just logged this user's session out, or has switched it to
+    /// another user, and the user was revoked since. `closes_name` comes from the current rules.
     pub(super) fn is_revoked_after_logout(
         &self,
         rows: TenantRows<'_>,
         name: &[u8],
         subject: &SubjectId,
+        closes_name: bool,
     ) -> RowsResult<bool> {
         let own_sessions = self
             .blocking_sessions(rows, false)?
+            .filter(|session| closes_name || !session.was_switched)
             .filter(|session| session.owner == digest(name, subject));
         let Some(since) = own_sessions.filter_map(|session| session.logged_out).min() else {
             return Ok(false);
         };
         let owner = KeyOwner::new(subject.clone(), since);
         Ok(revoked_by(rows, &owner)?.is_some())
+    }
+
+    /// Adds a session. If the list is full, revocations displace logouts, and both displace
+    /// switches. The earliest switch stays longest, because it is that of the impersonating user.
+    fn add(&mut self, session: EndedSession) {
+        let is_same_switch =
+            |older: &EndedSession| older.was_switched && older.owner == session.owner;
+        if !session.was_switched {
+            self.sessions.insert(0, session);
+        } else if let Some(index) = self.sessions.iter().position(is_same_switch) {
+            self.sessions[index] = session;
+        } else {
+            self.sessions.push(session);
+        }
+        self.sessions.sort_by_key(|session| (session.logged_out.is_some(), session.was_switched));
+        self.sessions.truncate(ENDED_SESSIONS_MAX);
     }
 
     /// Returns when the tombstone expires.
@@ -161,6 +186,7 @@ impl EndedSession {
             at: by.at,
             has_unique_name: owner.has_unique_name,
             logged_out: None,
+            was_switched: false,
         }))
     }
 
@@ -173,6 +199,7 @@ impl EndedSession {
             // After a logout, many apps log the user in again under the same name.
             has_unique_name: false,
             logged_out: Some(owner.since),
+            was_switched: false,
         }))
     }
 
@@ -184,11 +211,14 @@ impl EndedSession {
             owner: digest(name, &owner.subject),
             has_unique_name: true,
             logged_out: Some(owner.since),
+            was_switched: false,
         })
     }
 
     fn blocked_until(&self, is_still_unique: bool) -> UnixMs {
-        self.at.plus(if !(self.has_unique_name && is_still_unique) {
+        self.at.plus(if self.was_switched {
+            limits::KEY_ENDED_UNIQUE
+        } else if !(self.has_unique_name && is_still_unique) {
             limits::KEY_ENDED_REUSED
         } else if self.logged_out.is_some() {
             limits::KEY_LOGGED_OUT
@@ -215,11 +245,13 @@ fn digest(name: &[u8], subject: &SubjectId) -> [u8; 16] {
     *digest.finalize().first_chunk().expect("it has 32 bytes")
 }
 
-/// Writes the tombstone for the row under `key`, which is about to lose its owner.
+/// Writes the tombstone for the row under `key`, which is about to lose its owner. If
+/// `switches_user`, the key stays and gets another user.
 pub(in crate::redis) fn mark_if_ended(
     ctx: &mut Context<'_>,
     key: &[u8],
     head: &KeyHead,
+    switches_user: bool,
 ) -> RowsResult<()> {
     if ctx.level < Level::OF_OWNER_RULES || head.owner.is_none() {
         return Ok(());
@@ -231,6 +263,10 @@ pub(in crate::redis) fn mark_if_ended(
     let closes_name = head.owner.as_ref().is_some_and(|owner| owner.closes_name)
         && !flush::is_flushed(ctx.tables, key, head)?;
     let session = match EndedSession::from_revoked_row(ctx.tenant_rows(&tenant), name, head)? {
+        None if closes_name && switches_user => {
+            EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?
+                .map(|session| EndedSession { was_switched: true, ..session })
+        }
         None if closes_name => EndedSession::logged_out(ctx.tenant_rows(&tenant), name, head)?
             .map(|session| EndedSession { has_unique_name: true, ..session })
             .or_else(|| EndedSession::expired(name, head, ctx.now)),
@@ -246,9 +282,6 @@ pub(in crate::redis) fn mark_if_ended(
     let old = ctx.tables.get(&key)?;
     let mut tombstone: EndedKey = old.as_deref().map(decode_row).transpose()?.unwrap_or_default();
     tombstone.sessions.retain(|older| confirmed_now < older.blocked_until(true));
-    tombstone.sessions.insert(0, session);
-    // Logouts must not displace what was revoked.
-    tombstone.sessions.sort_by_key(|session| session.logged_out.is_some());
-    tombstone.sessions.truncate(ENDED_SESSIONS_MAX);
+    tombstone.add(session);
     expiry::put(ctx, key, old.as_ref(), &tombstone, tombstone.ends_at())
 }
