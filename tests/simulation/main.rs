@@ -52,7 +52,7 @@ const LIKELY_SEEDS: [(Fault, u64); 7] = [
     (Fault::ForgottenReply, 1),
     (Fault::IdleWinner, 1),
     (Fault::IgnoredPromise, 1),
-    (Fault::UncountedVotes, 11),
+    (Fault::UncountedVotes, 3),
     (Fault::UnsyncedPromise, 1),
     (Fault::WallTimeLease, 6),
 ];
@@ -197,7 +197,10 @@ impl Check {
                     _ => &SEEDS,
                 };
                 let mut seeds = seeds.to_vec();
-                seeds.sort_by_key(|seed| !LIKELY_SEEDS.contains(&(fault, *seed)));
+                if let Some(&(_, likely)) = LIKELY_SEEDS.iter().find(|(other, _)| *other == fault) {
+                    seeds.retain(|seed| *seed != likely);
+                    seeds.insert(0, likely);
+                }
                 for &seed in &seeds {
                     if let Err(error) = simulate(seed, Some(fault))? {
                         return Ok(format!("seed {seed}: {}", reason(&error)));
