@@ -134,6 +134,15 @@ fn open_at(path: &Path, is_write_heavy: bool) -> sled::Result<sled::Db> {
     } else {
         (OLD_CACHE_BYTES, None)
     };
+    open_sled(path, cache_bytes, flush_every_ms)
+}
+
+/// Opens or creates a sled database that only its owner can read. Waits briefly for its file lock.
+pub(crate) fn open_sled(
+    path: &Path,
+    cache_bytes: u64,
+    flush_every_ms: Option<u64>,
+) -> sled::Result<sled::Db> {
     let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
     let config = config.flush_every_ms(flush_every_ms);
     for _ in 0..OPEN_ATTEMPTS_MAX {

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::background;
 use crate::disk::{Disk as _, RealDisk};
-use crate::history::database::run_with_timeout;
+use crate::history::database::{open_sled, run_with_timeout};
 
 /// Timeout for opening a database and reading all of its rows.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -57,11 +57,7 @@ impl Database {
         RealDisk.create_dir_all(&dir)?;
         RealDisk.make_private(&dir)?;
         let db = with_timeout(OPEN_TIMEOUT, move || {
-            let config = sled::Config::new().path(&dir).cache_capacity(cache_bytes as u64);
-            let db = config.flush_every_ms(None).open()?;
-            for name in RealDisk.list(&dir)? {
-                RealDisk.make_private(&dir.join(name))?;
-            }
+            let db = open_sled(&dir, cache_bytes as u64, None)?;
             let actual = db.iter().try_fold(0_u128, |sum, row| {
                 row.map(|(key, value)| sum.wrapping_add(row_digest(&key, &value)))
             })?;
